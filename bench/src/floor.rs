@@ -107,8 +107,7 @@ impl Floor {
 
     /// A flag that makes [`Floor::run`] return when set to true.
     #[must_use]
-    #[deprecated = "RN:pub:1810081:stop:stop_flag"]
-    pub fn stop(&self) -> Arc<AtomicBool> {
+    pub fn stop_flag(&self) -> Arc<AtomicBool> {
         self.stop.clone()
     }
 
@@ -116,8 +115,7 @@ impl Floor {
     ///
     /// # Errors
     /// If a follower cannot be reached, or the file cannot be written.
-    #[deprecated = "RN:pub:2469296:copying_to:with_followers"]
-    pub fn copying_to(mut self, followers: &[SocketAddr], dir: &Path) -> io::Result<Self> {
+    pub fn with_followers(mut self, followers: &[SocketAddr], dir: &Path) -> io::Result<Self> {
         self.replicator = Some(Replicator::connect(dir, followers)?);
         Ok(self)
     }

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 
 use crate::BenchError;
-use crate::topics::{Control, EARLIEST, LATEST, check_error_code};
+use crate::topics::{BlockingClient, EARLIEST, LATEST, check_error_code};
 
 /// A version that is not flexible and that Kafka 4 supports.
 const METADATA_VERSION: i16 = 7;
@@ -23,7 +23,7 @@ pub struct Placement {
     pub in_sync: usize,
 }
 
-impl Control {
+impl BlockingClient {
     /// Requests the leader's address and the number of in-sync replicas of each of the partitions `0..partitions`.
     ///
     /// # Errors
@@ -82,7 +82,7 @@ pub(crate) struct Leaders {
 #[derive(Debug)]
 struct Node {
     address: SocketAddr,
-    control: Control,
+    control: BlockingClient,
     /// The partitions that it leads, in ascending order.
     partitions: Vec<u32>,
 }
@@ -106,13 +106,13 @@ impl Leaders {
         topic: &str,
         partitions: u32,
     ) -> Result<Self, BenchError> {
-        let placements = Control::connect(address)?.placements(topic, partitions)?;
+        let placements = BlockingClient::connect(address)?.placements(topic, partitions)?;
         let mut partitions_by_leader: BTreeMap<SocketAddr, Vec<u32>> = BTreeMap::new();
         for (partition, placement) in (0..partitions).zip(placements) {
             partitions_by_leader.entry(placement.leader).or_default().push(partition);
         }
         let node = |(address, partitions)| {
-            Ok(Node { address, control: Control::connect(address)?, partitions })
+            Ok(Node { address, control: BlockingClient::connect(address)?, partitions })
         };
         let nodes =
             partitions_by_leader.into_iter().map(node).collect::<Result<_, BenchError>>()?;
@@ -167,7 +167,7 @@ impl Leaders {
         Ok(offset_by_partition.into_values().collect())
     }
 
-    /// Reads batches of a partition; see [`Control::read_back`].
+    /// Reads batches of a partition; see [`BlockingClient::read_back`].
     pub(crate) fn read_back(&mut self, partition: u32, offset: i64) -> Result<u64, BenchError> {
         let leads = |node: &&mut Node| node.partitions.binary_search(&partition).is_ok();
         match self.nodes.iter_mut().find(leads) {

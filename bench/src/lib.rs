@@ -29,7 +29,8 @@ use thiserror::Error;
 
 pub use leaders::Placement;
 pub use outcome::{
-    ACHIEVED_SHARE_MIN, Answered, BUSY_SHARE_MAX, Generator, Latency, Mark, Outcome, Verified,
+    ACHIEVED_SHARE_MIN, AckedBatch, BUSY_SHARE_MAX, Boundary, GeneratorUsage, Latency, Outcome,
+    Verified,
 };
 pub use workload::{Arrivals, BatchShape, Mode, Workload};
 
@@ -65,18 +66,17 @@ pub enum BenchError {
 /// # Errors
 /// If anything makes the figures unusable; see [`BenchError`].
 pub fn run(workload: &Workload, address: SocketAddr) -> Result<Outcome, BenchError> {
-    run_marked(workload, address, &mut |_| {})
+    run_with_callback(workload, address, &mut |_| {})
 }
 
 /// Like [`run`], and calls `on_boundary` on the generator's thread at the start and the end of the measured time. It must be quick, because nothing is sent in the meantime.
 ///
 /// # Errors
 /// Like [`run`].
-#[deprecated = "RN:pub:6249561:run_marked:run_with_callback"]
-pub fn run_marked(
+pub fn run_with_callback(
     workload: &Workload,
     address: SocketAddr,
-    on_boundary: &mut dyn FnMut(Mark),
+    on_boundary: &mut dyn FnMut(Boundary),
 ) -> Result<Outcome, BenchError> {
     replay::run(workload, address, on_boundary)
 }

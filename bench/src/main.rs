@@ -54,7 +54,7 @@ fn main() -> anyhow::Result<()> {
             let floor = Floor::bind(&options)?;
             match follower.is_empty() {
                 true => floor.run()?,
-                false => floor.copying_to(&follower, &options.dir)?.run()?,
+                false => floor.with_followers(&follower, &options.dir)?.run()?,
             }
         }
         Command::Follower { port, dir } => follow(&TcpListener::bind(address(port))?, &dir)?,

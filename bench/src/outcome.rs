@@ -1,7 +1,7 @@
 //! The results of a run: [`Outcome`], with everything counted in the measured time.
 //!
 //! It contains what the generator observed and what the generator itself used. The program that started
-//! the broker measures the broker's usage, between [`Mark::Start`] and [`Mark::End`].
+//! the broker measures the broker's usage, between [`Boundary::Start`] and [`Boundary::End`].
 //!
 //! An outcome is returned only if every response was successful. Otherwise
 //! [`BenchError::Refused`](crate::BenchError::Refused) contains it, for inspection only.
@@ -22,8 +22,7 @@ pub const ACHIEVED_SHARE_MIN: f64 = 0.99;
 
 /// The start and end of the measured time, at which the caller reads its own clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[deprecated = "RN:pub:3848535:Mark:Boundary"]
-pub enum Mark {
+pub enum Boundary {
     /// The warm-up is over.
     Start,
     /// The measured time is over. Responses to its last requests may still be on their way.
@@ -59,7 +58,7 @@ pub struct Outcome {
     /// The rate of answered requests per second.
     pub achieved_rate: f64,
     /// The generator's own usage.
-    pub generator: Generator,
+    pub generator: GeneratorUsage,
     /// Error responses by the name of their code. Empty in an outcome that is returned.
     pub errors: BTreeMap<String, u64>,
     /// The results of the verification after the run.
@@ -68,13 +67,12 @@ pub struct Outcome {
     pub remarks: Vec<String>,
     /// The batches of the measured time, if [`Workload::lists_answers`] is set.
     #[serde(skip)]
-    pub answers: Vec<Answered>,
+    pub answers: Vec<AckedBatch>,
 }
 
 /// A batch that was acknowledged. Times are microseconds since the Unix epoch, as in a broker's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[deprecated = "RN:pub:6952171:Answered:AckedBatch"]
-pub struct Answered {
+pub struct AckedBatch {
     /// The partition.
     pub partition: u32,
     /// The offset of its first record.
@@ -87,8 +85,7 @@ pub struct Answered {
 
 /// The generator's own usage.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9014020:Generator:GeneratorUsage"]
-pub struct Generator {
+pub struct GeneratorUsage {
     /// CPU seconds of its thread in the measured time.
     pub cpu_seconds: f64,
     /// The CPU time as a share of one core.

@@ -29,9 +29,9 @@ use crate::frames;
 use crate::leaders::Leaders;
 use crate::outcome::{ACHIEVED_SHARE_MIN, BUSY_SHARE_MAX};
 use crate::poller::{Poller, Ready};
-use crate::topics::{Control, error_name};
+use crate::topics::{BlockingClient, error_name};
 use crate::workload::{Mode, Workload};
-use crate::{BenchError, Generator, Latency, Mark, Outcome, Verified, clock};
+use crate::{BenchError, Boundary, GeneratorUsage, Latency, Outcome, Verified, clock};
 
 use connection::{Connection, InFlight};
 use stats::RunStats;
@@ -101,7 +101,7 @@ impl Context {
 pub(crate) fn run(
     workload: &Workload,
     address: SocketAddr,
-    on_boundary: &mut dyn FnMut(Mark),
+    on_boundary: &mut dyn FnMut(Boundary),
 ) -> Result<Outcome, BenchError> {
     workload.check()?;
     let connections = workload.connections as usize;
@@ -151,7 +151,7 @@ pub(crate) fn run(
             validate_outcome(workload, outcome, &stats, None)
         }
         Mode::Groups { groups, members, .. } => {
-            groups::wait_for_coordinator(&mut Control::connect(address)?)?;
+            groups::wait_for_coordinator(&mut BlockingClient::connect(address)?)?;
             let load = groups::Groups::new(workload, groups, members)?;
             let engine = Engine::new(workload, &vec![address; (groups * members) as usize])?;
             let (outcome, stats) = engine.run(load, on_boundary)?;
@@ -262,7 +262,7 @@ impl<'a> Engine<'a> {
         for (token, address) in addresses.iter().enumerate() {
             // Connect one at a time and wait for a response, so that the accept backlog does not
             // overflow.
-            let stream = Control::connect(*address)?.handshake()?;
+            let stream = BlockingClient::connect(*address)?.handshake()?;
             let connection =
                 Connection::new(stream, input_bytes).map_err(io_error("connecting"))?;
             poller.add(connection.stream(), token).map_err(io_error("epoll"))?;
@@ -283,7 +283,7 @@ impl<'a> Engine<'a> {
     fn run(
         mut self,
         mut load: impl Load,
-        on_boundary: &mut dyn FnMut(Mark),
+        on_boundary: &mut dyn FnMut(Boundary),
     ) -> Result<(Outcome, RunStats), BenchError> {
         let mut ready: Vec<Ready> = Vec::new();
         let mut phases = Phases::new(self.workload);
@@ -417,7 +417,7 @@ impl Phases {
         now: u64,
         load: &impl Load,
         context: &mut Context,
-        on_boundary: &mut dyn FnMut(Mark),
+        on_boundary: &mut dyn FnMut(Boundary),
     ) -> Result<bool, BenchError> {
         let start = match self.start {
             Some(start) => start,
@@ -426,7 +426,7 @@ impl Phases {
         };
         match self.state {
             Phase::WarmUp if now >= start + self.warm_up_ns => {
-                on_boundary(Mark::Start);
+                on_boundary(Boundary::Start);
                 self.state = Phase::Measuring;
                 self.measured_from = clock::now_ns();
                 self.cpu_at_start = clock::thread_cpu_ns();
@@ -437,7 +437,7 @@ impl Phases {
             Phase::Measuring if now >= self.measured_from + self.measurement_ns => {
                 self.measured_ns = clock::now_ns() - self.measured_from;
                 self.cpu_ns = clock::thread_cpu_ns() - self.cpu_at_start;
-                on_boundary(Mark::End);
+                on_boundary(Boundary::End);
                 self.state = Phase::Drain;
                 context.stats.stop_measuring();
                 context.stopping = true;
@@ -462,7 +462,7 @@ impl Phases {
         let cpu_seconds = clock::ns_to_seconds(self.cpu_ns);
         let achieved_rate = stats.requests as f64 / seconds;
         let busy_share = cpu_seconds / seconds;
-        let generator = Generator {
+        let generator = GeneratorUsage {
             cpu_seconds,
             busy_share,
             lag_us_max: clock::ns_to_seconds(stats.lag_max) * 1e6,

@@ -34,13 +34,12 @@ pub(crate) const EARLIEST: i64 = -2;
 
 /// A connection with one request at a time.
 #[derive(Debug)]
-#[deprecated = "RN:pub:247248:Control:BlockingClient"]
-pub struct Control {
+pub struct BlockingClient {
     stream: TcpStream,
     correlation_id: i32,
 }
 
-impl Control {
+impl BlockingClient {
     /// Connects to a node.
     ///
     /// # Errors
@@ -54,7 +53,7 @@ impl Control {
                 Ok(stream)
             })
             .map_err(|source| BenchError::Io { doing: doing(), source })?;
-        Ok(Control { stream, correlation_id: 0 })
+        Ok(BlockingClient { stream, correlation_id: 0 })
     }
 
     /// Sends an ApiVersions request, as every client does first, and returns the socket.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use walser_bench::floor::{Floor, FloorOptions};
-use walser_bench::topics::Control;
+use walser_bench::topics::BlockingClient;
 use walser_bench::{Arrivals, BatchShape, BenchError, Mode, Outcome, Workload};
 
 /// A floor server for one test, with a topic `bench` of 16 partitions.
@@ -37,11 +37,11 @@ impl Running {
         let (tell, told) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
             let floor = change(Floor::bind(&options).unwrap());
-            tell.send((floor.address().unwrap(), floor.stop())).unwrap();
+            tell.send((floor.address().unwrap(), floor.stop_flag())).unwrap();
             floor.run().unwrap();
         });
         let (address, stop) = told.recv().unwrap();
-        let mut control = Control::connect(address).unwrap();
+        let mut control = BlockingClient::connect(address).unwrap();
         control.create_topic("bench", 16, &[]).unwrap();
         Running { address, stop, thread: Some(thread), dir }
     }
@@ -119,7 +119,7 @@ fn a_floor_with_a_follower_passes_its_requests_on() {
     let floor = Running::start_changed("copies", move |floor| {
         let own = dir.join("follower");
         std::thread::spawn(move || walser_bench::floor::follow(&follower, &own));
-        floor.copying_to(&[address], &dir).unwrap()
+        floor.with_followers(&[address], &dir).unwrap()
     });
     let workload = Workload { lists_answers: true, ..short(closed(2)) };
     let outcome = good(&workload, &floor);
@@ -179,7 +179,7 @@ fn missing_topic_refuses_the_run() {
 fn high_watermark_reveals_another_writer() {
     let floor = Running::start("writer");
     let seen = std::sync::atomic::AtomicBool::new(false);
-    let found = walser_bench::run_marked(&short(closed(1)), floor.address, &mut |_| {
+    let found = walser_bench::run_with_callback(&short(closed(1)), floor.address, &mut |_| {
         // A second run inside this one acts as another writer.
         if !seen.swap(true, Ordering::Relaxed) {
             good(&Workload { verify: false, ..short(closed(1)) }, &floor);
@@ -194,7 +194,8 @@ fn lost_connection_refuses_the_run() {
     let floor = Running::start("lost");
     let address = floor.address;
     let mut floor = Some(floor);
-    let found = walser_bench::run_marked(&short(closed(1)), address, &mut |_| drop(floor.take()));
+    let found =
+        walser_bench::run_with_callback(&short(closed(1)), address, &mut |_| drop(floor.take()));
     let Err(error) = found else { panic!("the run must be refused") };
     assert!(matches!(error, BenchError::Io { .. }), "{error}");
 }
@@ -233,7 +234,7 @@ fn second_writer_refuses_an_end_to_end_run() {
     let arrivals = Arrivals::Closed { window: 1 };
     let workload = short(Mode::EndToEnd { arrivals, consumers: 1 });
     let seen = AtomicBool::new(false);
-    let found = walser_bench::run_marked(&workload, floor.address, &mut |_| {
+    let found = walser_bench::run_with_callback(&workload, floor.address, &mut |_| {
         if !seen.swap(true, Ordering::Relaxed) {
             good(&Workload { verify: false, ..short(closed(1)) }, &floor);
         }

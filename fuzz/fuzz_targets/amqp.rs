@@ -130,9 +130,9 @@ impl Input {
 }
 
 fn check_091(data: &[u8]) {
-    let _ = v091::codec::frame(&Bytes::copy_from_slice(data));
+    let _ = v091::codec::decode_frame(&Bytes::copy_from_slice(data));
     if let [class, method, arguments @ ..] = data {
-        let _ = v091::codec::method(((*class).into(), (*method).into()), arguments);
+        let _ = v091::codec::decode_method(((*class).into(), (*method).into()), arguments);
     }
     if let Ok(table) = Table::parse(data) {
         assert!(Iterator::eq(table.collect::<TableBuilder>().table(), table));
@@ -142,21 +142,21 @@ fn check_091(data: &[u8]) {
     if let Ok(properties) = Properties::parse(data) {
         assert_eq!(properties.encode(), data);
         headers::put_properties(&mut stomp::codec::Writer::new(&mut Output(Vec::new()), stomp::codec::Version::V12, "MESSAGE"), &properties);
-        let head = v1::message::head_of(&message::Message { properties: data.into(), ..Default::default() }, 0, true);
-        assert!(head.len() > limits::SECTIONS_BYTES_MAX || v1::message::Received::parse(&head).is_ok());
+        let head = v1::message::encode_delivery_prefix(&message::Message { properties: data.into(), ..Default::default() }, 0, true);
+        assert!(head.len() > limits::SECTIONS_BYTES_MAX || v1::message::IncomingMessage::parse(&head).is_ok());
     }
 }
 
 fn check_1(data: &[u8]) {
-    let _ = (v1::frames::frame(data), v1::types::Value::read(&mut Reader(data)).map(|it| it.write(&mut Vec::new())));
-    if let Ok(received) = v1::message::Received::parse(data) {
-        let message = received.routed("e", "k", Some("origin"), 0);
-        let payload = [&v1::message::head_of(&message, 1, false), message.body].concat();
-        let again = v1::message::Received::parse(&payload).map(|it| it.routed("e", "k", None, 0).body.to_vec());
+    let _ = (v1::frames::split_frame(data), v1::types::Value::read(&mut Reader(data)).map(|it| it.write(&mut Vec::new())));
+    if let Ok(received) = v1::message::IncomingMessage::parse(data) {
+        let message = received.to_message("e", "k", Some("origin"), 0);
+        let payload = [&v1::message::encode_delivery_prefix(&message, 1, false), message.body].concat();
+        let again = v1::message::IncomingMessage::parse(&payload).map(|it| it.to_message("e", "k", None, 0).body.to_vec());
         assert!(payload.len() > limits::SECTIONS_BYTES_MAX || again.as_deref() == Ok(message.body));
     }
     // A Kafka producer can put any bytes into the header with the sections.
-    let _ = v1::message::head_of(&message::Message { properties: vec![0, 0].into(), sections: Some(data), ..Default::default() }, 0, true);
+    let _ = v1::message::encode_delivery_prefix(&message::Message { properties: vec![0, 0].into(), sections: Some(data), ..Default::default() }, 0, true);
 }
 
 fn check_stomp(data: &[u8]) {

@@ -14,10 +14,10 @@ mod filter {
 
     impl condition::Source for Message<'_> {
         fn value(&self, name: &str) -> Option<condition::Value<'_>> {
-            use condition::Value::{Fraction, Text, Whole};
+            use condition::Value::{Float, Text, Integer};
             match name {
-                "n" => self.0.parse::<i64>().ok().map(|it| Whole(it.into())),
-                "f" => self.0.parse().ok().map(Fraction),
+                "n" => self.0.parse::<i64>().ok().map(|it| Integer(it.into())),
+                "f" => self.0.parse().ok().map(Float),
                 _ => Some(Text(self.0.into())),
             }
         }
@@ -58,11 +58,11 @@ mod error {
 fn check(data: &[u8]) {
     let Some((text, value)) = str::from_utf8(data).ok().and_then(|it| it.split_once('\n')) else { return };
     filter::check(text, value);
-    if names::is_filter(text) && names::is_name(value) {
-        let mut trie = names::Trie::<()>::default();
+    if names::is_valid_filter(text) && names::is_valid_topic(value) {
+        let mut trie = names::FilterTrie::<()>::default();
 let mut is_selected = false;
         trie.update(text, |it| *it = Some(()));
-        trie.select(value, &mut |()| is_selected = true);
+        trie.for_each_match(value, &mut |()| is_selected = true);
         assert_eq!(is_selected, names::matches(text, value));
     }
 }

@@ -36,7 +36,7 @@ fn check(data: &[u8]) {
         shard.replay(key, (!value.is_empty()).then_some(value), None);
     }
 
-    let _ = shard.loaded(std::time::Duration::ZERO);
+    let _ = shard.finish_loading(std::time::Duration::ZERO);
     let _ = shard.tick(std::time::Duration::from_secs(3600), Timestamp(3_600_000));
     let _ = (shard.group_count(), shard.offset_count());
 }
@@ -45,7 +45,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let offset = CommittedOffset {
         offset: Offset(5),
         leader_epoch: LeaderEpoch(1),
-        committed_in: LeaderEpoch::NONE,
+        commit_leader_epoch: LeaderEpoch::NONE,
         metadata: "note".into(),
         commit_timestamp: Timestamp(1_000),
         expire_timestamp: None,

@@ -8,7 +8,7 @@ use std::path::Path;
 use env::Disk;
 use env::disk::OpenMode;
 use env::sim::Sim;
-use log::{Log, LogConfig, LogDir, Origin, dump, reread};
+use log::{Log, LogConfig, LogDir, AppendOrigin, dump, reread};
 use records::{Codec, LeaderEpoch, Offset, Timestamp};
 use uuid::Uuid;
 
@@ -85,11 +85,11 @@ fn check(data: &[u8]) {
 
     read(&log);
     let value = walser_fuzz::sample_batch(Codec::None, 0);
-    let _ = log.append_as_leader(&value, LeaderEpoch(i32::MAX - 1), Origin::Client);
+    let _ = log.append_as_leader(&value, LeaderEpoch(i32::MAX - 1), AppendOrigin::Client);
     let _ = log.sync();
     let start = log.log_start();
 let end = log.log_end();
-    let fenced = log.fenced().is_some();
+    let fenced = log.fatal_error().is_some();
     drop(log);
 
     let closed = dir.close();
@@ -126,17 +126,17 @@ fn read(log: &Log) {
     while at < end {
         let Ok(slice) = log.read(at, Offset::MAX, 4096, true) else { break };
         let Ok(bytes) = slice.load() else { break };
-        assert!(slice.next > at || bytes.is_empty(), "a read that does not go on");
+        assert!(slice.next_offset > at || bytes.is_empty(), "a read that does not go on");
         if bytes.is_empty() {
             break;
         }
-        at = slice.next;
+        at = slice.next_offset;
     }
 
     let _ = log.offset_for_time(Timestamp(1_500), Offset::MAX);
     let _ = log.max_timestamp(Offset::MAX);
-    let _ = log.end_of_epoch(LeaderEpoch(3));
-    let _ = log.epoch_of(Offset(1));
+    let _ = log.end_offset_for_epoch(LeaderEpoch(3));
+    let _ = log.epoch_for_offset(Offset(1));
 }
 
 fn seeds() -> Vec<Vec<u8>> {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use env::disk::OpenMode;
 use env::sim::Sim;
-use log::{FullSpeed, LogConfig, LogDir, Origin, dump, names, reread};
+use log::{Unthrottled, LogConfig, LogDir, AppendOrigin, dump, names, reread};
 use records::crc::crc32c;
 use records::{BatchBuilder, Codec, LeaderEpoch, Timestamp};
 use uuid::Uuid;
@@ -62,8 +62,8 @@ let value = vec![0; 70_000 / count as usize];
         }
 
         let batch = batch.build().expect("a valid batch");
-        log.append_as_leader(&batch, LeaderEpoch(0), Origin::Client).expect("the log takes it");
-        log.index_keys(&FullSpeed).expect("the simulated disk works");
+        log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client).expect("the log takes it");
+        log.index_keys(&Unthrottled).expect("the simulated disk works");
         let path = log.dir().join(names::keys_file(&(log.log_start()..log.log_end())));
         [vec![1], env.disk.read(&path, u64::MAX).expect("the run is there")].concat()
     };

@@ -1,7 +1,7 @@
 //! The producer snapshot, with a corrected checksum so that fuzzing gets past it.
 #![no_main]
 
-use log::Producers;
+use log::ProducerStates;
 use records::crc::crc32c;
 
 /// The version, and the checksum of everything after it.
@@ -19,9 +19,9 @@ fn mended(data: &[u8]) -> Vec<u8> {
 fn check(data: &[u8]) {
     let bytes = mended(data);
     let limit = 32 * bytes.len() + 16_384;
-    let Ok(producers) = walser_fuzz::within(limit, || Producers::decode(&bytes, 0)) else { return };
+    let Ok(producers) = walser_fuzz::within(limit, || ProducerStates::decode(&bytes, 0)) else { return };
     let once = producers.encode();
-    let again = Producers::decode(&once, 0).expect("we wrote it");
+    let again = ProducerStates::decode(&once, 0).expect("we wrote it");
     assert_eq!(again.encode(), once);
 
     for producer in producers.entries() {

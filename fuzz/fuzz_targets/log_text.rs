@@ -3,7 +3,7 @@
 //! watermarks. Reading, writing and reading again gives the same content.
 #![no_main]
 
-use log::{Epochs, Watermarks, names, reread};
+use log::{LeaderEpochCache, HighWatermarks, names, reread};
 
 /// `reread` returns its own output unchanged.
 fn stable(bytes: &[u8], reread: impl Fn(&[u8]) -> Option<String>) {
@@ -16,7 +16,7 @@ fn check(data: &[u8]) {
     let mut rest = data;
     let [which] = walser_fuzz::number(&mut rest);
     match which % 6 {
-        0 => stable(rest, |bytes| Some(Epochs::decode(bytes)?.encode())),
+        0 => stable(rest, |bytes| Some(LeaderEpochCache::decode(bytes)?.encode())),
         1 => stable(rest, reread::checkpoint),
         2 => stable(rest, reread::partition_metadata),
         4 => {
@@ -28,8 +28,8 @@ fn check(data: &[u8]) {
             // With the magic number and the checksum, so that fuzzing gets past them.
             let mut bytes = [b"WH\0\x01", rest].concat();
             bytes.extend(records::crc::crc32c(&bytes).to_be_bytes());
-            if let Some(once) = Watermarks::decode(&bytes) {
-                assert_eq!(Watermarks::decode(&once.encode()), Some(once));
+            if let Some(once) = HighWatermarks::decode(&bytes) {
+                assert_eq!(HighWatermarks::decode(&once.encode()), Some(once));
             }
         }
         _ => file_names(&String::from_utf8_lossy(rest)),
@@ -44,9 +44,9 @@ fn file_names(name: &str) {
         assert_eq!(names::partition_dir(topic, partition), name);
     }
     if let Some(id) = names::parse_id(name) {
-        assert_eq!(names::id_text(id), name);
+        assert_eq!(names::format_id(id), name);
     }
-    assert!(names::moved_dir(name, "0123", names::STRAY_DIR).chars().count() <= 255);
+    assert!(names::renamed_dir(name, "0123", names::STRAY_DIR).chars().count() <= 255);
 }
 
 fn seeds() -> Vec<Vec<u8>> {

@@ -58,7 +58,7 @@ fn check(data: &[u8]) {
     let len = codec::frame_len(data).ok().flatten().unwrap_or(data.len());
     let frame = Bytes::copy_from_slice(data.get(..len).unwrap_or(data));
     if let Some(will) = codec::connect(&frame).ok().and_then(|it| it.will) {
-        assert!(names::is_name(&will.message.name) && will.message.qos <= 2);
+        assert!(names::is_valid_topic(&will.message.name) && will.message.qos <= 2);
     }
 
     for version in [Version::V31, Version::V311, Version::V5] {
@@ -66,11 +66,11 @@ fn check(data: &[u8]) {
             Ok(Packet::Publish(it)) if !it.message.name.is_empty() => survives(&it.message, version),
             Ok(Packet::Subscribe(_, requests)) => {
                 for filter in requests.iter().flatten().map(|it| &*it.subscription.filter) {
-                    let mut trie = names::Trie::<_>::default();
+                    let mut trie = names::FilterTrie::<_>::default();
                     trie.update(filter, |it| *it = Some(()));
                     let name = filter.replace(['+', '#'], "x");
                     let mut is_found = false;
-                    trie.select(&name, &mut |()| is_found = true);
+                    trie.for_each_match(&name, &mut |()| is_found = true);
                     assert!(is_found && names::matches(filter, &name));
                 }
             }

@@ -1,7 +1,7 @@
 //! The lines of NATS. A message survives encoding, no header of the broker gets past the check, and the router agrees with plain matching.
 #![no_main]
 
-use subjects::codec::{self, Op, ParseOutcome};
+use subjects::codec::{self, NatsOp, ParseOutcome};
 use subjects::{Message, Peer, Router, headers};
 
 const PAYLOAD_MAX: usize = 1 << 10;
@@ -11,20 +11,20 @@ fn check(mut data: &[u8]) {
 let mut filters = Vec::new();
     loop {
         let (op, len) = match codec::parse(data, PAYLOAD_MAX) {
-            Ok(ParseOutcome::Whole(op, len)) => (op, len),
-            Ok(ParseOutcome::Part(most)) => return assert!(most > data.len()),
+            Ok(ParseOutcome::Complete(op, len)) => (op, len),
+            Ok(ParseOutcome::Incomplete(most)) => return assert!(most > data.len()),
             Err(_) => return,
         };
         data = &data[len..];
         match op {
-            Op::Subscribe { filter, .. } if subjects::is_filter(filter) => {
+            NatsOp::Subscribe { filter, .. } if subjects::is_valid_filter(filter) => {
                 router.insert(filter, None, Peer { node: 1, id: filters.len() as u64 }, ());
                 filters.push(filter);
             }
-            Op::Publish(message) if subjects::is_subject(message.subject) => {
+            NatsOp::Publish(message) if subjects::is_valid_subject(message.subject) => {
                 let matching = filters.iter().filter(|it| subjects::matches(it, message.subject));
-                assert_eq!(router.select(message.subject).plain().count(), matching.count());
-                survives(Message { headers: &headers::checked(message.headers), ..message });
+                assert_eq!(router.select(message.subject).ungrouped().count(), matching.count());
+                survives(Message { headers: &headers::without_reserved(message.headers), ..message });
             }
             _ => {}
         }
@@ -32,10 +32,10 @@ let mut filters = Vec::new();
 }
 
 fn survives(message: Message<'_>) {
-    assert!(headers::all(message.headers).all(|it| headers::is_allowed(it.0)));
+    assert!(headers::entries(message.headers).all(|it| headers::is_allowed(it.0)));
     let mut out = Vec::new();
     codec::put_message(&mut out, Some(b"1"), &message);
-    assert_eq!(codec::parse(&out, usize::MAX), Ok(ParseOutcome::Whole(Op::Deliver(b"1", message), out.len())));
+    assert_eq!(codec::parse(&out, usize::MAX), Ok(ParseOutcome::Complete(NatsOp::Deliver(b"1", message), out.len())));
 }
 
 fn seeds() -> Vec<Vec<u8>> {

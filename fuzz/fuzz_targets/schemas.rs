@@ -2,7 +2,7 @@
 #![no_main]
 
 use registry::{Format, Import};
-use schemas::{Budget, Schema};
+use schemas::{WorkBudget, Schema};
 use walser_fuzz::{number, part, put_part, within};
 
 const FORMATS: [Format; 3] = [Format::Avro, Format::Protobuf, Format::Json];
@@ -24,19 +24,19 @@ fn check(mut data: &[u8]) {
     assert_eq!((stored.text(), stored.identity()), (schema.text(), schema.identity()));
 
     parse(&schema.normalized()).expect("the normalized text parses");
-    if let Ok(breaks) = schema.breaks(&stored, &mut Budget::default()) {
+    if let Ok(breaks) = schema.incompatibilities(&stored, &mut WorkBudget::default()) {
         // A field whose alias names its neighbour is the one thing that Avro cannot read from itself.
         assert!(breaks.iter().all(|it| it.rule == "AMBIGUOUS_FIELD_ALIAS"), "{breaks:?}");
     }
     if let Ok(version) = parse(&version) {
-        _ = schema.breaks(&version, &mut Budget::default());
-        _ = version.breaks(&schema, &mut Budget::default());
+        _ = schema.incompatibilities(&version, &mut WorkBudget::default());
+        _ = version.incompatibilities(&schema, &mut WorkBudget::default());
     }
 
-    if let Ok(row) = within(DECODED_BYTES_MAX, || schema.row(data)) {
+    if let Ok(row) = within(DECODED_BYTES_MAX, || schema.decode_row(data)) {
         assert_eq!(
             row.len(),
-            schema.columns(schema.table_of(data).expect("a row has a table")).len()
+            schema.columns(schema.table_index(data).expect("a row has a table")).len()
         );
     }
 
@@ -78,7 +78,7 @@ fn seeds() -> Vec<Vec<u8>> {
         let schema = Schema::parse(format, text, &imports).expect("the sample is a schema");
         let json = serde_json::from_str(value).expect("the value is JSON");
         let payload = schema.encode(&json, None).expect("the value fits");
-        let other_form = schema.serialized().unwrap_or_else(|| schema.normalized());
+        let other_form = schema.descriptor_base64().unwrap_or_else(|| schema.normalized());
         for (first, rest) in [(text, value.as_bytes()), (text, &payload), (&other_form, &payload)] {
             let mut seed = vec![number];
             [first, import, text].iter().for_each(|it| put_part(&mut seed, it.as_bytes()));

@@ -2,7 +2,7 @@
 #![no_main]
 
 use access::scram::ScramClientFirst;
-use access::{Credential, Hash, Secret};
+use access::{Credential, ScramHash, Secret};
 
 fn check(data: &[u8]) {
     let Some((first, last)) = std::str::from_utf8(data).ok().and_then(|it| it.split_once('\n'))
@@ -11,8 +11,8 @@ fn check(data: &[u8]) {
     };
     let Some(hello) = ScramClientFirst::parse(first) else { return };
     assert_eq!(hello.message(), first);
-    let credential = Credential::new(Hash::Sha256, &Secret::new("unknown"), b"salt", 4096);
-    assert_eq!(hello.verify(Hash::Sha256, &credential, "own", last), None);
+    let credential = Credential::new(ScramHash::Sha256, &Secret::new("unknown"), b"salt", 4096);
+    assert_eq!(hello.verify(ScramHash::Sha256, &credential, "own", last), None);
 }
 
 fn seeds() -> Vec<Vec<u8>> {

@@ -1,15 +1,15 @@
 //! Records, dates and escapes as people type them. Removing white space changes no string of a record.
 #![no_main]
 
-use forms::record::Draft;
+use forms::record::RecordInput;
 use forms::{json, time};
 
 fn check(data: &[u8]) {
-    assert!(json::unescaped(data).is_none_or(|plain| plain.len() <= data.len()));
+    assert!(json::unescape(data).is_none_or(|plain| plain.len() <= data.len()));
     let Ok(text) = std::str::from_utf8(data) else { return };
-    assert!(time::of_query(text).unwrap_or(0) >= 0);
-    let Ok(draft) = serde_json::from_str::<Draft>(text) else { return };
-    let compact: Draft = serde_json::from_str(&json::compact(text)).expect("still a record");
+    assert!(time::parse_query_time(text).unwrap_or(0) >= 0);
+    let Ok(draft) = serde_json::from_str::<RecordInput>(text) else { return };
+    let compact: RecordInput = serde_json::from_str(&json::compact(text)).expect("still a record");
     assert_eq!(compact.headers.iter().count(), draft.headers.iter().count());
     assert_eq!((compact.partition, compact.timestamp), (draft.partition, draft.timestamp));
 }

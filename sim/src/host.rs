@@ -131,7 +131,7 @@ impl Host {
 
     /// Starts the broker, and returns its network.
     pub(crate) fn start(&mut self, shared_volume: Arc<SharedVolume>) -> Result<Arc<SimNet>> {
-        let mounts = Mounts { local: self.disk.of_process(), shared: shared_volume };
+        let mounts = Mounts { local: self.disk.for_new_process(), shared: shared_volume };
         let process = Process::new(self.clock.clone(), Arc::new(mounts))?;
 
         let broker = self.broker.clone();
@@ -176,7 +176,7 @@ impl Host {
 
     /// Crashes the process, and drops the unsynced writes that `loss` names. The process is leaked, because a killed process runs no destructor.
     pub(crate) fn kill(&mut self, loss: CrashLoss) {
-        history::add_to_hash(self.disk.changes());
+        history::add_to_hash(self.disk.change_count());
         self.disk.crash(loss);
         // A crash of the simulated disk forgets its faults, but a full disk has to stay full.
         if self.is_full {
@@ -189,7 +189,7 @@ impl Host {
 
     pub(crate) fn cut_power(&mut self) {
         self.kill(random::pick(&[CrashLoss::Everything, CrashLoss::Random(random::next_u64())]));
-        self.disk.forget_pages();
+        self.disk.drop_page_cache();
     }
 
     /// Replaces the disk of a host that does not run by an empty one.
@@ -234,7 +234,7 @@ async fn serve(env: Env, config: BrokerConfig, state: Arc<BrokerState>) -> Resul
     _ = state.gateway.set(running.gateway().clone());
 
     tokio::select! {
-        failure = running.failed() => {
+        failure = running.wait_for_failure() => {
             // Like the end of a process, this runs no destructors.
             std::mem::forget(running);
             Err(failure)

@@ -29,7 +29,7 @@ pub(crate) struct JournalFile(pub Arc<dyn File>);
 impl File for JournalFile {
     fn sync_data(&self) -> io::Result<()> {
         if IS_SLOW.load(Ordering::Relaxed) {
-            env::thread::rest(SYNC_TIME);
+            env::thread::pause(SYNC_TIME);
         }
         self.0.sync_data()
     }

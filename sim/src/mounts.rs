@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use env::disk::{DirEntry, Disk, File, Lock, OpenMode, Space};
+use env::disk::{DirEntry, Disk, DiskSpace, File, Lock, OpenMode};
 use env::sim::SimDisk;
 
 use crate::history;
@@ -60,8 +60,8 @@ impl Disk for Mounts {
         self.disk_for(path)?.sync_all(path)
     }
 
-    fn watch(&self, path: &Path) -> io::Result<()> {
-        self.disk_for(path)?.watch(path)
+    fn watch_write_errors(&self, path: &Path) -> io::Result<()> {
+        self.disk_for(path)?.watch_write_errors(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -94,11 +94,11 @@ impl Disk for Mounts {
         self.disk_for(path)?.lock(path)
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         self.disk_for(path)?.space(path)
     }
 
-    fn handles_max(&self) -> usize {
-        self.local.handles_max()
+    fn open_files_max(&self) -> usize {
+        self.local.open_files_max()
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn check_in_sync(world: &World) -> Result<()> {
         let cluster_size =
             world.hosts.keys().filter(|other| Site::of(**other) == Site::of(*node)).count();
         let alive = image.brokers().filter(|broker| !broker.fenced).count();
-        let voters = gateway.remote().node().quorum_status().voters.len();
+        let voters = gateway.internal_client().node().quorum_status().voters.len();
         ensure!(
             alive == cluster_size && voters >= 3,
             "node {node} sees {alive} live nodes and {voters} voters"
@@ -63,10 +63,10 @@ pub(crate) fn is_awaited_after_crash(world: &World, node: usize) -> bool {
         let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
         partitions.any(|partition| {
             let offline_replicas =
-                Vec::from_iter(partition.complete().filter(|id| !image.is_alive(*id)));
+                Vec::from_iter(partition.isr_and_elr().filter(|id| !image.is_alive(*id)));
             partition.leader.is_none()
-                && partition.safety.awaits_longest
-                && partition.complete().count() == 2
+                && partition.safety.needs_log_comparison
+                && partition.isr_and_elr().count() == 2
                 && offline_replicas.iter().map(|id| usize::try_from(id.0)).eq([Ok(node)])
         })
     })
@@ -81,8 +81,13 @@ pub(crate) fn check_equal(world: &World) -> Result<()> {
         let gateway = host.gateway().context("a node is not ready")?;
         let _entered = host.process.as_ref().map(|process| process.runtime.enter());
 
-        for partition in
-            gateway.remote().replicas.topics.topics().iter().flat_map(|topic| topic.partitions())
+        for partition in gateway
+            .internal_client()
+            .replicas
+            .topics
+            .topics()
+            .iter()
+            .flat_map(|topic| topic.local_partitions())
         {
             let name = format!("{}-{}", partition.id().topic, partition.id().index);
             let replica = ReplicaContents::read(*node, &partition)
@@ -154,7 +159,7 @@ impl ReplicaContents {
             node,
             offsets,
             is_compacted: partition.config().cleanup.compact,
-            last_stable_offset: partition.last_stable(),
+            last_stable_offset: partition.last_stable_offset(),
             record_hashes: records,
             latest_offset_by_key,
         })

@@ -20,7 +20,7 @@ use super::schedule::Schedule;
 use super::{Context, Load};
 use crate::cursor::Cursor;
 use crate::frames::Frame;
-use crate::topics::{Control, check_error_code, encode};
+use crate::topics::{BlockingClient, check_error_code, encode};
 use crate::workload::{Arrivals, Workload};
 use crate::{BenchError, clock};
 
@@ -67,7 +67,7 @@ struct Member {
 }
 
 /// Asks for a coordinator until there is one. A broker may first have to create the offsets topic.
-pub(super) fn wait_for_coordinator(control: &mut Control) -> Result<(), BenchError> {
+pub(super) fn wait_for_coordinator(control: &mut BlockingClient) -> Result<(), BenchError> {
     let request = FindCoordinatorRequest { key: "bench-0".into(), ..Default::default() };
     let mut code = 0;
     for _ in 0..ATTEMPTS {
@@ -194,7 +194,7 @@ impl Groups {
         };
 
         if let Some(state) = self.members.get_mut(member) {
-            state.id = response.member_id.detach();
+            state.id = response.member_id.deep_copy();
             state.generation = response.generation_id;
             state.heartbeat = Some(encode_frame(&heartbeat, HEARTBEAT_VERSION)?);
             state.commit = Some(encode_frame(&commit, OFFSET_COMMIT_VERSION)?);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::histogram::Histogram;
-use crate::{Answered, clock};
+use crate::{AckedBatch, clock};
 
 /// The counters of a run. Totals cover the measured time; errors and acknowledged records cover the
 /// whole run.
@@ -27,7 +27,7 @@ pub(super) struct RunStats {
     pub(super) errors: BTreeMap<i16, u64>,
     /// The acknowledged records per partition.
     pub(super) acked_records: Vec<u64>,
-    pub(super) acked_batches: Vec<Answered>,
+    pub(super) acked_batches: Vec<AckedBatch>,
 }
 
 impl RunStats {
@@ -87,7 +87,7 @@ impl RunStats {
         if self.second_of(intended_at).is_some() {
             let sent_us = clock::to_wall_us(intended_at);
             let answered_us = clock::to_wall_us(now);
-            self.acked_batches.push(Answered { partition, offset, sent_us, answered_us });
+            self.acked_batches.push(AckedBatch { partition, offset, sent_us, answered_us });
         }
     }
 

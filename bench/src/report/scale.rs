@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use metadata::balance::{DiskUse, Situation, Tolerance, Usage, plan};
+use metadata::balance::{BalancerInput, DiskReport, DiskUsage, Tolerance, plan};
 use metadata::{
-    Defaults, Directory, Image, MetadataRecord, NewTopic, NodeId, Operation, Placement, Service,
-    Steer, decide,
+    ControllerDefaults, Directory, Image, MetadataRecord, NewTopic, NodeId, Operation, Placement,
+    PlacementCommand, ServiceState, decide,
 };
 use uuid::Uuid;
 
@@ -31,18 +31,18 @@ fn node_uuid(node: i32) -> Uuid {
 fn registration(node: i32) -> Operation {
     Operation::RegisterBroker {
         node: NodeId(node),
-        previous: None,
+        previous_epoch: None,
         incarnation: node_uuid(node),
         endpoints: Vec::new(),
         rack: Some(format!("rack-{}", node % RACKS)),
         directories: vec![Directory { id: node_uuid(node), path: "/data".to_owned() }],
-        replaced: Vec::new(),
+        replaced_directories: Vec::new(),
         fenced: false,
     }
 }
 
 fn decide_records(image: &Image, operation: &Operation) -> Vec<MetadataRecord> {
-    decide(image, operation, &Defaults::default(), &*env::Env::system().random).0
+    decide(image, operation, &ControllerDefaults::default(), &*env::Env::system().random).0
 }
 
 fn apply_operation(image: &Image, operation: &Operation) -> Image {
@@ -87,7 +87,7 @@ fn build_large_cluster() -> Image {
             placement: Placement::Spread { partitions: PARTITIONS, replication_factor: 3 },
             configs: BTreeMap::new(),
             internal: false,
-            fixed_factor: false,
+            has_fixed_replication_factor: false,
         };
         let topics = (first..first + 100).map(topic).collect();
         image = apply_operation(&image, &Operation::CreateTopics { topics, directories: None });
@@ -96,10 +96,10 @@ fn build_large_cluster() -> Image {
 }
 
 /// Invents each node's disk usage for the balancer: half-full disks, and partitions of 1 MiB to 4 GiB, by topic.
-fn synthetic_disk_usage(image: &Image) -> BTreeMap<NodeId, Usage> {
-    let empty = |node: NodeId| Usage {
-        disks: vec![DiskUse { id: node_uuid(node.0), total: DISK_BYTES, free: DISK_BYTES / 2 }],
-        sizes: Vec::new(),
+fn synthetic_disk_usage(image: &Image) -> BTreeMap<NodeId, DiskReport> {
+    let empty = |node: NodeId| DiskReport {
+        disks: vec![DiskUsage { id: node_uuid(node.0), total: DISK_BYTES, free: DISK_BYTES / 2 }],
+        replica_sizes: Vec::new(),
     };
     let mut usage_by_node =
         BTreeMap::from_iter(image.brokers().map(|broker| (broker.id, empty(broker.id))));
@@ -108,7 +108,7 @@ fn synthetic_disk_usage(image: &Image) -> BTreeMap<NodeId, Usage> {
             for node in partition.replicas.iter() {
                 usage_by_node.entry(*node).and_modify(|node_usage| {
                     node_usage
-                        .sizes
+                        .replica_sizes
                         .push((topic.id, vec![(partition_index, 1 << (20 + topic_index % 13))]));
                 });
             }
@@ -146,12 +146,20 @@ pub(crate) fn run() -> Result<()> {
     )?;
     print_timed_row(
         "drain one node",
-        || decide_records(&image, &Operation::Steer(Steer::Serve(NodeId(1), Service::Drained))),
+        || {
+            decide_records(
+                &image,
+                &Operation::ManagePlacement(PlacementCommand::SetServiceState(
+                    NodeId(1),
+                    ServiceState::Drained,
+                )),
+            )
+        },
         describe_records,
     )?;
     print_timed_row(
         "look for due elections and moves",
-        || decide_records(&image, &Operation::Tend),
+        || decide_records(&image, &Operation::Reconcile),
         describe_records,
     )?;
     print_timed_row(
@@ -170,12 +178,12 @@ pub(crate) fn run() -> Result<()> {
     let with_new_node = apply_operation(&image, &registration(NODES + 1));
     let usage = synthetic_disk_usage(&with_new_node);
     let dead = BTreeSet::new();
-    let situation = Situation {
-        usage: &usage,
-        dead: &dead,
+    let situation = BalancerInput {
+        disk_reports: &usage,
+        dead_nodes: &dead,
         full_percent: 85,
-        sheds: true,
-        evening: Some(Tolerance::TIGHT),
+        relieves_full_disks: true,
+        tolerance: Some(Tolerance::TIGHT),
     };
 
     for (name, moves_max) in [

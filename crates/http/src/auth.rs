@@ -2,13 +2,13 @@
 //!
 //! Checking a password takes a millisecond, so a success is cached under a keyed hash of its secret and the peer's address. It ends as soon as the user is deleted or gets another password.
 
-use broker::security::Guard;
+use broker::security::SecurityGuard;
 use std::collections::HashMap;
 
 use axum::http::HeaderMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use broker::security::{Caller, Entrance, TurnedAway};
+use broker::security::{Caller, Entrance, LoginError};
 use env::Env;
 use env::clock::Deadline;
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use ring::hmac;
 
 use crate::error::{Code, Error, Result};
 use crate::limits::{LOGIN_LIFETIME, LOGINS_MAX};
-use crate::response::header;
+use crate::response::header_text;
 
 /// The successful authentications that this node remembers.
 pub(crate) struct AuthCache {
@@ -58,8 +58,7 @@ impl AuthCache {
     }
 
     /// Caches a successful authentication for `LOGIN_LIFETIME`. At the per-user limit, it first evicts that user's oldest entry, and at the total limit the oldest of all.
-    #[deprecated = "RN:pub:650341:remember:insert"]
-    pub fn remember(&self, secret: Secret<'_>, peer: Peer, caller: &Caller) {
+    pub fn insert(&self, secret: Secret<'_>, peer: Peer, caller: &Caller) {
         let key = self.cache_key(secret, peer);
         let (total_max, per_user_max) = LOGINS_MAX;
         let mut entries = self.entries.lock();
@@ -76,8 +75,7 @@ impl AuthCache {
         entries.insert(key, (caller.clone(), Deadline::after(LOGIN_LIFETIME)));
     }
 
-    #[deprecated = "RN:pub:4439559:forget:remove"]
-    pub fn forget(&self, secret: Secret<'_>, peer: Peer) {
+    pub fn remove(&self, secret: Secret<'_>, peer: Peer) {
         self.entries.lock().remove(&self.cache_key(secret, peer));
     }
 }
@@ -97,22 +95,22 @@ pub(crate) fn session_cookie(headers: &HeaderMap, peer: Peer) -> Option<Secret<'
         .map(Secret::Cookie)
 }
 
-impl From<TurnedAway> for Error {
+impl From<LoginError> for Error {
     /// Maps a failed authentication to a 401. The message has details only if the connection or the mechanism is too weak, and none for wrong credentials.
-    fn from(error: TurnedAway) -> Error {
+    fn from(error: LoginError) -> Error {
         match error {
-            TurnedAway::TooWeak(requirement) => Code::LoginFailed.says(requirement),
-            TurnedAway::Failed(_) => wrong_credentials(),
+            LoginError::TooWeak(requirement) => Code::LoginFailed.with_message(requirement),
+            LoginError::Failed(_) => wrong_credentials(),
         }
     }
 }
 
 pub(crate) fn authentication_ended() -> Error {
-    Code::LoginFailed.says("The authentication has ended.")
+    Code::LoginFailed.with_message("The authentication has ended.")
 }
 
 fn wrong_credentials() -> Error {
-    Code::LoginFailed.says("The user name, the password or the token is wrong.")
+    Code::LoginFailed.with_message("The user name, the password or the token is wrong.")
 }
 
 /// The other end of a connection.
@@ -130,13 +128,13 @@ impl AuthCache {
     #[env::boxed]
     pub(crate) async fn authenticate(
         &self,
-        authenticator: &Guard,
+        authenticator: &SecurityGuard,
         headers: &HeaderMap,
         peer: Peer,
     ) -> Result<Caller> {
         // Even a cached result needs the client certificate that the listener may require.
-        authenticator.check_entrance(peer.connection).map_err(TurnedAway::from)?;
-        let authorization = header(headers, "authorization");
+        authenticator.check_client_certificate(peer.connection).map_err(LoginError::from)?;
+        let authorization = header_text(headers, "authorization");
         // The cookie comes first: a proxy in front of the console may send credentials of its own.
         let secrets = session_cookie(headers, peer)
             .into_iter()
@@ -144,13 +142,15 @@ impl AuthCache {
 
         if let Some(caller) = secrets
             .filter_map(|secret| self.get(secret, peer))
-            .find(|caller| authenticator.is_current(caller))
+            .find(|caller| authenticator.is_login_current(caller))
         {
             return Ok(caller);
         }
 
-        let credentials_required =
-            || Code::LoginRequired.says("Sign in, or send a user and password or a bearer token.");
+        let credentials_required = || {
+            Code::LoginRequired
+                .with_message("Sign in, or send a user and password or a bearer token.")
+        };
         let authorization = authorization.ok_or_else(credentials_required)?;
         let (scheme, secret) = authorization.split_once(' ').ok_or_else(credentials_required)?;
         let outcome = match scheme.to_ascii_lowercase().as_str() {
@@ -168,7 +168,7 @@ impl AuthCache {
         };
 
         let caller = outcome?;
-        self.remember(Secret::Authorization(authorization), peer, &caller);
+        self.insert(Secret::Authorization(authorization), peer, &caller);
         Ok(caller)
     }
 }

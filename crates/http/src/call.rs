@@ -10,13 +10,13 @@ use axum::response::Response;
 use broker::TopicImage;
 use broker::access::{Action, Resource};
 use broker::config::HttpConfig;
-use forms::record::Draft;
+use forms::record::RecordInput;
 use futures_util::future::BoxFuture;
 use gateway::{Agent, Gateway};
 use listeners::Tasks;
 use tokio::sync::Semaphore;
 
-use crate::api::encoding::Choices;
+use crate::api::encoding::KeyValueSchemas;
 use crate::auth::{AuthCache, Peer};
 use crate::error::{Error, Result, internal, invalid, no_such};
 use crate::fair_semaphore::FairSemaphore;
@@ -28,22 +28,20 @@ pub(crate) const CLIENT_ID: &str = "http";
 /// The schema registry, as the API uses it.
 pub trait SchemaRegistry: Sync {
     /// The function that formats errors for the registry's clients, if `path` belongs to the registry.
-    #[deprecated = "RN:pub:6545150:failure_for:error_formatter"]
-    fn failure_for(&self, path: &str) -> Option<fn(Error) -> Response>;
+    fn error_formatter(&self, path: &str) -> Option<fn(Error) -> Response>;
     /// Reads records by their schemas, with the permissions of a caller.
     fn decoder(&self, agent: &Agent) -> Box<dyn Decoder>;
     /// Turns the JSON keys and values of new records into payloads of a schema.
     fn encode<'a>(
         &self,
         call: &'a Call,
-        drafts: Vec<Draft>,
-        choices: Choices,
-    ) -> BoxFuture<'a, Result<Vec<Draft>>>;
+        drafts: Vec<RecordInput>,
+        choices: KeyValueSchemas,
+    ) -> BoxFuture<'a, Result<Vec<RecordInput>>>;
 }
 
 /// What all requests share.
-#[deprecated = "RN:pub:6605459:App:AppState"]
-pub struct App {
+pub struct AppState {
     /// The gateway to the cluster.
     pub gateway: Arc<Gateway>,
     pub(crate) config: HttpConfig,
@@ -52,7 +50,7 @@ pub struct App {
     pub(crate) body_memory: FairSemaphore,
     pub(crate) change_permits: FairSemaphore,
     pub(crate) search_permits: FairSemaphore,
-    pub(crate) stream_permits: broker::security::Pool,
+    pub(crate) stream_permits: broker::security::ResourcePool,
     /// The process's limit on open files.
     pub open_files_max: usize,
     pub(crate) registry: Option<&'static dyn SchemaRegistry>,
@@ -67,10 +65,9 @@ pub struct App {
     pub(crate) tasks: Tasks,
 }
 
-impl App {
+impl AppState {
     /// Runs CPU-heavy work on a blocking thread, so that it does not hold up connections. Waits if all workers are busy.
-    #[deprecated = "RN:pub:7875310:work:run_blocking"]
-    pub async fn work<T: Send + 'static>(
+    pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
@@ -87,7 +84,7 @@ impl App {
 /// One request.
 pub struct Call {
     /// What all requests share.
-    pub app: Arc<App>,
+    pub app: Arc<AppState>,
     /// The request line and the headers.
     pub head: Parts,
     pub(crate) peer: Peer,
@@ -116,19 +113,19 @@ impl Call {
     }
 
     /// The value of the path parameter `name`. Empty if the route has no such parameter.
-    #[deprecated = "RN:pub:8996006:name:path_param"]
-    pub fn name(&self, name: &str) -> &str {
+    pub fn path_param(&self, name: &str) -> &str {
         self.path_params.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
 
     pub(crate) fn integer_path_param<T: FromStr>(&self, part: &str) -> Result<T> {
-        self.name(part).parse().map_err(|_| invalid(format!("The {part} must be a whole number.")))
+        self.path_param(part)
+            .parse()
+            .map_err(|_| invalid(format!("The {part} must be a whole number.")))
     }
 
     /// The topic in the path.
-    #[deprecated = "RN:pub:9200100:topic:path_topic"]
-    pub fn topic(&self) -> Result<Arc<TopicImage>> {
-        self.find_topic(self.name("topic"))
+    pub fn path_topic(&self) -> Result<Arc<TopicImage>> {
+        self.find_topic(self.path_param("topic"))
     }
 
     pub(crate) fn find_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
@@ -141,12 +138,11 @@ impl Call {
     }
 
     /// Whether the caller has the permission. For lists, which leave out the rest silently.
-    #[deprecated = "RN:pub:4824241:may:is_allowed"]
-    pub fn may(&self, action: Action, resource: Resource<'_>) -> bool {
-        self.agent.may(action, resource)
+    pub fn is_allowed(&self, action: Action, resource: Resource<'_>) -> bool {
+        self.agent.is_allowed(action, resource)
     }
 
     pub(crate) fn can_describe_topic(&self, name: &str) -> bool {
-        self.may(Action::Describe, Resource::topic(name))
+        self.is_allowed(Action::Describe, Resource::topic(name))
     }
 }

@@ -7,16 +7,15 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
-use crate::call::App;
+use crate::call::AppState;
 use crate::error::Code;
-use crate::response::{header, set, typed};
+use crate::response::{header_text, response_with_type, set_header};
 
 /// A file in `http.console.dir` may include its source map.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A file that the binary carries.
-#[deprecated = "RN:pub:4685698:File:StaticFile"]
-pub struct File {
+pub struct StaticFile {
     name: &'static str,
     media_type: &'static str,
     content: &'static [u8],
@@ -24,7 +23,7 @@ pub struct File {
 
 macro_rules! embed {
     ($name:literal, $media:literal) => {
-        File {
+        StaticFile {
             name: $name,
             media_type: $media,
             content: include_bytes!(concat!("../console/dist/", $name)),
@@ -32,7 +31,7 @@ macro_rules! embed {
     };
 }
 
-pub(crate) static FILES: [File; 4] = [
+pub(crate) static FILES: [StaticFile; 4] = [
     embed!("index.html", "text/html; charset=utf-8"),
     embed!("app.js", "text/javascript; charset=utf-8"),
     embed!("app.css", "text/css; charset=utf-8"),
@@ -40,15 +39,15 @@ pub(crate) static FILES: [File; 4] = [
 ];
 
 /// The web components for the pages of applications.
-pub static WIDGET: File = embed!("widget.js", "text/javascript; charset=utf-8");
+pub static WIDGET: StaticFile = embed!("widget.js", "text/javascript; charset=utf-8");
 
-impl File {
+impl StaticFile {
     pub(crate) fn path(&self) -> &'static str {
         self.name.trim_end_matches("index.html")
     }
 
     /// Responds with this file: the embedded one, or that in `http.console.dir` if that is set. Responds with 304 if the client's ETag matches.
-    pub fn serve(&self, app: &App, headers: &HeaderMap) -> Response {
+    pub fn serve(&self, app: &AppState, headers: &HeaderMap) -> Response {
         let read =
             |dir| app.gateway.env().disk.read(&Path::new(dir).join(self.name), FILE_BYTES_MAX);
         let content = match app.config.console_dir.as_ref().map(read) {
@@ -56,7 +55,7 @@ impl File {
             Some(Ok(content)) => content.into(),
             Some(Err(error)) => {
                 return Code::NotFound
-                    .says(format!("{} in http.console.dir: {error}", self.name))
+                    .with_message(format!("{} in http.console.dir: {error}", self.name))
                     .respond();
             }
         };
@@ -64,13 +63,13 @@ impl File {
         let mut hash = DefaultHasher::new();
         hash.write(&content);
         let etag = format!("\"{:x}\"", hash.finish());
-        let mut response = match header(headers, "if-none-match") {
+        let mut response = match header_text(headers, "if-none-match") {
             Some(client_etags) if client_etags.contains(&etag) => {
                 StatusCode::NOT_MODIFIED.into_response()
             }
-            _ => typed(self.media_type, content.into()),
+            _ => response_with_type(self.media_type, content.into()),
         };
-        set(&mut response, "etag", &etag);
+        set_header(&mut response, "etag", &etag);
         response
     }
 }

@@ -19,7 +19,11 @@ pub(crate) struct CountedBody {
 
 impl CountedBody {
     pub fn new(body: Body, budget: &Budget) -> CountedBody {
-        CountedBody { body, unsent: Bytes::new(), reservation: budget.deliveries().room() }
+        CountedBody {
+            body,
+            unsent: Bytes::new(),
+            reservation: budget.deliveries().new_reservation(),
+        }
     }
 }
 
@@ -36,7 +40,7 @@ impl hyper::body::Body for CountedBody {
         if unsent.is_empty() {
             // An empty slice would still keep the frame's memory alive.
             *unsent = Bytes::new();
-            reservation.count(0);
+            reservation.force_resize(0);
             match ready!(Pin::new(body).poll_frame(context)) {
                 Some(Ok(frame))
                     if frame.data_ref().is_some_and(|data| data.len() > CHUNK_BYTES) =>
@@ -45,7 +49,7 @@ impl hyper::body::Body for CountedBody {
                 }
                 other => return Poll::Ready(other),
             }
-            reservation.count(unsent.len());
+            reservation.force_resize(unsent.len());
         }
         Poll::Ready(Some(Ok(Frame::data(unsent.split_to(unsent.len().min(CHUNK_BYTES))))))
     }

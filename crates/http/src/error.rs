@@ -56,10 +56,9 @@ pub(crate) struct Failure {
 
 impl Code {
     /// Builds an error with this code. Logs and counts it as a rejected request if a limit caused it.
-    #[deprecated = "RN:pub:1851127:says:with_message"]
-    pub fn says(self, message: impl Display) -> Error {
+    pub fn with_message(self, message: impl Display) -> Error {
         if matches!(self, Code::TooLarge | Code::Busy) {
-            broker::refusals::note("http", &message);
+            broker::refusals::record_limit_hit("http", &message);
         }
         Error { code: self, message: message.to_string(), field: None }
     }
@@ -95,17 +94,17 @@ impl Error {
 
 /// The error for a malformed request.
 pub fn invalid(message: impl Display) -> Error {
-    Code::Invalid.says(message)
+    Code::Invalid.with_message(message)
 }
 
 /// The error for a failure of the broker.
 pub fn internal(cause: impl Display) -> Error {
-    Code::Internal.says(format!("The broker failed: {cause}"))
+    Code::Internal.with_message(format!("The broker failed: {cause}"))
 }
 
 /// The error for something that does not exist, such as a topic.
 pub fn no_such(kind: &str, name: impl Display) -> Error {
-    Code::NotFound.says(format!("There is no {kind} '{name}'."))
+    Code::NotFound.with_message(format!("There is no {kind} '{name}'."))
 }
 
 impl From<gateway::Error> for Error {
@@ -123,6 +122,6 @@ impl From<gateway::Error> for Error {
             Kind::Unsupported | Kind::Failed => Code::Internal,
             Kind::Unavailable | Kind::TimedOut => Code::Unavailable,
         };
-        code.says(message)
+        code.with_message(message)
     }
 }

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Code, Result, invalid};
 use crate::operation::Operation;
-use crate::response::{JSON, header, json};
+use crate::response::{JSON, header_text, json};
 
 /// What a handler takes.
 pub trait Input: Sized + Send + 'static {
@@ -45,15 +45,14 @@ impl Input for () {
 }
 
 /// Reads the parameters in the URL.
-#[deprecated = "RN:pub:5770242:query:parse_query"]
-pub fn query<T: DeserializeOwned>(head: &Parts) -> Result<T> {
+pub fn parse_query<T: DeserializeOwned>(head: &Parts) -> Result<T> {
     let parsed = axum::extract::Query::try_from_uri(&head.uri);
     parsed.map(|query| query.0).map_err(|error| invalid(error.body_text()))
 }
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Query<T> {
     fn read(head: &Parts, _: Bytes) -> Result<Self> {
-        query(head).map(Query)
+        parse_query(head).map(Query)
     }
 
     fn describe(operation: &mut Operation<'_>) {
@@ -79,7 +78,7 @@ where
     T: DeserializeOwned + JsonSchema + Send + 'static,
 {
     fn read(head: &Parts, body: Bytes) -> Result<Self> {
-        Ok((Query(query(head)?), Json::from_body(head, &body)?))
+        Ok((Query(parse_query(head)?), Json::from_body(head, &body)?))
     }
 
     fn describe(operation: &mut Operation<'_>) {
@@ -91,10 +90,10 @@ where
 impl<T: DeserializeOwned> Json<T> {
     /// Parses a request body, which has to be a JSON object with the content type `application/json`.
     fn from_body(head: &Parts, body: &[u8]) -> Result<Self> {
-        let media_type = header(&head.headers, "content-type")
+        let media_type = header_text(&head.headers, "content-type")
             .and_then(|content_type| content_type.split(';').next());
         if !media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON)) {
-            return Err(Code::UnsupportedType.says(
+            return Err(Code::UnsupportedType.with_message(
                 "Send the body with 'Content-Type: application/json', as 'curl --json' does.",
             ));
         }

@@ -5,13 +5,13 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use broker::security::{Pool, Portion};
+use broker::security::{PoolReservation, ResourcePool};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// A limited resource that requests wait for.
 pub(crate) struct FairSemaphore {
     total: Arc<Semaphore>,
-    per_user: Pool,
+    per_user: ResourcePool,
     /// The amount from which the per-user limits are computed.
     per_user_base: usize,
     released: Arc<Notify>,
@@ -20,14 +20,14 @@ pub(crate) struct FairSemaphore {
 /// A reserved amount of the resource, which is returned on drop.
 pub(crate) struct FairPermit {
     permit: Option<OwnedSemaphorePermit>,
-    user_portion: Option<(Portion, Arc<Notify>)>,
+    user_portion: Option<(PoolReservation, Arc<Notify>)>,
 }
 
 impl FairSemaphore {
     /// A semaphore with the amount `total`, of which one request takes at most `largest_request`. No user gets so much that such a request of another would not fit.
     pub fn new(total: usize, largest_request: usize) -> FairSemaphore {
         let semaphore = Semaphore::new(total).into();
-        let per_user = Pool::default();
+        let per_user = ResourcePool::default();
         let released = Arc::default();
         FairSemaphore {
             total: semaphore,
@@ -38,8 +38,7 @@ impl FairSemaphore {
     }
 
     /// Waits until `amount` is available, both within the user's limit and in total, and reserves it. Without a user, only the total applies. Safe to cancel.
-    #[deprecated = "RN:pub:1192831:take:acquire"]
-    pub async fn take(&self, user: Option<&Arc<str>>, amount: u32) -> FairPermit {
+    pub async fn acquire(&self, user: Option<&Arc<str>>, amount: u32) -> FairPermit {
         let mut acquired = FairPermit { permit: None, user_portion: None };
         while let Some(user) = user
             && acquired.user_portion.is_none()
@@ -85,10 +84,10 @@ mod tests {
         let greedy = "greedy".into();
         let other = "other".into();
         let mut held =
-            Vec::from_iter((0..8).map_while(|_| slots.take(Some(&greedy), 1).now_or_never()));
-        let mut waiting = Box::pin(slots.take(Some(&greedy), 1));
+            Vec::from_iter((0..8).map_while(|_| slots.acquire(Some(&greedy), 1).now_or_never()));
+        let mut waiting = Box::pin(slots.acquire(Some(&greedy), 1));
         assert!(held.len() == 7 && (&mut waiting).now_or_never().is_none());
-        assert!(slots.take(Some(&other), 1).now_or_never().is_some());
+        assert!(slots.acquire(Some(&other), 1).now_or_never().is_some());
         held.pop();
         assert!(waiting.now_or_never().is_some());
     }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::error::Failure;
 use crate::operation::{Operation, schema_settings};
 use crate::response::JSON;
-use crate::routes::{Need, Route, Routes};
+use crate::routes::{RequiredAccess, Route, Routes};
 use crate::table;
 
 /// Builds the OpenAPI document for the common routes and `additional_routes`.
@@ -56,9 +56,9 @@ impl Operation<'_> {
                 .push(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
         }
 
-        self.value = json!({ "operationId": route.id, "summary": route.summary, "description": format!("Needs {}.", route.need) });
+        self.value = json!({ "operationId": route.id, "summary": route.summary, "description": format!("Needs {}.", route.access) });
         (route.describe)(&mut self);
-        if route.appends {
+        if route.takes_idempotency_key {
             self.parameters.push(json!({
                 "name": "Idempotency-Key",
                 "in": "header",
@@ -68,19 +68,21 @@ impl Operation<'_> {
             }));
         }
 
-        if let Some(media_type) = route.media {
+        if let Some(media_type) = route.media_type {
             self.value["responses"]["200"] =
                 json!({ "description": "Done.", "content": { media_type: {} } });
         }
 
-        match route.need {
-            Need::Nothing | Need::Link => self.value["security"] = json!([]),
-            Need::Token(_) => self.value["security"] = json!([{ "bearer": [] }]),
+        match route.access {
+            RequiredAccess::Public | RequiredAccess::EmailLink => {
+                self.value["security"] = json!([])
+            }
+            RequiredAccess::EndUserToken(_) => self.value["security"] = json!([{ "bearer": [] }]),
             _ => {}
         }
 
-        self.value["responses"]["default"] = match route.need {
-            Need::Link => {
+        self.value["responses"]["default"] = match route.access {
+            RequiredAccess::EmailLink => {
                 json!({ "description": "An error, as an HTML page.", "content": { "text/html": {}, "application/json": {} } })
             }
             _ => json!({ "$ref": "#/components/responses/Failure" }),

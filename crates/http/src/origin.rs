@@ -5,10 +5,10 @@
 use std::net::IpAddr;
 
 use axum::http::HeaderMap;
-use broker::security::Guard;
+use broker::security::SecurityGuard;
 
 use crate::error::{Code, Result};
-use crate::response::header;
+use crate::response::header_text;
 
 /// Whether the broker requires its clients to authenticate.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,14 +18,14 @@ pub(crate) enum Authentication {
 }
 
 impl Authentication {
-    pub fn of(authenticator: &Guard) -> Authentication {
+    pub fn of(authenticator: &SecurityGuard) -> Authentication {
         if authenticator.is_open() { Authentication::Off } else { Authentication::Required }
     }
 }
 
 /// The request's origin, if `http.allowed.origins` has it.
 pub(crate) fn allowed_origin<'a>(headers: &HeaderMap, allowed: &'a [String]) -> Option<&'a str> {
-    let origin = header(headers, "origin")?;
+    let origin = header_text(headers, "origin")?;
     allowed.iter().map(String::as_str).find(|entry| *entry == origin)
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn check_origin(
     allowed: &[String],
     authentication: Authentication,
 ) -> Result<()> {
-    let host = header(headers, "host").unwrap_or("localhost").to_ascii_lowercase();
+    let host = header_text(headers, "host").unwrap_or("localhost").to_ascii_lowercase();
     let host_name = without_port(&host);
     let is_known_host = host_name == "localhost"
         || host_name.parse::<IpAddr>().is_ok()
@@ -53,23 +53,25 @@ pub(crate) fn check_origin(
             .any(|authority| without_port(authority) == host_name);
 
     if authentication == Authentication::Off && !is_known_host {
-        return Err(Code::ForeignOrigin.says(format!(
+        return Err(Code::ForeignOrigin.with_message(format!(
             "A broker without authentication answers only to localhost and IP addresses. Add http://{host} to http.allowed.origins."
         )));
     }
 
-    let is_same_origin = match (header(headers, "sec-fetch-site"), header(headers, "origin")) {
-        (Some(site), _) => site == "same-origin" || site == "none",
-        (None, Some(origin)) => authority(origin) == Some(&host),
-        // A client that is no browser sends neither header.
-        (None, None) => true,
-    };
+    let is_same_origin =
+        match (header_text(headers, "sec-fetch-site"), header_text(headers, "origin")) {
+            (Some(site), _) => site == "same-origin" || site == "none",
+            (None, Some(origin)) => authority(origin) == Some(&host),
+            // A client that is no browser sends neither header.
+            (None, None) => true,
+        };
     if is_same_origin || allowed_origin(headers, allowed).is_some() {
         return Ok(());
     }
 
-    Err(Code::ForeignOrigin
-        .says("The request comes from another web page. Add its origin to http.allowed.origins."))
+    Err(Code::ForeignOrigin.with_message(
+        "The request comes from another web page. Add its origin to http.allowed.origins.",
+    ))
 }
 
 fn authority(origin: &str) -> Option<&str> {

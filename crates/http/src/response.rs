@@ -15,7 +15,7 @@ pub const BINARY: &str = "application/octet-stream";
 pub fn json_text(value: &impl Serialize) -> String {
     // Only maps whose keys are not text fail, and the API has none.
     let text = serde_json::to_string(value).unwrap_or_default();
-    match forms::text::harmless_lines(&text) {
+    match forms::text::escape_controls_multiline(&text) {
         std::borrow::Cow::Owned(escaped) => escaped,
         std::borrow::Cow::Borrowed(_) => text,
     }
@@ -25,29 +25,26 @@ pub fn json_text(value: &impl Serialize) -> String {
 pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let mut body = json_text(value).into_bytes();
     body.push(b'\n');
-    let mut response = typed(JSON, body.into());
+    let mut response = response_with_type(JSON, body.into());
     *response.status_mut() = status;
     response
 }
 
 /// A response with a body of this media type.
-#[deprecated = "RN:pub:7888149:typed:response_with_type"]
-pub fn typed(media_type: &'static str, body: Body) -> Response {
+pub fn response_with_type(media_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
-    set(&mut response, "content-type", media_type);
+    set_header(&mut response, "content-type", media_type);
     response
 }
 
 /// Sets a header, unless `value` is no valid header value.
-#[deprecated = "RN:pub:1569052:set:set_header"]
-pub fn set(response: &mut Response, name: &'static str, value: &str) {
+pub fn set_header(response: &mut Response, name: &'static str, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         response.headers_mut().insert(name, value);
     }
 }
 
 /// A header's value. One that is not ASCII reads as empty, so that it does not pass as absent.
-#[deprecated = "RN:pub:3644209:header:header_text"]
-pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }

@@ -12,7 +12,7 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodFilter, get, on};
 use broker::access::Resource;
-use broker::security::TurnedAway;
+use broker::security::LoginError;
 use bytes::Bytes;
 use env::clock::timeout;
 use gateway::Agent;
@@ -21,13 +21,13 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::oneshot;
 
 use crate::auth::{self, Peer};
-use crate::call::{App, CLIENT_ID, Call};
+use crate::call::{AppState, CLIENT_ID, Call};
 use crate::error::{Code, Error, Result, internal, invalid};
 use crate::fair_semaphore::FairPermit;
 use crate::limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, HANDLER_WAIT, RECEIVE_WAIT};
 use crate::origin::Authentication;
-use crate::response::{header, set};
-use crate::routes::{Additions, Need, Route};
+use crate::response::{header_text, set_header};
+use crate::routes::{Additions, RequiredAccess, Route};
 use crate::socket::ConnectionSlot;
 use crate::{console, origin, table};
 
@@ -45,11 +45,11 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
 ];
 
 /// Builds the router: the API's routes, the console, and the routes that imitate other products' APIs. A standalone server, on a port of its own, has only the latter.
-pub(crate) fn build_router(app: &Arc<App>, additions: &Additions) -> Router {
+pub(crate) fn build_router(app: &Arc<AppState>, additions: &Additions) -> Router {
     let is_main_server = app.standalone_error_formatter.is_none();
     let mut router = Router::new();
     let prefix = if is_main_server { &*app.config.path_prefix } else { "" };
-    let compat_routes = additions.foreign_routes.iter().flat_map(|routes| routes());
+    let compat_routes = additions.compat_routes.iter().flat_map(|routes| routes());
     for route in table::all_routes(&additions.routes)
         .into_iter()
         .filter(|_| is_main_server)
@@ -76,7 +76,7 @@ pub(crate) fn build_router(app: &Arc<App>, additions: &Additions) -> Router {
         router = router.route(prefix, get(Redirect::temporary(&format!("{prefix}/"))));
     }
 
-    let not_found = Code::NotFound.says(if is_main_server {
+    let not_found = Code::NotFound.with_message(if is_main_server {
         format!("There is no such route. {prefix}/api/v1/openapi.json lists them.")
     } else {
         "This port serves only routes below /api. The console has a port of its own.".to_owned()
@@ -87,27 +87,27 @@ pub(crate) fn build_router(app: &Arc<App>, additions: &Additions) -> Router {
     router
         .method_not_allowed_fallback(async move |uri: Uri| {
             error_formatter(&app_for_method, &uri)(
-                Code::WrongMethod.says("The route has no such method."),
+                Code::WrongMethod.with_message("The route has no such method."),
             )
         })
         .fallback(async move |uri: Uri| error_formatter(&app_for_path, &uri)(not_found))
 }
 
 /// The function that formats an error for this URI. The clients of the schema registry expect their own format.
-fn error_formatter(app: &App, uri: &Uri) -> fn(Error) -> Response {
+fn error_formatter(app: &AppState, uri: &Uri) -> fn(Error) -> Response {
     let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
     let registry_formatter =
-        app.registry.zip(path).and_then(|(registry, path)| registry.failure_for(path));
+        app.registry.zip(path).and_then(|(registry, path)| registry.error_formatter(path));
     app.standalone_error_formatter.or(registry_formatter).unwrap_or(Error::respond)
 }
 
 /// Handles any request: responds to a CORS preflight itself, and routes the rest. Adds the security, CORS and authentication headers, and counts the response for the metrics.
-pub(crate) async fn handle_request(app: &App, router: Router, request: Request) -> Response {
+pub(crate) async fn handle_request(app: &AppState, router: Router, request: Request) -> Response {
     let allows_any_origin =
         origin::allows_any_origin(request.uri().path(), &app.config.path_prefix);
     let allowed_origin = origin::allowed_origin(request.headers(), &app.config.allowed_origins);
     // A browser would answer a Basic challenge with a dialog of its own.
-    let is_browser = header(request.headers(), "user-agent")
+    let is_browser = header_text(request.headers(), "user-agent")
         .is_some_and(|user_agent| user_agent.starts_with("Mozilla"));
     let mut response =
         if (allowed_origin.is_some() || allows_any_origin) && request.method() == Method::OPTIONS {
@@ -125,44 +125,45 @@ pub(crate) async fn handle_request(app: &App, router: Router, request: Request) 
 
     add_security_headers(&mut response);
     if let Some(origin) = allowed_origin {
-        set(&mut response, "access-control-allow-origin", origin);
-        set(&mut response, "access-control-allow-credentials", "true");
+        set_header(&mut response, "access-control-allow-origin", origin);
+        set_header(&mut response, "access-control-allow-credentials", "true");
     } else if allows_any_origin {
-        set(&mut response, "access-control-allow-origin", "*");
+        set_header(&mut response, "access-control-allow-origin", "*");
     }
 
     if allows_any_origin {
-        set(&mut response, "cross-origin-resource-policy", "cross-origin");
-        set(&mut response, "access-control-max-age", "600");
+        set_header(&mut response, "cross-origin-resource-policy", "cross-origin");
+        set_header(&mut response, "access-control-max-age", "600");
     }
 
     if response.status() == StatusCode::UNAUTHORIZED {
-        set(
+        set_header(
             &mut response,
             "www-authenticate",
             if is_browser || allows_any_origin { "Bearer" } else { r#"Basic realm="walser""# },
         );
     }
 
-    monitor::requests::count_http(response.status().as_u16());
+    monitor::requests::count_http_response(response.status().as_u16());
     response
 }
 
 /// Adds the headers that keep browsers from embedding or caching a response.
 pub(crate) fn add_security_headers(response: &mut Response) {
-    SECURITY_HEADERS.iter().for_each(|(name, value)| set(response, name, value));
+    SECURITY_HEADERS.iter().for_each(|(name, value)| set_header(response, name, value));
     let caching = if response.headers().contains_key("etag") { "no-cache" } else { "no-store" };
-    set(response, "cache-control", caching);
+    set_header(response, "cache-control", caching);
 }
 
 /// Serves one request of a route: checks the origin, authenticates, checks the permission, reads the body, and calls the handler. A
 /// change runs in a task of its own, so that it finishes even if the client leaves.
-async fn serve_route(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Response> {
+async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) -> Result<Response> {
     let (mut head, body) = request.into_parts();
     let authenticator = app.gateway.guard();
     // A GET that needs no authentication skips the origin check, so that probes reach it under any host name. So does a route that needs an end user's token, because a browser adds none by itself.
-    let uses_token = matches!(route.need, Need::Token(_) | Need::Link);
-    let is_public = matches!(route.need, Need::Nothing);
+    let uses_token =
+        matches!(route.access, RequiredAccess::EndUserToken(_) | RequiredAccess::EmailLink);
+    let is_public = matches!(route.access, RequiredAccess::Public);
     if !uses_token && (!is_public || route.method != Method::GET) {
         origin::check_origin(
             &head.headers,
@@ -195,16 +196,20 @@ async fn serve_route(app: Arc<App>, route: Arc<Route>, request: Request) -> Resu
     let agent = Agent::new(app.gateway.clone(), caller, CLIENT_ID.into());
     // These routes skip authentication, but still need the client certificate that the listener may require.
     if uses_token {
-        authenticator.check_entrance(peer.connection).map_err(TurnedAway::from)?;
+        authenticator.check_client_certificate(peer.connection).map_err(LoginError::from)?;
     }
 
     let mut call = Call { app: app.clone(), head, peer, agent, path_params };
-    match route.need {
-        Need::Nothing | Need::Login | Need::Link => {}
-        Need::Token(check) => check(&mut call)?,
-        Need::Cluster(action) => call.require(action, Resource::CLUSTER)?,
-        Need::Topic(action) => call.require(action, Resource::topic(call.name("topic")))?,
-        Need::Group(action) => call.require(action, Resource::group(call.name("group")))?,
+    match route.access {
+        RequiredAccess::Public | RequiredAccess::Authenticated | RequiredAccess::EmailLink => {}
+        RequiredAccess::EndUserToken(check) => check(&mut call)?,
+        RequiredAccess::Cluster(action) => call.require(action, Resource::CLUSTER)?,
+        RequiredAccess::Topic(action) => {
+            call.require(action, Resource::topic(call.path_param("topic")))?
+        }
+        RequiredAccess::Group(action) => {
+            call.require(action, Resource::group(call.path_param("group")))?
+        }
     }
 
     if route.method == Method::GET {
@@ -216,11 +221,11 @@ async fn serve_route(app: Arc<App>, route: Arc<Route>, request: Request) -> Resu
     if !authenticator.is_valid(call.agent.caller()) {
         return Err(auth::authentication_ended());
     }
-    if is_public || uses_token || route.is_brief {
+    if is_public || uses_token || route.is_cancellable {
         return call_handler(&route, call, body).await;
     }
 
-    let permit = app.change_permits.take(call.user(), 1).await;
+    let permit = app.change_permits.acquire(call.user(), 1).await;
     let (sender, outcome) = oneshot::channel();
     app.tasks.spawn(async move {
         let app = call.app.clone();
@@ -228,25 +233,25 @@ async fn serve_route(app: Arc<App>, route: Arc<Route>, request: Request) -> Resu
         let outcome = call_handler(&route, call, body).await;
         // The cached cluster statistics may be outdated now, and the next list should show the change.
         let is_urgent = false;
-        app.gateway.surveyor().note_change(is_urgent);
+        app.gateway.stats_collector().record_change(is_urgent);
         let _ = sender.send(outcome);
     });
     outcome.await.map_err(|_| internal("the request ended without an answer"))?
 }
 
 /// The last response on a connection whose user has reached the per-user limit. The rejection is logged and counted already.
-fn reject_connection(app: &App, uri: &Uri) -> Response {
+fn reject_connection(app: &AppState, uri: &Uri) -> Response {
     let message =
         format!("The user has its share of the node's {CONNECTIONS_MAX} HTTP connections.");
     let mut response = error_formatter(app, uri)(Error { code: Code::Busy, message, field: None });
-    set(&mut response, "connection", "close");
+    set_header(&mut response, "connection", "close");
     response
 }
 
 async fn call_handler(route: &Route, call: Call, body: Bytes) -> Result<Response> {
     let outcome = timeout(HANDLER_WAIT, (route.handler)(call, body)).await;
     outcome.ok_or_else(|| {
-        Code::Unavailable.says("The request took too long. A change may have been made.")
+        Code::Unavailable.with_message("The request took too long. A change may have been made.")
     })?
 }
 
@@ -259,7 +264,8 @@ async fn read_body(
     /// A body up to the default limit of a route is small enough to be read without reserving memory.
     const UNRESERVED_BYTES_MAX: usize = BODY_BYTES_MAX;
 
-    let too_large = || Code::TooLarge.says(format!("The body may have {bytes_max} bytes at most."));
+    let too_large =
+        || Code::TooLarge.with_message(format!("The body may have {bytes_max} bytes at most."));
     let declared = body.size_hint().upper().unwrap_or(bytes_max as u64);
     let declared_bytes = u32::try_from(declared)
         .ok()
@@ -269,10 +275,11 @@ async fn read_body(
     let mut reservation = None;
     if declared_bytes as usize > UNRESERVED_BYTES_MAX {
         let granted =
-            timeout(RECEIVE_WAIT, call.app.body_memory.take(call.user(), declared_bytes)).await;
+            timeout(RECEIVE_WAIT, call.app.body_memory.acquire(call.user(), declared_bytes)).await;
         reservation = Some(granted.ok_or_else(|| {
-            Code::Busy
-                .says("Too many large requests are in flight, in all or of this user. Try again.")
+            Code::Busy.with_message(
+                "Too many large requests are in flight, in all or of this user. Try again.",
+            )
         })?);
     }
 

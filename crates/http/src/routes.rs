@@ -20,20 +20,15 @@ pub type Routes = fn() -> Vec<Route>;
 
 /// What a caller needs before the handler runs.
 #[derive(Clone, Copy)]
-#[deprecated = "RN:pub:7380979:Need:RequiredAccess"]
-pub enum Need {
+pub enum RequiredAccess {
     /// Anybody may call it.
-    #[deprecated = "RN:pub:1887165:Nothing:Public"]
-    Nothing,
+    Public,
     /// Any authenticated caller. The handler checks the permissions.
-    #[deprecated = "RN:pub:6271115:Login:Authenticated"]
-    Login,
+    Authenticated,
     /// The token of an application's end user, which this function checks.
-    #[deprecated = "RN:pub:3887387:Token:EndUserToken"]
-    Token(fn(&mut Call) -> Result<()>),
+    EndUserToken(fn(&mut Call) -> Result<()>),
     /// The token in the path of a link from an email, which the handler checks.
-    #[deprecated = "RN:pub:3105186:Link:EmailLink"]
-    Link,
+    EmailLink,
     /// A permission on the cluster.
     Cluster(Action),
     /// A permission on the topic in the path.
@@ -42,17 +37,17 @@ pub enum Need {
     Group(Action),
 }
 
-impl fmt::Display for Need {
+impl fmt::Display for RequiredAccess {
     /// Completes "Needs ..." in the description of an OpenAPI operation.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Need::Nothing => f.write_str("no authentication"),
-            Need::Login => f.write_str("authentication"),
-            Need::Token(_) => f.write_str("the token of an end user"),
-            Need::Link => f.write_str("the token from an email"),
-            Need::Cluster(action) => write!(f, "{} on the cluster", action.name()),
-            Need::Topic(action) => write!(f, "{} on the topic", action.name()),
-            Need::Group(action) => write!(f, "{} on the group", action.name()),
+            RequiredAccess::Public => f.write_str("no authentication"),
+            RequiredAccess::Authenticated => f.write_str("authentication"),
+            RequiredAccess::EndUserToken(_) => f.write_str("the token of an end user"),
+            RequiredAccess::EmailLink => f.write_str("the token from an email"),
+            RequiredAccess::Cluster(action) => write!(f, "{} on the cluster", action.name()),
+            RequiredAccess::Topic(action) => write!(f, "{} on the topic", action.name()),
+            RequiredAccess::Group(action) => write!(f, "{} on the group", action.name()),
         }
     }
 }
@@ -69,21 +64,17 @@ pub struct Route {
     /// Its name in the OpenAPI document.
     pub id: String,
     /// What a caller needs.
-    #[deprecated = "RN:pub:2768859:need:access"]
-    pub need: Need,
+    pub access: RequiredAccess,
     /// A one-line summary for the OpenAPI document.
     pub summary: &'static str,
     /// The largest body.
     pub body_bytes_max: usize,
     /// Whether it stores records, and so takes an `Idempotency-Key`.
-    #[deprecated = "RN:pub:9187418:appends:takes_idempotency_key"]
-    pub appends: bool,
+    pub takes_idempotency_key: bool,
     /// Whether it needs no line in the audit log and no new statistics, and so may be cancelled when its client disconnects.
-    #[deprecated = "RN:pub:1444811:is_brief:is_cancellable"]
-    pub is_brief: bool,
+    pub is_cancellable: bool,
     /// The media type, if the handler builds its own response.
-    #[deprecated = "RN:pub:2005286:media:media_type"]
-    pub media: Option<&'static str>,
+    pub media_type: Option<&'static str>,
     /// Adds its types to the document.
     pub describe: fn(&mut Operation<'_>),
     /// Its handler.
@@ -95,7 +86,7 @@ pub struct Route {
 /// `method_and_path` is like `GET topics/{topic}`. A path without a leading slash is below `/api/v1/`.
 pub fn route<I: Input, O: Output, F>(
     method_and_path: &str,
-    access: Need,
+    access: RequiredAccess,
     handler: fn(Call, I) -> F,
     summary: &'static str,
 ) -> Route
@@ -120,7 +111,7 @@ impl Route {
     #[must_use]
     pub fn new(
         method_and_path: &str,
-        access: Need,
+        access: RequiredAccess,
         summary: &'static str,
         describe: fn(&mut Operation<'_>),
         handler: Box<Handler>,
@@ -135,10 +126,10 @@ impl Route {
             path: if path.starts_with('/') { path.to_owned() } else { format!("/api/v1/{path}") },
             id: words.join("_").to_ascii_lowercase(),
             body_bytes_max: BODY_BYTES_MAX,
-            appends: false,
-            is_brief: false,
-            media: None,
-            need: access,
+            takes_idempotency_key: false,
+            is_cancellable: false,
+            media_type: None,
+            access,
             summary,
             describe,
             handler,
@@ -147,35 +138,31 @@ impl Route {
 
     /// Marks a route that takes a large body with records, and an `Idempotency-Key`.
     pub(crate) fn with_records_body(self) -> Route {
-        Route { body_bytes_max: RECORDS_BYTES_MAX, appends: true, ..self }
+        Route { body_bytes_max: RECORDS_BYTES_MAX, takes_idempotency_key: true, ..self }
     }
 
     /// Marks a route that passes a large body on to a service, and responds with any media type.
     #[must_use]
-    #[deprecated = "RN:pub:556747:calls:calls_service"]
-    pub fn calls(self) -> Route {
-        self.with_records_body().brief().gives("*/*")
+    pub fn calls_service(self) -> Route {
+        self.with_records_body().cancellable().produces("*/*")
     }
 
     /// Marks a route that takes an `Idempotency-Key`.
     #[must_use]
-    #[deprecated = "RN:pub:3091716:keyed:with_idempotency_key"]
-    pub fn keyed(self) -> Route {
-        Route { appends: true, ..self }
+    pub fn with_idempotency_key(self) -> Route {
+        Route { takes_idempotency_key: true, ..self }
     }
 
     /// Marks a route that may be cancelled when its client disconnects; see [`Route::is_cancellable`].
     #[must_use]
-    #[deprecated = "RN:pub:1656610:brief:cancellable"]
-    pub fn brief(self) -> Route {
-        Route { is_brief: true, ..self }
+    pub fn cancellable(self) -> Route {
+        Route { is_cancellable: true, ..self }
     }
 
     /// Marks a route whose handler builds a response of this media type.
     #[must_use]
-    #[deprecated = "RN:pub:6603134:gives:produces"]
-    pub fn gives(self, media_type: &'static str) -> Route {
-        Route { media: Some(media_type), ..self }
+    pub fn produces(self, media_type: &'static str) -> Route {
+        Route { media_type: Some(media_type), ..self }
     }
 }
 
@@ -185,11 +172,9 @@ pub struct Additions {
     /// Their routes.
     pub routes: Vec<Routes>,
     /// Routes that imitate other products' APIs. The OpenAPI document leaves them out, because others document them.
-    #[deprecated = "RN:pub:7054440:foreign_routes:compat_routes"]
-    pub foreign_routes: Vec<Routes>,
+    pub compat_routes: Vec<Routes>,
     /// `None` in a build without the schema registry.
     pub registry: Option<&'static dyn SchemaRegistry>,
     /// Set for a server that has only the `compat_routes`. The function formats errors as their clients expect.
-    #[deprecated = "RN:pub:4491272:alone:standalone_error_formatter"]
-    pub alone: Option<fn(Error) -> Response>,
+    pub standalone_error_formatter: Option<fn(Error) -> Response>,
 }

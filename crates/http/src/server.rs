@@ -21,7 +21,7 @@ use listeners::{ConnectionPermit, Counts, Tasks, Tls};
 use tokio::sync::Semaphore;
 
 use crate::auth::{AuthCache, Peer};
-use crate::call::App;
+use crate::call::AppState;
 use crate::counted_body::CountedBody;
 use crate::fair_semaphore::FairSemaphore;
 use crate::limits::{
@@ -35,7 +35,7 @@ use crate::socket::{self, ConnectionSlot, Socket};
 /// The HTTP front end of a node.
 #[derive(Clone)]
 pub struct Server {
-    app: Arc<App>,
+    app: Arc<AppState>,
     additions: Additions,
     /// Built for the first request, to keep the start short.
     router: Arc<OnceLock<Router>>,
@@ -47,16 +47,16 @@ impl Server {
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize, additions: Additions) -> Server {
         let routes = additions.routes.clone();
-        let app = Arc::new(App {
+        let app = Arc::new(AppState {
             config: gateway.config().http(),
             auth_cache: AuthCache::new(gateway.env()),
             body_memory: FairSemaphore::new(BODIES_BYTES_MAX, RECORDS_BYTES_MAX),
             change_permits: FairSemaphore::new(CONNECTIONS_MAX, 1),
             search_permits: FairSemaphore::new(SEARCHES_MAX, 1),
-            stream_permits: broker::security::Pool::default(),
+            stream_permits: broker::security::ResourcePool::default(),
             open_files_max,
             registry: additions.registry,
-            standalone_error_formatter: additions.alone,
+            standalone_error_formatter: additions.standalone_error_formatter,
             openapi: LazyLock::new(Box::new(move || {
                 format!("{:#}\n", crate::openapi::document(&routes))
             })),
@@ -66,7 +66,7 @@ impl Server {
             tasks: Tasks::default(),
             gateway,
         });
-        app.gateway.surveyor().start();
+        app.gateway.stats_collector().start();
         Server {
             app,
             additions,
@@ -90,17 +90,21 @@ impl Server {
             )
         };
 
-        listeners::Backlog::prepare(&listener);
+        listeners::SlowConsumerMonitor::limit_send_buffers(&listener);
         let connection_table = self.app.gateway.connections().clone();
         self.app.tasks.spawn_supervised(&self.app.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, &connection_counts, Some(&connection_table), serve)
-                .await
+            listeners::accept_loop(
+                &mut listener,
+                &connection_counts,
+                Some(&connection_table),
+                serve,
+            )
+            .await
         });
     }
 
     /// Makes `/readyz` fail, so that load balancers choose other nodes.
-    #[deprecated = "RN:pub:2716670:leave:mark_stopping"]
-    pub fn leave(&self) {
+    pub fn mark_stopping(&self) {
         self.app.is_stopping.store(true, Ordering::Relaxed);
     }
 
@@ -119,9 +123,14 @@ impl Server {
     ) {
         let authenticator = self.app.gateway.guard();
         let tls_offer = (tls, socket::ALPN_PROTOCOLS);
-        let Ok(stream) =
-            listeners::secure(authenticator, stream, &mut peer.connection, tls_offer, RECEIVE_WAIT)
-                .await
+        let Ok(stream) = listeners::accept_tls(
+            authenticator,
+            stream,
+            &mut peer.connection,
+            tls_offer,
+            RECEIVE_WAIT,
+        )
+        .await
         // The handshake has failed, so there is nobody to respond to.
         else {
             return;

@@ -13,7 +13,7 @@ use broker::budget::Budget;
 use broker::security::Caller;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use listeners::{Backlog, ConnectionPermit, Counts, Limits, UnsentBytes};
+use listeners::{ConnectionPermit, Counts, Limits, SlowConsumerMonitor, UnsentBytes};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -29,7 +29,7 @@ pub(crate) fn connection_counts() -> Arc<Counts> {
         let per_address_max = if is_local { usize::MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
         Limits {
             total: (CONNECTIONS_MAX, "HTTP connections"),
-            of_address: (per_address_max, "HTTP connections of one address"),
+            per_ip: (per_address_max, "HTTP connections of one address"),
         }
     };
     Counts::new("http", limits, None)
@@ -46,7 +46,7 @@ impl ConnectionSlot {
 
     /// Counts the connection against its user's limit. Returns false if that is reached, and the connection has to end.
     pub fn assign(&self, caller: &Caller) -> bool {
-        self.0.lock().assign(caller)
+        self.0.lock().assign_user(caller)
     }
 
     /// Counts the connection in `counts` instead. Returns false, and changes nothing, if their limit or that of `owner` is reached.
@@ -62,7 +62,7 @@ pub(crate) struct Socket {
     stall_timer: Option<Timer>,
     slot: ConnectionSlot,
     budget: Budget,
-    backlog: Backlog,
+    backlog: SlowConsumerMonitor,
 }
 
 impl Socket {
@@ -78,7 +78,7 @@ impl Socket {
             stall_timer: None,
             slot,
             budget,
-            backlog: Backlog::default(),
+            backlog: SlowConsumerMonitor::default(),
         }
     }
 
@@ -88,10 +88,11 @@ impl Socket {
         context: &mut Context<'_>,
         write_result: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let unsent =
-            write_result.is_pending().then_some(UnsentBytes { own: HEAD_BYTES_MAX, sent: 0 });
+        let unsent = write_result
+            .is_pending()
+            .then_some(UnsentBytes { unreserved: HEAD_BYTES_MAX, sent_total: 0 });
         let holds_needed_memory =
-            self.backlog.is_in_the_way(context, (&self.budget, "http"), unsent);
+            self.backlog.should_disconnect(context, (&self.budget, "http"), unsent);
         if holds_needed_memory {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

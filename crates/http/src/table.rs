@@ -9,20 +9,20 @@ use crate::api::{
     reset, search, session, settings, topics, trim,
 };
 use crate::response::{BINARY, JSON};
-use crate::routes::{Need, Route, Routes, route};
+use crate::routes::{RequiredAccess, Route, Routes, route};
 
 /// The table of the API's routes, including `additional_routes` from protocols and applications. Each has its method and path, the permission that it needs, its handler and its summary.
 #[rustfmt::skip]
 pub(crate) fn all_routes(additional_routes: &[Routes]) -> Vec<Route> {
     use Action::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
-    use Need::{Cluster, Group, Login, Nothing, Topic};
+    use RequiredAccess::{Cluster, Group, Authenticated, Public, Topic};
     let first = [
-        route("GET session", Nothing, session::describe_session, "Reports whether authentication is required, and the current user"),
-        route("POST session", Nothing, session::log_in, "Signs a browser in with a cookie"),
-        route("DELETE session", Nothing, session::log_out, "Signs a browser out"),
+        route("GET session", Public, session::describe_session, "Reports whether authentication is required, and the current user"),
+        route("POST session", Public, session::log_in, "Signs a browser in with a cookie"),
+        route("DELETE session", Public, session::log_out, "Signs a browser out"),
 
-        route("GET topics", Login, topics::list_topics, "Lists the topics that the caller may describe"),
-        route("POST topics", Login, topics::create_topic, "Creates a topic, if the caller may create it"),
+        route("GET topics", Authenticated, topics::list_topics, "Lists the topics that the caller may describe"),
+        route("POST topics", Authenticated, topics::create_topic, "Creates a topic, if the caller may create it"),
         route("GET topics/{topic}", Topic(Describe), topics::describe_topic, "Describes a topic"),
         route("DELETE topics/{topic}", Topic(Delete), topics::delete_topic, "Deletes a topic with its records"),
         route("GET topics/{topic}/partitions", Topic(Describe), topics::list_partitions, "Lists the partitions"),
@@ -35,10 +35,10 @@ pub(crate) fn all_routes(additional_routes: &[Routes]) -> Vec<Route> {
         route("POST topics/{topic}/record", Topic(Write), produce::produce_record, "Appends the body as one record").with_records_body(),
         route("GET topics/{topic}/records", Topic(Read), search::search_records, "Reads or searches records, up to a time and size limit"),
         route("GET topics/{topic}/partitions/{partition}/records/{offset}", Topic(Read), search::get_record, "Reads one record"),
-        route("GET topics/{topic}/partitions/{partition}/records/{offset}/value", Topic(Read), search::download_record_value, "Reads one value").gives(BINARY),
-        route("GET topics/{topic}/follow", Topic(Read), follow::stream_records, "Streams records as Server-Sent Events or over a WebSocket").gives(follow::EVENTS),
+        route("GET topics/{topic}/partitions/{partition}/records/{offset}/value", Topic(Read), search::download_record_value, "Reads one value").produces(BINARY),
+        route("GET topics/{topic}/follow", Topic(Read), follow::stream_records, "Streams records as Server-Sent Events or over a WebSocket").produces(follow::EVENT_STREAM_TYPE),
 
-        route("GET groups", Login, groups::list_groups, "Lists the groups that the caller may describe"),
+        route("GET groups", Authenticated, groups::list_groups, "Lists the groups that the caller may describe"),
         route("GET groups/{group}", Group(Describe), groups::describe_group, "Describes a group, its members and its lag"),
         route("DELETE groups/{group}", Group(Delete), groups::delete_group, "Deletes a group without members"),
         route("GET groups/{group}/queues", Group(Describe), queues::list_queues, "Counts the records of a group's queues by state"),
@@ -46,7 +46,7 @@ pub(crate) fn all_routes(additional_routes: &[Routes]) -> Vec<Route> {
         route("GET groups/{group}/settings", Group(DescribeConfigs), settings::list_settings, "Lists a group's settings"),
         route("PATCH groups/{group}/settings", Group(AlterConfigs), settings::change_settings, "Changes a group's settings"),
 
-        route("GET dead-letters", Login, topics::list_dead_letter_topics, "Lists the dead-letter topics that the caller may describe"),
+        route("GET dead-letters", Authenticated, topics::list_dead_letter_topics, "Lists the dead-letter topics that the caller may describe"),
         route("GET dead-letters/{topic}", Topic(Read), dead_letters::count_dead_letter_errors, "Counts the open dead letters by error"),
         route("GET dead-letters/{topic}/letters", Topic(Read), dead_letters::list_dead_letters, "Lists open dead letters"),
         route("POST dead-letters/{topic}/redrive", Topic(Read), dead_letters::redrive_dead_letters, "Redrives dead letters, if the caller may write to their topics and the ledger"),
@@ -54,12 +54,12 @@ pub(crate) fn all_routes(additional_routes: &[Routes]) -> Vec<Route> {
     ];
 
     let last = [
-        route("GET connections", Login, insight::list_connections, "Lists the caller's connections, or all if the caller may describe the cluster"),
+        route("GET connections", Authenticated, insight::list_connections, "Lists the caller's connections, or all if the caller may describe the cluster"),
         route("DELETE connections/{connection}", Cluster(Alter), insight::close_connection, "Closes a connection"),
-        route("GET backlogs", Login, insight::list_backlogs, "Lists the backlogs of the groups, queues and sessions that the caller may describe"),
-        route("GET backlogs/messages", Login, insight::peek_backlog, "Shows the oldest messages of a backlog, if the caller may read their topics"),
-        route("POST route", Login, insight::explain_route, "Shows where a message would be routed, among the destinations that the caller may describe"),
-        route("GET trace", Login, insight::trace_message, "Traces a message through the topics that the caller may read"),
+        route("GET backlogs", Authenticated, insight::list_backlogs, "Lists the backlogs of the groups, queues and sessions that the caller may describe"),
+        route("GET backlogs/messages", Authenticated, insight::peek_backlog, "Shows the oldest messages of a backlog, if the caller may read their topics"),
+        route("POST route", Authenticated, insight::explain_route, "Shows where a message would be routed, among the destinations that the caller may describe"),
+        route("GET trace", Authenticated, insight::trace_message, "Traces a message through the topics that the caller may read"),
         route("GET drops", Cluster(Describe), insight::list_dropped_messages, "Lists recently dropped messages and refused requests"),
 
         route("GET cluster", Cluster(Describe), cluster::describe_cluster, "Describes the cluster"),
@@ -90,12 +90,12 @@ pub(crate) fn all_routes(additional_routes: &[Routes]) -> Vec<Route> {
         route("GET quotas", Cluster(DescribeConfigs), access::list_quotas, "Lists the quotas"),
         route("PUT quotas", Cluster(AlterConfigs), access::set_quota, "Sets or removes a quota"),
 
-        route("GET /metrics", Cluster(Describe), monitoring::render_metrics, "Metrics in the OpenMetrics format").gives("application/openmetrics-text"),
-        route("GET /livez", Nothing, monitoring::liveness_probe, "Succeeds while the process is running and responsive").gives("text/plain"),
-        route("GET /readyz", Nothing, monitoring::readiness_probe, "Succeeds while the node can serve clients").gives("text/plain"),
-        route("GET dashboard.json", Nothing, monitoring::grafana_dashboard, "A dashboard for Grafana").gives(JSON),
-        route("GET alerts.json", Nothing, monitoring::prometheus_alert_rules, "Alert rules for Prometheus").gives(JSON),
-        route("GET openapi.json", Nothing, monitoring::openapi_document, "This document").gives(JSON),
+        route("GET /metrics", Cluster(Describe), monitoring::render_metrics, "Metrics in the OpenMetrics format").produces("application/openmetrics-text"),
+        route("GET /livez", Public, monitoring::liveness_probe, "Succeeds while the process is running and responsive").produces("text/plain"),
+        route("GET /readyz", Public, monitoring::readiness_probe, "Succeeds while the node can serve clients").produces("text/plain"),
+        route("GET dashboard.json", Public, monitoring::grafana_dashboard, "A dashboard for Grafana").produces(JSON),
+        route("GET alerts.json", Public, monitoring::prometheus_alert_rules, "Alert rules for Prometheus").produces(JSON),
+        route("GET openapi.json", Public, monitoring::openapi_document, "This document").produces(JSON),
     ];
     first.into_iter().chain(additional_routes.iter().flat_map(|routes| routes())).chain(last).collect()
 }

@@ -20,9 +20,9 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
-use crate::call::{App, Call};
+use crate::call::{AppState, Call};
 use crate::error::{Result, invalid};
-use crate::response::header;
+use crate::response::header_text;
 
 /// Clients send nothing but pings and a close.
 const INCOMING_BYTES_MAX: usize = 1024;
@@ -31,16 +31,17 @@ const FRAGMENT_BYTES: usize = 64 << 10;
 
 /// A valid request for a WebSocket.
 pub(crate) struct ValidatedUpgrade {
-    app: Arc<App>,
+    app: Arc<AppState>,
     on_upgrade: OnUpgrade,
     accept_key: String,
 }
 
 impl ValidatedUpgrade {
     /// Validates a request for a WebSocket upgrade. `None` if the request does not ask for one.
-    #[deprecated = "RN:pub:2761652:of:from_request"]
-    pub async fn of(Call { app, head, .. }: &mut Call) -> Result<Option<ValidatedUpgrade>> {
-        if !header(&head.headers, "upgrade")
+    pub async fn from_request(
+        Call { app, head, .. }: &mut Call,
+    ) -> Result<Option<ValidatedUpgrade>> {
+        if !header_text(&head.headers, "upgrade")
             .is_some_and(|value| value.eq_ignore_ascii_case("websocket"))
         {
             return Ok(None);
@@ -55,7 +56,7 @@ impl ValidatedUpgrade {
         );
 
         let accept_key = derive_accept_key(
-            header(&head.headers, "sec-websocket-key").unwrap_or_default().as_bytes(),
+            header_text(&head.headers, "sec-websocket-key").unwrap_or_default().as_bytes(),
         );
         Ok(on_upgrade.map(|on_upgrade| ValidatedUpgrade {
             app: app.clone(),
@@ -65,12 +66,13 @@ impl ValidatedUpgrade {
     }
 
     /// Returns the response that opens the WebSocket, and spawns a task that sends `texts` over it and closes it after the last. A text counts against the node's memory budget until it is sent.
-    #[deprecated = "RN:pub:4343497:send:send_texts"]
-    pub fn send(self, texts: BoxStream<'static, String>) -> Response {
+    pub fn send_texts(self, texts: BoxStream<'static, String>) -> Response {
         let ValidatedUpgrade { app, on_upgrade: socket, accept_key } = self;
         let delivery_budget = app.gateway.budget().deliveries().clone();
         let mut frames = texts
-            .flat_map(move |text| stream::iter(fragments(delivery_budget.counted(text.into()))))
+            .flat_map(move |text| {
+                stream::iter(fragments(delivery_budget.charge_until_dropped(text.into())))
+            })
             .map(Ok);
         app.tasks.spawn(async move {
             let config = WebSocketConfig::default()

@@ -13,7 +13,7 @@ use std::time::Duration;
 use env::Env;
 use env::clock::timeout;
 use parking_lot::Mutex;
-use subjects::{INBOX, Message, Owned, codec};
+use subjects::{INBOX_PREFIX, Message, OwnedMessage, codec};
 use tokio::sync::{Notify, oneshot};
 
 use crate::limits::SUBJECT_BYTES_MAX;
@@ -55,7 +55,7 @@ struct ClientState {
 
 struct Request {
     subject: String,
-    reply: oneshot::Sender<Result<Owned, Error>>,
+    reply: oneshot::Sender<Result<OwnedMessage, Error>>,
 }
 
 struct Subscription {
@@ -75,7 +75,7 @@ struct PendingRequest<'a>(&'a Client, u64);
 
 impl Client {
     fn new(env: Env) -> Client {
-        let inbox = format!("{INBOX}{}.", random_name(&env));
+        let inbox = format!("{INBOX_PREFIX}{}.", random_name(&env));
         Client { env, inbox, state: Mutex::default(), connection_changed: Notify::new() }
     }
 
@@ -93,7 +93,7 @@ impl Client {
         message: Message<'_>,
         timeout: Duration,
     ) -> Result<(), Error> {
-        check_name(message.subject, subjects::is_subject)?;
+        check_name(message.subject, subjects::is_valid_subject)?;
         self.write_when_ready(timeout, |state, send_buffer| {
             state.write_message(send_buffer, &message)
         })
@@ -105,8 +105,8 @@ impl Client {
         &self,
         message: Message<'_>,
         timeout: Duration,
-    ) -> Result<Owned, Error> {
-        check_name(message.subject, subjects::is_subject)?;
+    ) -> Result<OwnedMessage, Error> {
+        check_name(message.subject, subjects::is_valid_subject)?;
         let started_at = self.env.clock.monotonic();
         let (reply, reply_receiver) = oneshot::channel();
         let sending = self.write_when_ready(timeout, |state, send_buffer| {

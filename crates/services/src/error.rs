@@ -1,6 +1,6 @@
 //! What can go wrong for a caller ([`Error`]), and what a worker reports ([`Failure`]).
 
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 
 /// Why an operation has failed. For a call, the variant says whether it may have run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,11 +101,13 @@ impl Failure {
         Failure { code, text: text.into() }
     }
 
-    pub(crate) fn to_headers(&self) -> Block {
+    pub(crate) fn to_headers(&self) -> HeaderBlockBuilder {
         // With 503, a caller would repeat a call that has run.
         let code = if matches!(self.code, 503 | 504) { 500 } else { self.code };
         let text = String::from_iter(self.text.chars().take(1_000));
-        Block::default().with(headers::ERROR_CODE, code.to_string()).with(headers::ERROR, text)
+        HeaderBlockBuilder::default()
+            .with(headers::ERROR_CODE, code.to_string())
+            .with(headers::ERROR, text)
     }
 }
 

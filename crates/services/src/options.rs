@@ -30,9 +30,12 @@ impl Options {
     /// Connects only with TLS. It trusts the authorities in a PEM file, or else those of the operating system.
     #[cfg(feature = "tls")]
     pub fn tls(self, authorities: Option<&std::path::Path>) -> Options {
-        let trust =
-            authorities.map(|path| config::Store::File(path.to_owned(), Default::default()));
-        Options { tls: Some(config::TlsSettings { trust, ..Default::default() }), ..self }
+        let trust = authorities
+            .map(|path| config::KeyStoreSource::File(path.to_owned(), Default::default()));
+        Options {
+            tls: Some(config::TlsSettings { truststore: trust, ..Default::default() }),
+            ..self
+        }
     }
 
     /// Names the queue group of this program's services and actors. It is `q` otherwise, as in other NATS clients.

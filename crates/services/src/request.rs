@@ -6,7 +6,7 @@ use env::clock::sleep;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use subjects::Message;
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::Mode;
 
 use crate::bus::Bus;
@@ -28,7 +28,7 @@ impl Bus {
         subject: &str,
         value: &(impl Serialize + ?Sized),
     ) -> Result<R, Error> {
-        self.request_once(subject, Block::default(), &json::encode(value)?).await
+        self.request_once(subject, HeaderBlockBuilder::default(), &json::encode(value)?).await
     }
 
     /// Sends a request and returns its reply. Meanwhile, `callback` handles the requests that the worker sends back with [`Caller::call_back`](crate::Caller::call_back).
@@ -47,17 +47,17 @@ impl Bus {
         let inbox = self.client().new_inbox();
         let payload = json::encode(value)?;
         let mut callback_requests = Feed::open(self, &inbox, None).await?;
-        let header_block = Block::default().with(headers::CALLBACK, &inbox);
+        let header_block = HeaderBlockBuilder::default().with(headers::CALLBACK, &inbox);
         let mut pending_reply = pin!(self.request_once(subject, header_block, &payload));
         let serve_callbacks = async {
             while let Some(event) = callback_requests.next().await {
                 let Event::Message(request) = event else { continue };
                 let handler = async {
                     let result = callback(decode_call(&request.payload)?).await?;
-                    Ok((Block::default(), json::encode(&result)?))
+                    Ok((HeaderBlockBuilder::default(), json::encode(&result)?))
                 };
                 let outcome = chain::with_call_chain(&request.headers, None, handler).await;
-                send_reply(self, &request.reply, outcome, Block::default()).await;
+                send_reply(self, &request.reply, outcome, HeaderBlockBuilder::default()).await;
             }
         };
 
@@ -101,7 +101,7 @@ impl Bus {
         loop {
             // A node that dies sends no error, so one attempt must not take all the time.
             let attempt = self.with_timeout(time_left().min(total_timeout / 3));
-            let header_block = Block::default().with(headers::MESSAGE_ID, id);
+            let header_block = HeaderBlockBuilder::default().with(headers::MESSAGE_ID, id);
             let error = match attempt.request_once(subject, header_block, payload).await {
                 Ok(reply) => return Ok(reply),
                 Err(error @ (Error::Service(_) | Error::Json(_))) => return Err(error),
@@ -117,7 +117,7 @@ impl Bus {
             }
 
             sleep(pause).await;
-            pause = env::doubled(pause, PAUSE_MAX, 1);
+            pause = env::exponential_backoff(pause, PAUSE_MAX, 1);
         }
     }
 
@@ -125,11 +125,11 @@ impl Bus {
     async fn request_once<R: DeserializeOwned>(
         &self,
         subject: &str,
-        header_block: Block,
+        header_block: HeaderBlockBuilder,
         payload: &[u8],
     ) -> Result<R, Error> {
         let header_block =
-            header_block.with_some(headers::CHAIN, chain::chain_for_request(subject)?);
+            header_block.with_optional(headers::CHAIN, chain::chain_for_request(subject)?);
         let headers = &header_block.with(headers::ERRORS, "typed").finish();
         let message = Message { subject, reply: "", headers, payload };
         let reply = self.client().request(message, self.timeout).await?;

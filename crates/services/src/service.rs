@@ -9,8 +9,8 @@ use env::JoinSet;
 use env::clock::timeout;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use subjects::Owned;
-use subjects::headers::{self, Block};
+use subjects::OwnedMessage;
+use subjects::headers::{self, HeaderBlockBuilder};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -60,7 +60,7 @@ impl Bus {
         let (mut inbox, stop) = WorkerInbox::open(self, filter, None).await?;
         let service_info = inbox.service_info.clone();
         let handler = Arc::new(handler);
-        let handle_call = move |call: Owned| {
+        let handle_call = move |call: OwnedMessage| {
             let service_info = service_info.clone();
             let handler = handler.clone();
             async move {
@@ -69,13 +69,14 @@ impl Bus {
                     let caller = Caller::from_call(&service_info.bus, &call);
                     let value = decode_call(&call.payload)?;
                     let result = handler(value, caller).await?;
-                    Ok((Block::default(), json::encode(&result)?))
+                    Ok((HeaderBlockBuilder::default(), json::encode(&result)?))
                 };
                 let outcome = catch_panic(chain::with_call_chain(&call.headers, None, handling))
                     .await
                     .flatten();
                 service_info.record_call(started_at, &outcome);
-                send_reply(&service_info.bus, &call.reply, outcome, Block::default()).await;
+                send_reply(&service_info.bus, &call.reply, outcome, HeaderBlockBuilder::default())
+                    .await;
             }
         };
 
@@ -105,7 +106,7 @@ impl Service {
 }
 
 impl Caller {
-    pub(crate) fn from_call(bus: &Bus, call: &Owned) -> Caller {
+    pub(crate) fn from_call(bus: &Bus, call: &OwnedMessage) -> Caller {
         Caller { bus: bus.clone(), subject: call.subject.clone(), headers: call.headers.clone() }
     }
 
@@ -134,7 +135,7 @@ impl Caller {
     ) -> Result<R, Error> {
         // Any other subject would let a caller send requests with the worker's permissions.
         let inbox = headers::get(&self.headers, headers::CALLBACK);
-        match inbox.filter(|subject| subject.starts_with(subjects::INBOX)) {
+        match inbox.filter(|subject| subject.starts_with(subjects::INBOX_PREFIX)) {
             Some(inbox) => self.bus.request(inbox, value).await,
             None => Err(Error::NoResponders("The caller takes no callbacks.".to_owned())),
         }

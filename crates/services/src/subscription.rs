@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use subjects::{Owned, headers};
+use subjects::{OwnedMessage, headers};
 
 use crate::bus::Bus;
 use crate::client::feed::Feed;
@@ -73,7 +73,9 @@ impl<T: DeserializeOwned> Subscription<T> {
 }
 
 impl<T: DeserializeOwned> Message<T> {
-    fn read(Owned { subject, headers: block, payload, .. }: Owned) -> Result<Message<T>, Error> {
+    fn read(
+        OwnedMessage { subject, headers: block, payload, .. }: OwnedMessage,
+    ) -> Result<Message<T>, Error> {
         Error::check_headers(&block)?;
         Ok(Message { subject, value: json::decode(&payload)?, place: Place::read(&block) })
     }

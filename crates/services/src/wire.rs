@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use env::clock::{sleep, timeout};
 use env::net::Stream;
 use parking_lot::Mutex;
-use subjects::codec::{self, Fault, Op, ParseOutcome};
+use subjects::codec::{self, NatsOp, NatsProtocolError, ParseOutcome};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 
@@ -29,7 +29,7 @@ pub(crate) enum CloseReason {
     #[error("the other side does not answer")]
     Unresponsive,
     #[error("{}", .0.text())]
-    ProtocolError(Fault),
+    ProtocolError(NatsProtocolError),
     #[error("{0}")]
     Rejected(String),
     #[error(transparent)]
@@ -41,12 +41,12 @@ pub(crate) trait ProtocolHandler: Sync {
     /// The largest message that it accepts.
     const PAYLOAD_BYTES_MAX: usize;
 
-    fn receive(&self, op: Op<'_>) -> Result<(), Fault>;
+    fn receive(&self, op: NatsOp<'_>) -> Result<(), NatsProtocolError>;
 
     fn ping(&self);
 
     /// The other side has broken the protocol. What this writes is still sent.
-    fn on_protocol_error(&self, _fault: Fault) {}
+    fn on_protocol_error(&self, _fault: NatsProtocolError) {}
 }
 
 /// The unsent bytes of a connection.
@@ -175,10 +175,10 @@ pub(crate) async fn read_until<T>(
     reader: &mut (impl AsyncRead + Unpin),
     unread: &mut BytesMut,
     payload_max: usize,
-    mut handle: impl FnMut(Op<'_>) -> Option<T>,
+    mut handle: impl FnMut(NatsOp<'_>) -> Option<T>,
 ) -> Result<T, CloseReason> {
     loop {
-        while let ParseOutcome::Whole(op, len) =
+        while let ParseOutcome::Complete(op, len) =
             codec::parse(unread, payload_max).map_err(CloseReason::ProtocolError)?
         {
             let result = handle(op);

@@ -238,8 +238,8 @@ fn run_broker(
         let running = running
             .ok_or_else(|| system_error("the other nodes of the cluster did not answer in time"))?;
         let _ = ready_sender.send(Addresses {
-            bootstrap: running.addresses.first().map(ToString::to_string).unwrap_or_default(),
-            console: running.urls.first().cloned(),
+            bootstrap: running.kafka_addresses.first().map(ToString::to_string).unwrap_or_default(),
+            console: running.console_urls.first().cloned(),
             rocketmq: running.rocketmq.first().copied(),
             rocketmq_remoting: running.rocketmq_remoting.first().copied(),
             mqtt: running.mqtt.first().copied(),
@@ -250,8 +250,8 @@ fn run_broker(
 
         let failure = tokio::select! {
             _ = stop_receiver => None,
-            () = running.removed() => None,
-            failure = running.failed() => Some(failure),
+            () = running.wait_for_removal() => None,
+            failure = running.wait_for_failure() => Some(failure),
         };
         running.stop().await?;
         failure.map_or(Ok(()), Err)

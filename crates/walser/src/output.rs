@@ -108,7 +108,7 @@ fn format_cell(cell: &Value) -> String {
 
 /// Makes text safe to print as one line on a terminal: control characters become the escapes of JSON.
 pub(crate) fn escape_control_chars(text: &str) -> String {
-    forms::text::harmless(text).into_owned()
+    forms::text::escape_controls(text).into_owned()
 }
 
 /// Quotes text, if necessary, so that a shell takes it as one word. It is for commands that people copy.
@@ -133,7 +133,7 @@ impl Write for EscapingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_terminal {
             self.inner.write_all(
-                forms::text::harmless_lines(&String::from_utf8_lossy(bytes)).as_bytes(),
+                forms::text::escape_controls_multiline(&String::from_utf8_lossy(bytes)).as_bytes(),
             )?;
         } else {
             self.inner.write_all(bytes)?;
@@ -149,14 +149,14 @@ impl Write for EscapingWriter<'_> {
 /// Prints text to standard output, with control characters escaped. JSON keeps its meaning.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(forms::text::harmless_lines(text).as_bytes())?;
+    out.write_all(forms::text::escape_controls_multiline(text).as_bytes())?;
     out.flush()
 }
 
 /// Prints a line in a colour, given by its ANSI number.
 #[cfg(feature = "registry")]
 pub(crate) fn print_coloured(colour: Option<u8>, line: &str) -> io::Result<()> {
-    let line = forms::text::harmless_lines(line);
+    let line = forms::text::escape_controls_multiline(line);
     writeln!(io::stdout(), "\x1b[{}m{line}\x1b[0m", colour.unwrap_or(0))
 }
 

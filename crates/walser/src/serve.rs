@@ -39,19 +39,16 @@ use self::protocols::Protocols;
 pub use self::failure::StartError;
 pub use self::runtime::runtime;
 #[doc(hidden)]
-pub use self::sockets::Listening;
+pub use self::sockets::BoundListener;
 
 /// A running broker.
-#[deprecated = "RN:pub:2444118:Running:RunningNode"]
-pub struct Running {
+pub struct RunningNode {
     /// The addresses of its Kafka listeners.
-    #[deprecated = "RN:pub:6663842:addresses:kafka_addresses"]
-    pub addresses: Vec<SocketAddr>,
+    pub kafka_addresses: Vec<SocketAddr>,
     /// The password of the first admin user, if this start has generated it.
     pub admin_password: Option<Secret>,
     /// The URLs of the web console.
-    #[deprecated = "RN:pub:6479257:urls:console_urls"]
-    pub urls: Vec<String>,
+    pub console_urls: Vec<String>,
     /// Where RocketMQ clients connect.
     pub rocketmq: Vec<SocketAddr>,
     /// Where RocketMQ's classic clients connect.
@@ -68,7 +65,7 @@ pub struct Running {
     pub nats: Vec<SocketAddr>,
     /// Where NATS clients connect over WebSocket.
     pub nats_websocket: Vec<SocketAddr>,
-    listeners: Vec<Listening>,
+    listeners: Vec<BoundListener>,
     broker: Arc<Broker>,
     kafka: kafka::Server,
     gateway: Arc<Gateway>,
@@ -80,7 +77,7 @@ pub struct Running {
 pub async fn serve(
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
-) -> Result<Option<Running>, StartError> {
+) -> Result<Option<RunningNode>, StartError> {
     serve_on(Env::system(), config, stop).await
 }
 
@@ -89,7 +86,7 @@ pub async fn serve_on(
     env: Env,
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
-) -> Result<Option<Running>, StartError> {
+) -> Result<Option<RunningNode>, StartError> {
     // Bind before the data directory is opened, so that a port in use changes nothing.
     features::check_configured_protocols(&config)?;
     let mut kafka_listeners = KafkaListeners::bind(&env, &config).await?;
@@ -112,8 +109,8 @@ pub async fn serve_on(
     let kafka = kafka::Server::new(broker.clone());
     let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(kafka.pipes())));
     protocols.attach(&gateway, &env);
-    gateway.remote().spawn(features::warn_of_missing_drivers(broker.clone()));
-    gateway.open();
+    gateway.internal_client().spawn(features::warn_of_missing_drivers(broker.clone()));
+    gateway.start_serving();
 
     // Serve.
     let addresses = kafka_listeners.serve(&kafka);
@@ -122,8 +119,8 @@ pub async fn serve_on(
     }
     protocols.serve(&gateway);
 
-    Ok(Some(Running {
-        addresses,
+    Ok(Some(RunningNode {
+        kafka_addresses: addresses,
         admin_password,
         rocketmq: bound_addresses.of_protocol(Protocol::ROCKETMQ),
         rocketmq_remoting: bound_addresses.of_protocol(Protocol::ROCKETMQ_REMOTING),
@@ -133,7 +130,7 @@ pub async fn serve_on(
         stomp: bound_addresses.of_protocol(Protocol::STOMP),
         nats: bound_addresses.of_protocol(Protocol::NATS),
         nats_websocket: bound_addresses.of_protocol(Protocol::NATS_WEBSOCKET),
-        urls: bound_addresses.console_urls,
+        console_urls: bound_addresses.console_urls,
         listeners: bound_addresses.listeners,
         broker,
         kafka,
@@ -153,14 +150,15 @@ async fn start_broker(
     let endpoints = kafka_listeners.advertised_endpoints(&config);
     let directory = config.metadata_log_dir.clone();
     let to_start_error = |error| convert_start_error(directory.clone(), error);
-    let starting = Broker::open(env.clone(), config, endpoints).await.map_err(to_start_error)?;
+    let starting =
+        Broker::prepare_start(env.clone(), config, endpoints).await.map_err(to_start_error)?;
 
-    let waiting_node = starting.waiting();
+    let waiting_node = starting.starting_node();
     let mut startup = starting.finish();
     // A single node starts without waiting. The second branch fires once the start depends on other nodes.
     tokio::select! {
         result = &mut startup => return result.map(Some).map_err(to_start_error),
-        () = waiting_node.begun() => {}
+        () = waiting_node.wait_until_peers_needed() => {}
     }
 
     let startup_listener = kafka_listeners.open_startup_listener(&waiting_node);
@@ -177,24 +175,23 @@ async fn start_broker(
 
 /// Creates the first admin user if the cluster needs one. Returns its password if this start has generated it.
 async fn ensure_admin(broker: &Broker) -> Option<Secret> {
-    broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
+    broker.accounts().ensure_admin_password().await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
     })
 }
 
-impl Running {
+impl RunningNode {
     /// Waits until the broker cannot continue, and returns the reason: all log directories have failed, the node has halted, or a supervised task has failed.
-    #[deprecated = "RN:pub:1760025:failed:wait_for_failure"]
-    pub async fn failed(&self) -> StartError {
+    pub async fn wait_for_failure(&self) -> StartError {
         tokio::select! {
-            () = self.broker.membership().disks_failed() => StartError::DataDir {
+            () = self.broker.membership().wait_until_disks_failed() => StartError::DataDir {
                 path: self.broker.log_dir().path().to_owned(),
                 reason: "every log directory has failed, so this broker leaves its partitions to the \
                          others; repair or replace the disk, and start it again"
                     .to_owned(),
             },
-            reason = self.broker.membership().halted() => StartError::Halted(reason),
+            reason = self.broker.membership().wait_until_halted() => StartError::Halted(reason),
             reason = self.broker.env().supervisor.failed() => {
                 StartError::System(format!("this node stops, because {reason}; start it again, and report this"))
             }
@@ -210,23 +207,21 @@ impl Running {
     /// The listeners beside those of Kafka and the console, for the output of the command line.
     #[doc(hidden)]
     #[must_use]
-    pub fn listeners(&self) -> &[Listening] {
+    pub fn listeners(&self) -> &[BoundListener] {
         &self.listeners
     }
 
     /// Whether the cluster has no other node.
     #[must_use]
-    #[deprecated = "RN:pub:6736581:is_alone:is_single_node"]
-    pub fn is_alone(&self) -> bool {
+    pub fn is_single_node(&self) -> bool {
         self.broker.image().brokers().count() == 1
     }
 
     /// The health problems that keep records from being written or read.
-    #[deprecated = "RN:pub:7635919:problems:critical_problems"]
-    pub fn problems(&self) -> Vec<broker::Problem> {
+    pub fn critical_problems(&self) -> Vec<broker::HealthProblem> {
         self.broker
             .cluster()
-            .condition()
+            .health()
             .problems
             .into_iter()
             .filter(|problem| problem.is_critical)
@@ -234,14 +229,13 @@ impl Running {
     }
 
     /// Waits until an operator has removed this broker from its cluster.
-    #[deprecated = "RN:pub:8590790:removed:wait_for_removal"]
-    pub async fn removed(&self) {
-        self.broker.membership().removed().await;
+    pub async fn wait_for_removal(&self) {
+        self.broker.membership().wait_until_removed().await;
     }
 
     /// Performs a controlled shutdown: drains the clients of the protocols other than Kafka, hands partition leadership to other nodes, ends the remaining connections, then syncs and closes every log.
     pub async fn stop(self) -> Result<(), StartError> {
-        let Running { broker, kafka, gateway, mut protocols, .. } = self;
+        let RunningNode { broker, kafka, gateway, mut protocols, .. } = self;
 
         protocols.stop(StopPhase::FailReadiness, &gateway).await;
         protocols.stop(StopPhase::RedirectClients, &gateway).await;
@@ -252,7 +246,7 @@ impl Running {
         protocols.stop(StopPhase::FinishWork, &gateway).await;
 
         // Leadership moves only now, because the phases above still need this node's partitions.
-        broker.membership().hand_over().await;
+        broker.membership().hand_over_leadership().await;
         protocols.stop(StopPhase::CloseHttp, &gateway).await;
         protocols.stop(StopPhase::CloseRemaining, &gateway).await;
 

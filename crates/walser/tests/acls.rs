@@ -2,7 +2,7 @@
 
 #![cfg(all(feature = "registry", feature = "mqtt", feature = "nats"))]
 
-use broker::access::{Acl, Action, Entity, QuotaKind, Resource};
+use broker::access::{Acl, Action, QuotaEntity, QuotaKind, Resource};
 use client::{Admin, ClientOptions, Cluster};
 use env::Random;
 use env::sim::SimRandom;
@@ -89,7 +89,7 @@ async fn a_stored_entry_that_does_not_work_is_marked_and_can_be_removed() {
     ];
     let admin = Admin::new(&cluster);
     admin.add_acls(&stored).await.unwrap();
-    let star = Entity::from_parts([("user", Some("*"))]).unwrap();
+    let star = QuotaEntity::from_parts([("user", Some("*"))]).unwrap();
     admin.set_quotas(&star, &[(QuotaKind::Produce, Some(1000.0))]).await.unwrap();
 
     broker.out(&words("acl allow kim --read --topic *"));

@@ -187,7 +187,7 @@ fn aborted_transactions_stay_aborted() {
         let entry =
             [vec![0, 0], [id.0, at, at + 1, at + 2].map(i64::to_be_bytes).concat()].concat();
         disk().replace(&kafka.join(format!("t-0/{at:020}.txnindex")), &entry).unwrap();
-        let snapshot = log::Producers::default().encode();
+        let snapshot = log::ProducerStates::default().encode();
         disk().replace(&kafka.join(format!("t-0/{:020}.snapshot", at + 2)), &snapshot).unwrap();
     }
 
@@ -196,6 +196,6 @@ fn aborted_transactions_stay_aborted() {
     let dir = log::LogDir::open(&env::Env::system(), &data, 1).unwrap();
     let log =
         dir.open_log("t", 0, uuid::Uuid::from_bytes([7; 16]), log::LogConfig::default()).unwrap();
-    let aborted = log.aborted(Offset(0), Offset(4)).unwrap();
-    assert_eq!(aborted.iter().map(|it| it.first.0).collect::<Vec<_>>(), [0, 2]);
+    let aborted = log.aborted_transactions(Offset(0), Offset(4)).unwrap();
+    assert_eq!(aborted.iter().map(|it| it.first_offset.0).collect::<Vec<_>>(), [0, 2]);
 }

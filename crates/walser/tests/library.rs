@@ -83,8 +83,8 @@ async fn a_panic_in_a_part_ends_the_node_with_its_reason() {
         walser::serve::serve_on(env::sim::Sim::new(1).env(), config, std::future::pending());
     let running = Box::pin(starting).await.unwrap().unwrap();
 
-    running.gateway().remote().spawn(async { panic!("a broken driver") });
-    let failure = env::clock::timeout(Duration::from_secs(30), running.failed())
+    running.gateway().internal_client().spawn(async { panic!("a broken driver") });
+    let failure = env::clock::timeout(Duration::from_secs(30), running.wait_for_failure())
         .await
         .expect("the node runs on");
     assert!(failure.to_string().contains("a broken driver"), "{failure}");

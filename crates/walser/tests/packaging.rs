@@ -47,7 +47,7 @@ fn every_variable_is_a_setting_and_changes_its_default() {
     let all = [variables(DOCKERFILE, "ENV "), variables(UNIT, "Environment=")];
     for (variable, value) in all.iter().flatten().filter(|(name, _)| *name != "XDG_STATE_HOME") {
         let own = variable.replace("KAFKA_", "WALSER_");
-        let key = BROKER_KEYS.iter().find(|key| key.variable().as_ref() == Some(&own));
+        let key = BROKER_KEYS.iter().find(|key| key.environment_variable().as_ref() == Some(&own));
         let key = key.unwrap_or_else(|| panic!("{variable}={value} sets nothing"));
         assert_ne!(key.default, Some(value.as_str()), "{variable} is the default anyway");
     }
@@ -60,9 +60,9 @@ fn the_dockerfile_agrees_with_its_settings() {
     let port: u16 = only(DOCKERFILE, "EXPOSE").parse().expect("a port");
     assert_eq!(port, default_port());
     assert_eq!(config.listeners[0].port, port);
-    assert!(config.listeners[0].is_every_address(), "a published port would not reach the broker");
+    assert!(config.listeners[0].is_wildcard(), "a published port would not reach the broker");
     assert_eq!(config.advertised_listeners[0].port, port);
-    assert!(!config.advertised_listeners[0].is_every_address(), "clients cannot connect to that");
+    assert!(!config.advertised_listeners[0].is_wildcard(), "clients cannot connect to that");
 
     let user = only(DOCKERFILE, "USER");
     let (uid, gid) = user.split_once(':').expect("uid and gid");

@@ -2,7 +2,7 @@
 
 use broker::access::Action;
 use gateway::Agent;
-use gateway::admin::{AdminRequest, json};
+use gateway::admin::{AdminRequest, encode_response};
 use serde::{Deserialize, Serialize};
 
 /// Counts the clients of the whole cluster.
@@ -14,9 +14,9 @@ impl AdminRequest for CountClients {
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let count_clients = async {
-            agent.require_for_cluster(Action::Describe)?;
-            crate::driver::count_all(agent.gateway().remote()).await
+            agent.require_cluster_permission(Action::Describe)?;
+            crate::driver::count_all(agent.gateway().internal_client()).await
         };
-        json(&count_clients.await)
+        encode_response(&count_clients.await)
     }
 }

@@ -64,7 +64,7 @@ pub(crate) async fn handshake(
         let (user, password) = login_line.strip_prefix("LOGIN ")?.split_once(' ')?;
         let origin = (connection_info, certificate_caller);
         let login = listeners::log_in(guard, origin, Some(user), password.as_bytes());
-        let caller = login.await?.map_err(|_| Kind::Denied.because("the login has failed"));
+        let caller = login.await?.map_err(|_| Kind::Denied.error("the login has failed"));
         lines.write(caller.clone().map(|_| "OK".to_owned())).await?;
         Some((lines, caller.ok()?))
     };
@@ -75,7 +75,7 @@ pub(crate) async fn handshake(
 
 /// Responds to each command until the connection ends, which returns `None`.
 async fn serve(agent: &Agent, mut lines: LineStream) -> Option<()> {
-    let _client_token = agent.gateway().part::<ClientCounter>().0.clone();
+    let _client_token = agent.gateway().extension::<ClientCounter>().0.clone();
     loop {
         let line = lines.read().await?;
         // The user may have been deleted since the login.
@@ -86,7 +86,7 @@ async fn serve(agent: &Agent, mut lines: LineStream) -> Option<()> {
 
 /// Runs a `SEND`, `RECEIVE` or `ACK` line, and returns its response. `ACK` commits an offset.
 async fn handle_command(agent: &Agent, line: &str) -> Result<String> {
-    let invalid = || Kind::Invalid.because("the commands are SEND, RECEIVE and ACK");
+    let invalid = || Kind::Invalid.error("the commands are SEND, RECEIVE and ACK");
     match *Vec::from_iter(line.splitn(3, ' ')) {
         ["SEND", topic, text] => send(agent, topic, text).await,
         ["RECEIVE", group, topic] => receive(agent, group, topic).await,
@@ -106,18 +106,18 @@ async fn handle_command(agent: &Agent, line: &str) -> Result<String> {
 /// Appends `text` as one record to partition 0 of `topic`, and responds with its offset.
 async fn send(agent: &Agent, topic: &str, text: &str) -> Result<String> {
     // Before the look-up, so that an unauthorized client does not learn which topics exist.
-    agent.require_change(broker::access::Action::Write, topic)?;
+    agent.require_topic_change(broker::access::Action::Write, topic)?;
     let topic = agent.gateway().topic(topic)?;
     let mut batch = BatchBuilder::new(Codec::None);
     let now = Timestamp(agent.gateway().env().clock.latest_ms());
     batch.push(now, None, Some(text.as_bytes()), &[]);
-    let batch = batch.build().map_err(|error| Kind::TooLarge.because(error))?;
+    let batch = batch.build().map_err(|error| Kind::TooLarge.error(error))?;
     Ok(format!("OK {}", agent.send(&topic, 0, batch, Deferral::None, CALL_TIME_MAX).await?))
 }
 
 /// Responds with the record at the group's committed offset in partition 0, or with `EMPTY`.
 async fn receive(agent: &Agent, group: &str, topic: &str) -> Result<String> {
-    agent.require_reading(group, topic)?;
+    agent.require_group_read(group, topic)?;
     let start_offset =
         match agent.committed_offset(group.into(), (topic.into(), 0), CALL_TIME_MAX).await {
             Err(error) if error.is(Kind::NoOffset) => 0,
@@ -127,6 +127,6 @@ async fn receive(agent: &Agent, group: &str, topic: &str) -> Result<String> {
     let fetched =
         agent.pull((topic.into(), 0), start_offset, 1, Expression::default(), timeouts).await?;
     let Some(message) = fetched.messages.first() else { return Ok("EMPTY".to_owned()) };
-    let value = gateway::stored::parse(&message.record).value.unwrap_or_default();
+    let value = gateway::stored::parse_record(&message.record).value.unwrap_or_default();
     Ok(format!("MESSAGE {} {}", message.offset, String::from_utf8_lossy(value)))
 }

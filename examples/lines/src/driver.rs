@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use gateway::limits::NODE_WAIT;
+use gateway::limits::NODE_TIMEOUT;
 use gateway::link::{self};
-use gateway::{Remote, Result};
+use gateway::{InternalClient, Result};
 use serde::{Deserialize, Serialize};
 
 /// Counts this node's authenticated clients: each holds a clone of the `Arc` inside.
@@ -31,9 +31,9 @@ impl ClientCounter {
 }
 
 /// Counts the clients of all live nodes.
-pub(crate) async fn count_all(remote: &Remote) -> Result<usize> {
+pub(crate) async fn count_all(remote: &InternalClient) -> Result<usize> {
     let image = remote.node().image();
-    let request_count = |node| remote.router.at_node(node, &CountRequest, NODE_WAIT);
+    let request_count = |node| remote.router.call_node(node, &CountRequest, NODE_TIMEOUT);
     let responses = join_all(Vec::from_iter(
         image.brokers().filter(|broker| !broker.fenced).map(|broker| request_count(broker.id)),
     ));

@@ -25,9 +25,9 @@ use self::driver::ClientCounter;
 /// Starts what every node runs for the protocol.
 pub fn attach(gateway: &Gateway) {
     let clients = Arc::new(ClientCounter::default());
-    gateway.remote().router.serve(&clients, ClientCounter::count_local);
-    gateway.attach(&clients);
-    gateway.administer::<CountClients>();
+    gateway.internal_client().router.serve(&clients, ClientCounter::count_local);
+    gateway.attach_extension(&clients);
+    gateway.register_admin_handler::<CountClients>();
 }
 
 /// Serves the connections of a listener until the service stops.

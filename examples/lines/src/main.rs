@@ -34,12 +34,12 @@ async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> 
 
     let tls = if is_trusted { Tls::Optional } else { Tls::Required };
     let service = walser_lines::listen(gateway, listener, tls);
-    println!("lines {address} kafka {}", running.addresses[0]);
+    println!("lines {address} kafka {}", running.kafka_addresses[0]);
     tokio::select! {
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}
-        () = running.removed() => {}
-        error = running.failed() => return Err(error.into()),
+        () = running.wait_for_removal() => {}
+        error = running.wait_for_failure() => return Err(error.into()),
     }
     service.stop().await;
     Ok(running.stop().await?)

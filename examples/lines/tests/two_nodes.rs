@@ -14,10 +14,10 @@ use env::net::Stream;
 use gateway::admin::{self, AdminRequest};
 use listeners::Tls;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use walser::serve::{Running, serve};
+use walser::serve::{RunningNode, serve};
 use walser_lines::CountClients;
 
-async fn start(folder: &Path, more: &[String]) -> Running {
+async fn start(folder: &Path, more: &[String]) -> RunningNode {
     let own = [
         format!("log.dirs={}", folder.display()),
         "listeners=PLAINTEXT://127.0.0.1:0".to_owned(),
@@ -39,7 +39,9 @@ async fn ask(client: &mut BufReader<Stream>, line: &str) -> String {
 async fn count(env: &Env, node: SocketAddr) -> gateway::Result<usize> {
     let connection =
         Connection::connect(env, &node.to_string(), &ClientOptions::named("test")).await.unwrap();
-    admin::read(&connection.ask_node(CountClients.encode(), Duration::from_secs(60)).await.unwrap())
+    admin::decode_response(
+        &connection.ask_node(CountClients.encode(), Duration::from_secs(60)).await.unwrap(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,13 +53,14 @@ async fn a_client_sends_and_receives_through_a_node_that_does_not_lead() {
         CreateTopic { name: "words".to_owned(), partitions: Some(1), ..CreateTopic::default() };
     first
         .gateway()
-        .remote()
+        .internal_client()
         .replicas
-        .create_topics(vec![topic], &broker::Intent::Apply)
+        .create_topics(vec![topic], &broker::SubmitMode::Apply)
         .await
         .remove(0)
         .unwrap();
-    let second = start(&folder.join("2"), &[format!("cluster.join={}", first.addresses[0])]).await;
+    let second =
+        start(&folder.join("2"), &[format!("cluster.join={}", first.kafka_addresses[0])]).await;
     walser_lines::attach(second.gateway());
     let (listener, address) = listeners::bind::bind(&env, "127.0.0.1:0", false).await.unwrap();
     let service = walser_lines::listen(second.gateway().clone(), listener, Tls::Off);
@@ -82,11 +85,11 @@ async fn a_client_sends_and_receives_through_a_node_that_does_not_lead() {
         assert_eq!(ask(&mut client, line).await, answer, "{line}");
     }
 
-    let refusal = count(&env, second.addresses[0]).await.unwrap_err();
+    let refusal = count(&env, second.kafka_addresses[0]).await.unwrap_err();
     assert!(refusal.is(gateway::Kind::Unsupported), "{refusal:?}");
     walser_lines::attach(first.gateway());
     for node in [&first, &second] {
-        assert_eq!(count(&env, node.addresses[0]).await.unwrap(), 1);
+        assert_eq!(count(&env, node.kafka_addresses[0]).await.unwrap(), 1);
     }
     service.stop().await;
     for node in [second, first] {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Result;
-use broker::{BalanceCommand, NodeId, Service};
+use broker::{BalanceCommand, NodeId, ServiceState};
 use client::{ClientOptions, Cluster};
 use gateway::admin::AdminRequest;
 
@@ -113,7 +113,7 @@ impl ActiveFault {
             FaultKind::SlowLinks => self.change_links(world, |quality| quality.slowdowns += 1),
             FaultKind::Reset => self.change_links(world, |quality| quality.resets += 1),
             FaultKind::Join => world.add_node(world.plan.size + 1)?,
-            FaultKind::Drain => self.request_service_state(world, Service::Drained)?,
+            FaultKind::Drain => self.request_service_state(world, ServiceState::Drained)?,
         }
         Ok(())
     }
@@ -140,14 +140,14 @@ impl ActiveFault {
             }
             FaultKind::FullDisk => {
                 host.is_full = false;
-                host.disk.free_space();
+                host.disk.remove_space_limit();
             }
             FaultKind::BucketOutage => world.shared_volume.is_down.store(false, Ordering::Relaxed),
             FaultKind::Isolation | FaultKind::HeldRequests | FaultKind::OneWayCut => {
                 self.change_links(world, |quality| quality.cuts -= 1);
             }
             FaultKind::SlowLinks => self.change_links(world, |quality| quality.slowdowns -= 1),
-            FaultKind::Drain => self.request_service_state(world, Service::Serving)?,
+            FaultKind::Drain => self.request_service_state(world, ServiceState::Serving)?,
             FaultKind::Kill | FaultKind::Damage | FaultKind::Reset | FaultKind::Join => {}
         }
 
@@ -159,7 +159,7 @@ impl ActiveFault {
     }
 
     /// Sends an operator's command to drain the node, or to let it serve again. The command is sent once and may fail, so a node may stay drained.
-    fn request_service_state(&self, world: &World, service: Service) -> Result<()> {
+    fn request_service_state(&self, world: &World, service: ServiceState) -> Result<()> {
         let command = BalanceCommand::Serve(NodeId(self.node.try_into()?), service);
         let bootstrap = world.plan.bootstrap_servers(Site::of(self.node));
         let env = world.clients.env.clone();
@@ -167,7 +167,11 @@ impl ActiveFault {
         world.clients.runtime.spawn(async move {
             let cluster =
                 Cluster::connect(&env, &bootstrap, ClientOptions::named("operator")).await?;
-            cluster.any().await?.ask_node(command.encode(), Duration::from_secs(10)).await
+            cluster
+                .connect_to_any()
+                .await?
+                .ask_node(command.encode(), Duration::from_secs(10))
+                .await
         });
         Ok(())
     }

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use backup::{Backup, BackupRetention, Options, Plan, Progress, Selection, TopicOptions};
+use backup::{
+    Backup, BackupRetention, Options, Progress, RestorePlan, TopicOptions, TopicSelection,
+};
 use broker::bucket::Bucket;
 use broker::config::BucketConfig;
 use client::NewRecord;
@@ -35,10 +37,10 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
 
 /// Up to three times, makes a backup, prunes the older ones, and restores the topic under a new name. Checks that the restored topic has all messages that were acknowledged before the backup.
 async fn back_up_and_restore(clients: &Clients, tracker: &DeliveryTracker) -> Result<()> {
-    let config = BucketConfig::at(&format!("file://{SHARED_DIR}/backups"));
+    let config = BucketConfig::from_url(&format!("file://{SHARED_DIR}/backups"));
     let bucket = Bucket::open(&clients.env, &config)
         .map_err(anyhow::Error::msg)?
-        .with_patience(BUCKET_TIMEOUT);
+        .with_retry_timeout(BUCKET_TIMEOUT);
 
     for iteration in 0..3 {
         sleep(random::millis(0..=3_000)).await;
@@ -74,7 +76,7 @@ async fn create_backup(clients: &Clients, bucket: &Bucket) -> Result<Backup> {
     let cluster = clients.connect(Site::Main).await;
     let backup =
         backup::create(&cluster, bucket, &Options::default(), &Progress::default()).await?;
-    ensure!(backup.lacks().is_empty(), "{:?}", backup.lacks());
+    ensure!(backup.describe_missing_data().is_empty(), "{:?}", backup.describe_missing_data());
     Ok(backup)
 }
 
@@ -100,17 +102,18 @@ async fn restore_topic(
     name: &str,
 ) -> Result<()> {
     let cluster = clients.connect(Site::Main).await;
-    let selection = Selection { topics: vec![TOPIC.to_owned()], excluded: Vec::new() };
+    let selection = TopicSelection { topics: vec![TOPIC.to_owned()], excluded: Vec::new() };
     let options =
         TopicOptions { selection, new_name: Some(name.to_owned()), ..TopicOptions::default() };
     let progress = Progress::default();
 
     let mut plan =
-        Plan::make(&cluster, bucket, backup, &backup.image(None)?, &options, &progress).await?;
+        RestorePlan::build(&cluster, bucket, backup, &backup.image(None)?, &options, &progress)
+            .await?;
     // If the topic exists already, the previous attempt was killed in its last step.
-    if !plan.lacks.iter().any(|problem| problem.contains("exists")) {
+    if !plan.problems.iter().any(|problem| problem.contains("exists")) {
         plan.run().await?;
-        assert!(plan.lacks.is_empty(), "{name} lacks {:?}", plan.lacks);
+        assert!(plan.problems.is_empty(), "{name} lacks {:?}", plan.problems);
     }
     Ok(())
 }

@@ -171,7 +171,7 @@ pub(super) async fn connect_to_leader(
 ) -> Result<Connection> {
     let node =
         cluster.topic(topic).await?.partition(partition).and_then(|metadata| metadata.leader);
-    Ok(cluster.node(node.context("the partition has no leader")?).await?)
+    Ok(cluster.connect_to_node(node.context("the partition has no leader")?).await?)
 }
 
 pub(super) fn check_error_code(error_code: i16) -> Result<()> {

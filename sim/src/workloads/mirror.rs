@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use gateway::admin::{self, AdminRequest};
-use mirror::{Choice, MirrorRequest, Stage, Status};
+use mirror::{Choice, MirrorRequest, MirrorStage, Status};
 use serde::de::DeserializeOwned;
 
 use super::clients::Clients;
@@ -29,14 +29,14 @@ pub(super) async fn promote(clients: &Clients) {
     retry("the promotion", || async {
         let mirrors: Vec<Status> = send_admin_request(clients, MirrorRequest::Status(None)).await?;
         let status = &mirrors[0];
-        if status.stage == Stage::Copying {
+        if status.stage == MirrorStage::Copying {
             send_admin_request::<Status>(
                 clients,
                 MirrorRequest::Promote(MIRROR_NAME.to_owned(), false),
             )
             .await?;
         }
-        ensure!(status.stage == Stage::Promoted, "{status:?}");
+        ensure!(status.stage == MirrorStage::Promoted, "{status:?}");
         Ok(())
     })
     .await;
@@ -48,6 +48,7 @@ async fn send_admin_request<T: DeserializeOwned>(
     request: MirrorRequest,
 ) -> Result<T> {
     let cluster = clients.connect(Site::Mirror).await;
-    let response = cluster.any().await?.ask_node(request.encode(), REQUEST_TIMEOUT).await?;
-    admin::read(&response).map_err(|error| anyhow!("{}", error.message))
+    let response =
+        cluster.connect_to_any().await?.ask_node(request.encode(), REQUEST_TIMEOUT).await?;
+    admin::decode_response(&response).map_err(|error| anyhow!("{}", error.message))
 }

@@ -118,7 +118,8 @@ async fn join_group(cluster: &Cluster) -> Result<String> {
         subscribed_topic_names: Some(vec![TOPIC.into()]),
         ..Default::default()
     };
-    let response = cluster.coordinator(CoordinatorKind::Group, GROUP).await?.send(&request).await?;
+    let response =
+        cluster.connect_to_coordinator(CoordinatorKind::Group, GROUP).await?.send(&request).await?;
     check_error_code(response.error_code).map(|()| member_id)
 }
 

@@ -110,8 +110,8 @@ impl Producer {
             ..Default::default()
         };
         let coordinator =
-            cluster.coordinator(CoordinatorKind::Transaction, transactional_id).await?;
-        let response = coordinator.send_within(&request, request_timeout).await?;
+            cluster.connect_to_coordinator(CoordinatorKind::Transaction, transactional_id).await?;
+        let response = coordinator.send_with_timeout(&request, request_timeout).await?;
         check_error_code(response.error_code)?;
 
         Ok(Producer {
@@ -244,7 +244,10 @@ impl Producer {
     }
 
     async fn coordinator(&self) -> Result<Connection> {
-        Ok(self.cluster.coordinator(CoordinatorKind::Transaction, self.transactional_id).await?)
+        Ok(self
+            .cluster
+            .connect_to_coordinator(CoordinatorKind::Transaction, self.transactional_id)
+            .await?)
     }
 
     /// Repeats a request with fresh metadata, as real clients do, until it succeeds, its error is not retriable, or the retry time is over.
@@ -261,8 +264,9 @@ impl Producer {
                     tracing::debug!("{} repeats a request: {error}", self.transactional_id);
                 }
             }
-            self.cluster.forget_topic(self.topic);
-            self.cluster.forget_coordinator(CoordinatorKind::Transaction, self.transactional_id);
+            self.cluster.invalidate_topic(self.topic);
+            self.cluster
+                .invalidate_coordinator(CoordinatorKind::Transaction, self.transactional_id);
             sleep(random::millis(10..=200)).await;
         }
         attempt().await

@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use walser_bench::{Mark, Mode, Workload};
+use walser_bench::{Boundary, Mode, Workload};
 
 use super::interference::{LatencySamples, compare_interference};
 use super::load::{create_topic, delete_topic, explain_error, send_until_acked, topic_settings};
@@ -183,13 +183,14 @@ fn scan_backlog(
     };
 
     let disk_read_samples: Mutex<Vec<Result<u64>>> = Mutex::default();
-    let sample_disk_reads = |_: Mark| {
+    let sample_disk_reads = |_: Boundary| {
         if let Ok(mut disk_read_samples) = disk_read_samples.lock() {
             disk_read_samples.push(usage::disk_reads(broker.pid()));
         }
     };
-    let outcome = walser_bench::run_marked(&workload, broker.address, &mut { sample_disk_reads })
-        .map_err(explain_error)?;
+    let outcome =
+        walser_bench::run_with_callback(&workload, broker.address, &mut { sample_disk_reads })
+            .map_err(explain_error)?;
     let mut disk_read_samples = disk_read_samples
         .into_inner()
         .map_err(|_| anyhow!("a mark callback panicked"))?

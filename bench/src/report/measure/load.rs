@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use records::Timestamp;
-use walser_bench::topics::Control;
-use walser_bench::{BenchError, Mark, Outcome, Workload};
+use walser_bench::topics::BlockingClient;
+use walser_bench::{BenchError, Boundary, Outcome, Workload};
 
 use crate::brokers::{BrokerProcess, Program};
 use crate::client::{Client, Frame, OLD_TIMESTAMP};
@@ -105,7 +105,8 @@ pub(super) fn await_in_sync(nodes: &[BrokerProcess], partitions: u32) -> Result<
     let started_at = now();
     for node in nodes {
         loop {
-            let problem = match Control::connect(node.address)?.placements(TOPIC, partitions) {
+            let problem = match BlockingClient::connect(node.address)?.placements(TOPIC, partitions)
+            {
                 Ok(placements) => {
                     let lagging = placements
                         .iter()
@@ -158,36 +159,38 @@ pub(super) fn run_load(
     let address = nodes.first().context("there is no node")?.address;
     let pids: &Vec<u32> = &nodes.iter().map(BrokerProcess::pid).collect();
     std::thread::scope(|scope| {
-        let generator = scope.spawn(move || -> Result<(Outcome, ResourceUsage)> {
-            if pids.len() == 1 {
-                machine::pin_this_thread(machine::GENERATOR_CORE)?;
-            }
+        let generator =
+            scope.spawn(move || -> Result<(Outcome, ResourceUsage)> {
+                if pids.len() == 1 {
+                    machine::pin_this_thread(machine::GENERATOR_CORE)?;
+                }
 
-            let mut clocks: [Option<Result<(CpuClock, f64)>>; 2] = [None, None];
-            let clock = || Ok((CpuClock::read_all(pids)?, machine::stolen_seconds()?));
-            let mut footprint = None;
-            let outcome =
-                walser_bench::run_marked(workload, address, &mut |boundary| match boundary {
-                    Mark::Start => clocks[0] = Some(clock()),
-                    Mark::End => {
-                        clocks[1] = Some(clock());
-                        footprint = Some(usage::footprint_of_all(pids));
+                let mut clocks: [Option<Result<(CpuClock, f64)>>; 2] = [None, None];
+                let clock = || Ok((CpuClock::read_all(pids)?, machine::stolen_seconds()?));
+                let mut footprint = None;
+                let outcome = walser_bench::run_with_callback(workload, address, &mut |boundary| {
+                    match boundary {
+                        Boundary::Start => clocks[0] = Some(clock()),
+                        Boundary::End => {
+                            clocks[1] = Some(clock());
+                            footprint = Some(usage::footprint_of_all(pids));
+                        }
                     }
                 });
 
-            let outcome = outcome.map_err(explain_error)?;
-            let [Some(cpu_before), Some(cpu_after)] = clocks else {
-                bail!("the generator gave no marks")
-            };
-            let (cpu_before, stolen_before) = cpu_before?;
-            let (cpu_after, stolen_after) = cpu_after?;
-            let footprint = footprint.context("the generator gave no end mark")??;
-            let stolen_seconds = stolen_after - stolen_before;
-            Ok((
-                outcome,
-                ResourceUsage { cpu: cpu_after.since(&cpu_before), footprint, stolen_seconds },
-            ))
-        });
+                let outcome = outcome.map_err(explain_error)?;
+                let [Some(cpu_before), Some(cpu_after)] = clocks else {
+                    bail!("the generator gave no marks")
+                };
+                let (cpu_before, stolen_before) = cpu_before?;
+                let (cpu_after, stolen_after) = cpu_after?;
+                let footprint = footprint.context("the generator gave no end mark")??;
+                let stolen_seconds = stolen_after - stolen_before;
+                Ok((
+                    outcome,
+                    ResourceUsage { cpu: cpu_after.since(&cpu_before), footprint, stolen_seconds },
+                ))
+            });
         generator.join().map_err(|_| anyhow!("the generator panicked"))?
     })
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use walser_bench::topics::Control;
+use walser_bench::topics::BlockingClient;
 use walser_bench::{BenchError, Outcome, Workload};
 
 use super::load::{ResourceUsage, run_load, topic_settings};
@@ -165,7 +165,7 @@ pub(super) fn wait_for_end_offsets(
     timeout: Duration,
 ) -> Result<Vec<i64>> {
     let started_at = now();
-    let mut control = Control::connect(broker.address)?;
+    let mut control = BlockingClient::connect(broker.address)?;
     loop {
         match control.high_watermarks(TOPIC, count) {
             Ok(offsets) => return Ok(offsets),

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use walser_bench::{Answered, Workload};
+use walser_bench::{AckedBatch, Workload};
 
 use super::load::{create_topic, run_load};
 use crate::brokers::{Program, ProgramPaths, cluster};
@@ -124,14 +124,14 @@ impl Timeline {
     }
 
     /// When the step first included the batch.
-    fn reached(&self, step: &str, batch: &Answered) -> Option<i64> {
+    fn reached(&self, step: &str, batch: &AckedBatch) -> Option<i64> {
         let ends = self.steps.get(&(step.to_owned(), batch.partition))?;
         Some(ends.get(ends.partition_point(|(end, _)| *end <= batch.offset))?.1)
     }
 }
 
 /// How many microseconds an acknowledged batch has spent in each of [`STAGES`], from the traces of the leader and the slowest follower. `None` if a step is not in the traces.
-fn stage_durations(batch: &Answered, nodes: &[Timeline]) -> Option<[i64; STAGES.len()]> {
+fn stage_durations(batch: &AckedBatch, nodes: &[Timeline]) -> Option<[i64; STAGES.len()]> {
     let (leader, appended) =
         nodes.iter().find_map(|node| Some((node, node.reached("appended", batch)?)))?;
     let follower_times =
@@ -150,7 +150,7 @@ fn stage_durations(batch: &Answered, nodes: &[Timeline]) -> Option<[i64; STAGES.
 }
 
 /// Renders two Markdown tables that compare the slowest 1 % of requests with the others: the mean time in each stage, and how often a request overlaps each kind of disk work.
-fn render_tables(mut acks: Vec<Answered>, nodes: &[Timeline]) -> Result<String> {
+fn render_tables(mut acks: Vec<AckedBatch>, nodes: &[Timeline]) -> Result<String> {
     acks.sort_by_key(|batch| batch.answered_us - batch.sent_us);
     let (others, slow) = acks.split_at(acks.len() * 99 / 100);
     let [other_stages, slow_stages] = [others, slow].map(|batches| {
@@ -183,7 +183,7 @@ fn render_tables(mut acks: Vec<Answered>, nodes: &[Timeline]) -> Result<String> 
         let durations = Vec::from_iter(spans.iter().map(|(start, end)| end - start));
         let Some(&longest) = durations.iter().max() else { continue };
         spans.sort_unstable();
-        let overlap_percent = |batch: &Answered| {
+        let overlap_percent = |batch: &AckedBatch| {
             let first = spans.partition_point(|(start, _)| *start < batch.sent_us - longest);
             let begun = spans[first..].iter().take_while(|(start, _)| *start < batch.answered_us);
             100 * i64::from(begun.clone().any(|(_, end)| *end > batch.sent_us))
@@ -228,8 +228,8 @@ mod tests {
             ]),
             timeline(&[(400, "copied", 8), (700, "durable", 8)]),
         ];
-        let batch = Answered { partition: 3, offset: 7, sent_us: 100, answered_us: 760 };
+        let batch = AckedBatch { partition: 3, offset: 7, sent_us: 100, answered_us: 760 };
         assert_eq!(stage_durations(&batch, &nodes), Some([10, 190, 290, 300, 40, 20]));
-        assert_eq!(stage_durations(&Answered { partition: 4, ..batch }, &nodes), None);
+        assert_eq!(stage_durations(&AckedBatch { partition: 4, ..batch }, &nodes), None);
     }
 }

@@ -4,15 +4,15 @@ use crate::agent::NotifyAgent;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::access::{APPS, Action, Resource, share};
+use broker::access::{Action, NOTIFY_APP_ACL_PREFIX, Resource, share};
 use broker::internal::NOTIFY_TOPIC;
 use gateway::{Kind, Result};
-use ledger::{Figures, Reply, Request};
+use ledger::{NotifyStats, Reply, Request};
 use templates::limits::{ALL_VERSIONS_MAX, APPS_MAX};
 use templates::{CatalogRequest, ConsentKind, Definition, Rendering, Secret, check_name};
 
 use crate::driver::client::{LedgerClient, unexpected_reply};
-use crate::failure::{Outcome, invalid, not_found};
+use crate::failure::{NotifyResult, invalid, not_found};
 use crate::input::{Data, values_as_text};
 use crate::views::{App, Channel, Template};
 
@@ -24,14 +24,15 @@ impl LedgerClient {
         app: &str,
         names: &[String],
         template: &Definition,
-    ) -> Outcome<()> {
+    ) -> NotifyResult<()> {
         names.iter().try_for_each(|name| {
-            match self.channels.get(name).filter(|channel| channel.serves(app)) {
+            match self.channels.get(name).filter(|channel| channel.allows_app(app)) {
                 None => Err(invalid(format_args!(
                     "The application has no channel '{name}' in this node's notify.channels.file."
                 ))),
                 Some(channel)
-                    if channel.kind == channels::Kind::WeChat && template.wechat_id.is_none() =>
+                    if channel.kind == channels::ChannelKind::WeChat
+                        && template.wechat_id.is_none() =>
                 {
                     Err(invalid(format_args!(
                         "The channel '{name}' needs a template with a wechat_id."
@@ -48,14 +49,14 @@ impl NotifyAgent {
         &self.ledgers
     }
 
-    fn require_on_app(&self, action: Action, app: &str) -> Outcome<()> {
+    fn require_on_app(&self, action: Action, app: &str) -> NotifyResult<()> {
         check_name("The name of an application", app).map_err(invalid)?;
-        self.require(action, Resource::topic(&format!("{APPS}{app}")))?;
-        Ok(self.require_service()?)
+        self.require(action, Resource::topic(&format!("{NOTIFY_APP_ACL_PREFIX}{app}")))?;
+        Ok(self.require_node_available()?)
     }
 
     pub(crate) fn is_allowed_on_app(&self, action: Action, app: &str) -> bool {
-        self.may(action, Resource::topic(&format!("{APPS}{app}")))
+        self.is_allowed(action, Resource::topic(&format!("{NOTIFY_APP_ACL_PREFIX}{app}")))
     }
 
     /// An application, if the caller has a permission on it.
@@ -63,15 +64,15 @@ impl NotifyAgent {
         &self,
         action: Action,
         name: &str,
-    ) -> Outcome<Arc<templates::App>> {
+    ) -> NotifyResult<Arc<templates::App>> {
         self.require_on_app(action, name)?;
         self.ledgers().catalog().app(name).cloned().ok_or_else(|| not_found("application", name))
     }
 
     /// Lists the notification applications that the caller may describe, with their stats summed over all partitions.
-    pub async fn notify_apps(&self) -> Outcome<Vec<App>> {
+    pub async fn notify_apps(&self) -> NotifyResult<Vec<App>> {
         let ledgers = self.ledgers();
-        let mut stats_by_app = BTreeMap::<String, Figures>::new();
+        let mut stats_by_app = BTreeMap::<String, NotifyStats>::new();
         let catalog = ledgers.catalog();
         let visible = Vec::from_iter(
             catalog.apps().filter(|app| self.is_allowed_on_app(Action::Describe, &app.name)),
@@ -80,11 +81,10 @@ impl NotifyAgent {
             return Ok(Vec::new());
         }
 
-        let requests = ledgers
-            .partitions()
-            .map(|partition| ledgers.call_partition(partition, Request::Figures));
+        let requests =
+            ledgers.partitions().map(|partition| ledgers.call_partition(partition, Request::Stats));
         for reply in futures_util::future::try_join_all(Vec::from_iter(requests)).await? {
-            let Reply::Figures(partition_stats) = reply else { return Err(unexpected_reply()) };
+            let Reply::Stats(partition_stats) = reply else { return Err(unexpected_reply()) };
             for (app, stats) in partition_stats {
                 *stats_by_app.entry(app).or_default() += stats;
             }
@@ -99,22 +99,21 @@ impl NotifyAgent {
     }
 
     /// Deletes an application with its templates, users and messages.
-    pub async fn delete_notify_app(&self, app: &str) -> Outcome<()> {
+    pub async fn delete_notify_app(&self, app: &str) -> NotifyResult<()> {
         self.authorized_app(Action::Delete, app)?;
         self.change_catalog("DeleteNotifyApp", app, CatalogRequest::DeleteApp(app.to_owned())).await
     }
 
     /// Revokes all tokens of an application's users.
-    #[deprecated = "RN:pub:662013:end_user_tokens:revoke_user_tokens"]
-    pub async fn end_user_tokens(&self, app: &str) -> Outcome<()> {
+    pub async fn revoke_user_tokens(&self, app: &str) -> NotifyResult<()> {
         self.authorized_app(Action::Alter, app)?;
         self.change_catalog("EndUserTokens", app, CatalogRequest::EndTokens(app.to_owned())).await
     }
 
     /// The channels that an application may use. It need not exist yet.
-    pub fn notify_channels(&self, app: &str) -> Outcome<Vec<Channel>> {
+    pub fn notify_channels(&self, app: &str) -> NotifyResult<Vec<Channel>> {
         self.require_on_app(Action::Describe, app)?;
-        let allowed = self.ledgers().channels.iter().filter(|channel| channel.serves(app));
+        let allowed = self.ledgers().channels.iter().filter(|channel| channel.allows_app(app));
         Ok(allowed
             .map(|channel| Channel {
                 name: channel.name.clone(),
@@ -124,7 +123,7 @@ impl NotifyAgent {
     }
 
     /// The current versions of an application's templates.
-    pub fn templates(&self, app: &str) -> Outcome<Vec<Template>> {
+    pub fn templates(&self, app: &str) -> NotifyResult<Vec<Template>> {
         self.authorized_app(Action::Describe, app)?;
         self.ledgers()
             .catalog()
@@ -134,16 +133,16 @@ impl NotifyAgent {
     }
 
     /// A version of a template, or else the current one.
-    pub fn template(&self, app: &str, name: &str, version: Option<u32>) -> Outcome<Template> {
+    pub fn template(&self, app: &str, name: &str, version: Option<u32>) -> NotifyResult<Template> {
         self.authorized_app(Action::Describe, app)?;
         template_view(&*self.ledgers().template(app, name)?, version)
     }
 
     /// Checks a message's data, and shows it as its user would see it.
-    pub fn preview(&self, app: &str, name: &str, data: &Data) -> Outcome<Rendering> {
+    pub fn preview(&self, app: &str, name: &str, data: &Data) -> NotifyResult<Rendering> {
         self.authorized_app(Action::Describe, app)?;
         let definition = &self.ledgers().template(app, name)?.latest;
-        Ok(definition.render(&definition.values_of(values_as_text(data)?)?))
+        Ok(definition.render(&definition.validate_values(values_as_text(data)?)?))
     }
 
     /// Stores a new version of a notification template. The first template creates its application. With `if_version`, fails unless that is the current version.
@@ -153,10 +152,10 @@ impl NotifyAgent {
         name: &str,
         definition: Definition,
         if_version: Option<u32>,
-    ) -> Outcome<Template> {
+    ) -> NotifyResult<Template> {
         self.require_on_app(Action::Alter, app)?;
         let ledgers = self.ledgers();
-        let definition = definition.complete()?;
+        let definition = definition.validate_and_normalize()?;
         let existing = ledgers.catalog().template(app, name).map(|template| Definition {
             banned: definition.banned,
             ..Definition::clone(&template.latest)
@@ -186,7 +185,7 @@ impl NotifyAgent {
         };
         let storing = async {
             // Check against the local metadata first, so that an invalid request creates no topic.
-            ledgers.catalog().decide(&request).map_err(invalid)?;
+            ledgers.catalog().changes_for(&request).map_err(invalid)?;
             Box::pin(self.ensure_notify_topic()).await?;
             self.change_catalog("PutTemplate", &format!("{app}/{name}"), request).await
         };
@@ -194,16 +193,16 @@ impl NotifyAgent {
             // Report a rejection that comes from a stale `if_version` as a conflict.
             let is_rejected = failure.error.is(Kind::Invalid);
             let conflict = if_version.and_then(|expected_version| {
-                ledgers.catalog().outdates(expected_version, app, name)
+                ledgers.catalog().version_conflict(expected_version, app, name)
             });
             let conflict = conflict.filter(|_| is_rejected);
-            return Err(conflict.map_or(failure, |reason| Kind::Conflict.because(reason).into()));
+            return Err(conflict.map_or(failure, |reason| Kind::Conflict.error(reason).into()));
         }
         template_view(&*ledgers.template(app, name)?, None)
     }
 
     /// Deletes a template with its consents and its messages.
-    pub async fn delete_template(&self, app: &str, name: &str) -> Outcome<()> {
+    pub async fn delete_template(&self, app: &str, name: &str) -> NotifyResult<()> {
         self.authorized_app(Action::Delete, app)?;
         self.ledgers().template(app, name)?;
         self.change_catalog(
@@ -218,8 +217,9 @@ impl NotifyAgent {
     /// count as its own.
     fn check_per_user_limits(&self, app: &str) -> Result<()> {
         let catalog = self.ledgers().catalog();
-        let versions =
-            |app: &str| catalog.templates(app).map(|template| template.number() as usize).sum();
+        let versions = |app: &str| {
+            catalog.templates(app).map(|template| template.latest_version() as usize).sum()
+        };
         let require = |size: &dyn Fn(&str) -> usize, max: usize, what: &str| {
             let sizes = || catalog.apps().map(|app| (&app.name, size(&app.name)));
             let used = sizes().map(|(_, size)| size).sum();
@@ -230,10 +230,10 @@ impl NotifyAgent {
                     .sum()
             };
             // At the cluster's limit, the catalog itself rejects the change.
-            Kind::Busy.unless(
+            Kind::Busy.ensure(
                 !self.caller().is_user()
                     || used >= max
-                    || share::admits((used, max), 1, used_by_caller),
+                    || share::fits_user_limit((used, max), 1, used_by_caller),
                 format_args!("The user has its share of the cluster's {max} {what}."),
             )
         };
@@ -246,7 +246,7 @@ impl NotifyAgent {
     /// Fails if a long-term template lacks a category that `notify.long.term.categories` allows.
     fn require_category(&self, definition: &Definition) -> Result<()> {
         let allowed = &self.gateway().config().notify.long_term_categories;
-        Kind::Invalid.unless(
+        Kind::Invalid.ensure(
             definition.kind == ConsentKind::OneTime
                 || definition.category.as_ref().is_some_and(|category| allowed.contains(category)),
             format_args!(
@@ -258,8 +258,9 @@ impl NotifyAgent {
 
     async fn ensure_notify_topic(&self) -> Result<()> {
         let remote = &self.ledgers().remote;
-        let topic = remote.ensure(NOTIFY_TOPIC, remote.replicas.auto_create(NOTIFY_TOPIC)).await?;
-        Kind::Conflict.unless(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
+        let topic =
+            remote.ensure_topic(NOTIFY_TOPIC, remote.replicas.auto_create(NOTIFY_TOPIC)).await?;
+        Kind::Conflict.ensure(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
     }
 
     /// Applies a change to the catalog of notification templates in the cluster's metadata, and audits it. Returns once all live nodes know the change.
@@ -268,20 +269,20 @@ impl NotifyAgent {
         change: &str,
         subject: &str,
         request: CatalogRequest,
-    ) -> Outcome<()> {
+    ) -> NotifyResult<()> {
         let changing = async {
-            Box::pin(self.ledgers().remote.node().change_catalog(request))
+            Box::pin(self.ledgers().remote.node().change_notification_catalog(request))
                 .await?
-                .map_err(|reason| Kind::Invalid.because(reason))?;
-            self.ledgers.remote.spread_metadata().await;
+                .map_err(|reason| Kind::Invalid.error(reason))?;
+            self.ledgers.remote.wait_for_metadata_propagation().await;
             Ok(())
         };
         Ok(self.audit(change, subject, changing.await)?)
     }
 }
 
-fn template_view(template: &templates::Template, version: Option<u32>) -> Outcome<Template> {
-    let version = version.unwrap_or(template.number());
+fn template_view(template: &templates::Template, version: Option<u32>) -> NotifyResult<Template> {
+    let version = version.unwrap_or(template.latest_version());
     let definition =
         template.version(version).ok_or_else(|| not_found("version", &version.to_string()))?;
     Ok(Template { name: template.name.clone(), version, definition: Definition::clone(definition) })

@@ -3,28 +3,25 @@
 use std::fmt::Display;
 
 use gateway::{Error, Kind};
-use ledger::Refusal;
+use ledger::LedgerError;
 use ledger::limits::{CHANGES_PER_MINUTE_MAX, CONSENTS_MAX, CREDITS_MAX, MESSAGES_MAX};
-use templates::BadField;
+use templates::FieldError;
 
 /// The outcome of an operation on notices.
-#[deprecated = "RN:pub:1981675:Outcome:NotifyResult"]
-pub type Outcome<T> = Result<T, Failure>;
+pub type NotifyResult<T> = Result<T, NotifyError>;
 
 /// A failure.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:8767988:Failure:NotifyError"]
-pub struct Failure {
+pub struct NotifyError {
     /// Its kind, and its cause for people.
     pub error: Error,
     /// What it is, if the kind does not say that.
-    pub reason: Option<Reason>,
+    pub reason: Option<ErrorReason>,
 }
 
 /// The failures that only notices have.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:1445783:Reason:ErrorReason"]
-pub enum Reason {
+pub enum ErrorReason {
     /// The user has no credit and no long-term consent.
     NoConsent,
     /// The user's master switch is off.
@@ -39,82 +36,85 @@ pub enum Reason {
     BadToken,
 }
 
-pub(crate) fn invalid(message: impl Display) -> Failure {
-    Kind::Invalid.because(message).into()
+pub(crate) fn invalid(message: impl Display) -> NotifyError {
+    Kind::Invalid.error(message).into()
 }
 
-pub(crate) fn not_found(what: &str, name: &str) -> Failure {
-    Kind::NotFound.because(format_args!("There is no {what} '{name}'.")).into()
+pub(crate) fn not_found(what: &str, name: &str) -> NotifyError {
+    Kind::NotFound.error(format_args!("There is no {what} '{name}'.")).into()
 }
 
-impl Reason {
-    pub(crate) fn into_error(self, kind: Kind, message: &str) -> Failure {
-        Failure { error: kind.because(message), reason: Some(self) }
+impl ErrorReason {
+    pub(crate) fn into_error(self, kind: Kind, message: &str) -> NotifyError {
+        NotifyError { error: kind.error(message), reason: Some(self) }
     }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        Failure { error, reason: None }
+impl From<Error> for NotifyError {
+    fn from(error: Error) -> NotifyError {
+        NotifyError { error, reason: None }
     }
 }
 
-impl From<BadField> for Failure {
-    fn from(BadField { field, message }: BadField) -> Failure {
-        Failure { error: Kind::Invalid.because(message), reason: field.map(Reason::BadField) }
+impl From<FieldError> for NotifyError {
+    fn from(FieldError { field, message }: FieldError) -> NotifyError {
+        NotifyError {
+            error: Kind::Invalid.error(message),
+            reason: field.map(ErrorReason::BadField),
+        }
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(error: Refusal) -> Failure {
-        let with_reason = |reason: Reason, message| reason.into_error(Kind::Conflict, message);
-        let plain = |kind: Kind, message: &str| Failure::from(kind.because(message));
+impl From<LedgerError> for NotifyError {
+    fn from(error: LedgerError) -> NotifyError {
+        let with_reason = |reason: ErrorReason, message| reason.into_error(Kind::Conflict, message);
+        let plain = |kind: Kind, message: &str| NotifyError::from(kind.error(message));
         match error {
-            Refusal::NoConsent => with_reason(
-                Reason::NoConsent,
+            LedgerError::NoConsent => with_reason(
+                ErrorReason::NoConsent,
                 "The user has given no consent for this, or it is used up or withdrawn.",
             ),
-            Refusal::SwitchedOff => {
-                with_reason(Reason::SwitchedOff, "The user has switched all notices off.")
+            LedgerError::SwitchedOff => {
+                with_reason(ErrorReason::SwitchedOff, "The user has switched all notices off.")
             }
-            Refusal::Banned => with_reason(Reason::Banned, "The template is banned."),
-            Refusal::TooLate => {
-                with_reason(Reason::TooLate, "It is too late: the message was sent.")
+            LedgerError::Banned => with_reason(ErrorReason::Banned, "The template is banned."),
+            LedgerError::TooLate => {
+                with_reason(ErrorReason::TooLate, "It is too late: the message was sent.")
             }
-            Refusal::KeyUsed => {
+            LedgerError::IdempotencyKeyReused => {
                 plain(Kind::Conflict, "The idempotency key was used for another request.")
             }
-            Refusal::NotGivenUp => plain(
+            LedgerError::NoFailedDelivery => plain(
                 Kind::Conflict,
                 "Only a delivery that is failed, unknown or expired can be resent.",
             ),
-            Refusal::Deleted => {
+            LedgerError::Deleted => {
                 plain(Kind::NotFound, "The application or the template was deleted.")
             }
-            Refusal::NoMessage => plain(Kind::NotFound, "The user has no such message."),
-            Refusal::TooManyConsents => plain(
+            LedgerError::NoMessage => plain(Kind::NotFound, "The user has no such message."),
+            LedgerError::TooManyConsents => plain(
                 Kind::Busy,
                 &format!(
                     "A user has at most {CONSENTS_MAX} consents, each with at most {CREDITS_MAX} credits."
                 ),
             ),
-            Refusal::TooManyMessages => plain(
+            LedgerError::TooManyMessages => plain(
                 Kind::Busy,
                 &format!(
                     "The user has {MESSAGES_MAX} messages that wait or have ended within a day, which is the limit."
                 ),
             ),
-            Refusal::Full => plain(
+            LedgerError::MemoryFull => plain(
                 Kind::Busy,
                 "The memory for notices is used up, or the application has its share of it (notify.max.state.bytes).",
             ),
-            Refusal::TooFast => plain(
+            LedgerError::RateLimited => plain(
                 Kind::Busy,
                 &format!(
                     "A user makes at most {CHANGES_PER_MINUTE_MAX} changes of consent in a minute."
                 ),
             ),
-            Refusal::Behind => {
+            LedgerError::StaleMetadata => {
                 plain(Kind::Unavailable, "A node has not heard of the template yet.")
             }
         }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use ledger::limits::DAY_MS;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use templates::{BadField, check_line};
+use templates::{FieldError, check_line};
 
-use crate::failure::{Outcome, invalid};
+use crate::failure::{NotifyResult, invalid};
 
 /// A user's id, an item, or an id at WeChat.
 const ID_BYTES_MAX: usize = 128;
@@ -123,7 +123,7 @@ pub struct Contact {
 }
 
 /// Fails unless `id` is usable as a user's id or an item: one short line that a URL can name. `what` names it in the error.
-pub(crate) fn check_id(what: &str, id: &str) -> Outcome<()> {
+pub(crate) fn check_id(what: &str, id: &str) -> NotifyResult<()> {
     check_line(what, id, usize::MAX).map_err(invalid)?;
     match id {
         // A URL cannot name them, so nobody could export or erase such a user.
@@ -135,12 +135,12 @@ pub(crate) fn check_id(what: &str, id: &str) -> Outcome<()> {
     }
 }
 
-pub(crate) fn check_item(item: Option<&String>) -> Outcome<()> {
+pub(crate) fn check_item(item: Option<&String>) -> NotifyResult<()> {
     item.map_or(Ok(()), |item| check_id("The item", item))
 }
 
 /// Fails unless `page` is a path or an http or https URL. It must not run a script where an inbox shows it as a link.
-pub(crate) fn check_page(page: &str) -> Outcome<()> {
+pub(crate) fn check_page(page: &str) -> NotifyResult<()> {
     check_line("The page", page, usize::MAX).map_err(invalid)?;
     let scheme = page
         .split(['/', '?', '#'])
@@ -161,7 +161,7 @@ pub(crate) fn check_page(page: &str) -> Outcome<()> {
 }
 
 /// Converts the values of a message to texts. Each must be a text, a number or `{"value": ...}`.
-pub(crate) fn values_as_text(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
+pub(crate) fn values_as_text(data: &Data) -> Result<BTreeMap<String, String>, FieldError> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Wrapped<'a> {
@@ -182,8 +182,9 @@ pub(crate) fn values_as_text(data: &Data) -> Result<BTreeMap<String, String>, Ba
         }
     };
 
-    let bad_field =
-        |name| BadField::of(name, r#"Its value must be a text, a number or {"value": ...}."#);
+    let bad_field = |name| {
+        FieldError::for_field(name, r#"Its value must be a text, a number or {"value": ...}."#)
+    };
     data.iter()
         .map(|(name, value)| Ok((name.clone(), text(value.get()).ok_or_else(|| bad_field(name))?)))
         .collect()
@@ -195,14 +196,16 @@ fn resolve_time(
     moment: Option<&Moment>,
     after_ms: Option<u64>,
     base: i64,
-) -> Outcome<Option<i64>> {
+) -> NotifyResult<Option<i64>> {
     match (moment, after_ms) {
         (Some(_), Some(_)) => Err(invalid(format_args!("Give only one of {names}."))),
-        (Some(Moment::Ms(ms)), None) => forms::time::plausible(*ms).map(Some).map_err(invalid),
+        (Some(Moment::Ms(ms)), None) => {
+            forms::time::check_plausible_ms(*ms).map(Some).map_err(invalid)
+        }
         (Some(Moment::Date(text)), None) => {
             let ms = match text.trim().parse() {
-                Ok(ms) => forms::time::plausible(ms),
-                Err(_) => forms::time::of_record_date(text),
+                Ok(ms) => forms::time::check_plausible_ms(ms),
+                Err(_) => forms::time::parse_record_date(text),
             };
             ms.map(Some).map_err(invalid)
         }
@@ -212,7 +215,7 @@ fn resolve_time(
 
 impl Sending {
     /// When the message is due, and when it expires, in milliseconds since 1970. Fails if it would expire before then or has expired, or if a time is too far ahead.
-    pub(crate) fn due_and_expiry(&self, now: i64) -> Outcome<(i64, i64)> {
+    pub(crate) fn due_and_expiry(&self, now: i64) -> NotifyResult<(i64, i64)> {
         let due =
             resolve_time("at and delay_ms", self.at.as_ref(), self.delay_ms, now)?.unwrap_or(now);
         let expires = resolve_time(

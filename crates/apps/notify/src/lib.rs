@@ -39,22 +39,22 @@ pub use self::views::{
 
 /// Starts what every node runs for notices.
 pub fn attach(gateway: &Gateway, channels: Channels) {
-    let remote = gateway.remote();
+    let remote = gateway.internal_client();
     let ledgers = Arc::new(LedgerClient::new(remote.clone(), channels));
     remote.router.serve(&ledgers, LedgerClient::handle_request);
-    remote.run(&ledgers.ledgers.coordinator);
+    remote.run_coordinator(&ledgers.ledgers.coordinator);
     remote.spawn(sender::warn_about_stuck_deliveries(ledgers.clone()));
     for channel in ledgers.channels.iter() {
         remote.spawn(sender::run_sender(ledgers.clone(), channel.clone()));
     }
 
-    gateway.attach(&ledgers);
-    insight::add(gateway, Arc::new(driver::inspect::NotifyBacklogs));
-    gateway.administer::<NotifyRequest>();
+    gateway.attach_extension(&ledgers);
+    insight::register_protocol(gateway, Arc::new(driver::inspect::NotifyBacklogs));
+    gateway.register_admin_handler::<NotifyRequest>();
     gateway.add_metrics(METRICS);
 }
 
 /// Stops the delivery attempts of all channels, and waits a little for those that run. One that is interrupted is repeated, or ends as unknown.
 pub async fn finish_attempts(gateway: &Gateway) {
-    sender::stop_senders(&gateway.part::<LedgerClient>()).await;
+    sender::stop_senders(&gateway.extension::<LedgerClient>()).await;
 }

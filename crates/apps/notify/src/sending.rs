@@ -6,12 +6,13 @@ use std::time::Duration;
 use broker::access::{Action, QuotaKind};
 use env::clock::Deadline;
 use ledger::{
-    Ask, Cancellation, Delivery, Draft, Filter, Id, Reading, Refusal, Reply, Scan, State,
+    Cancellation, Delivery, Filter, LedgerError, MessageId, NewMessage, ReadSelection, Reply, Scan,
+    State, UserOperation,
 };
 use templates::Definition;
 
 use crate::driver::client::{AppUser, LedgerClient, unexpected_reply, user_id_of};
-use crate::failure::{Outcome, invalid, not_found};
+use crate::failure::{NotifyResult, invalid, not_found};
 use crate::input::{Cancel, Sending, check_item, check_page, values_as_text};
 use crate::views::{self, Broadcast, Cancelled, Message, Paged};
 
@@ -19,8 +20,8 @@ use crate::views::{self, Broadcast, Cancelled, Message, Paged};
 const LIST_TIME_MAX: Duration = Duration::from_secs(2);
 const KEY_BYTES_MAX: usize = 255;
 
-pub(crate) fn parse_message_id(text: &str) -> Outcome<Id> {
-    text.parse().map_err(|()| Refusal::NoMessage.into())
+pub(crate) fn parse_message_id(text: &str) -> NotifyResult<MessageId> {
+    text.parse().map_err(|()| LedgerError::NoMessage.into())
 }
 
 /// Where a list goes on.
@@ -35,8 +36,7 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     /// Decodes the page cursor that a client has sent. A missing or empty one is the start of the list.
-    #[deprecated = "RN:pub:9599931:read:parse"]
-    pub fn read(app: &str, text: Option<&str>) -> Outcome<Cursor> {
+    pub fn parse(app: &str, text: Option<&str>) -> NotifyResult<Cursor> {
         let Some(text) = text.filter(|text| !text.is_empty()) else {
             return Ok(Cursor::default());
         };
@@ -44,7 +44,7 @@ impl Cursor {
             .and_then(|bytes| postcard::from_bytes::<(u16, usize, String)>(&bytes).ok());
         let (partition, skip, user) =
             parts.ok_or_else(|| invalid("The cursor is none that a list has given."))?;
-        Ok(Cursor { partition: partition.into(), skip, key: ledger::key_of(app, &user) })
+        Ok(Cursor { partition: partition.into(), skip, key: ledger::user_key(app, &user) })
     }
 
     /// Moves on to `to`, a user's key and the count of its listed messages, or to the next partition if that is `None`.
@@ -56,8 +56,7 @@ impl Cursor {
     }
 
     /// Makes a page of `items`, with this cursor unless the list is complete.
-    #[deprecated = "RN:pub:5210354:end:into_page"]
-    pub fn end<T>(self, ledgers: &LedgerClient, items: Vec<T>) -> Paged<T> {
+    pub fn into_page<T>(self, ledgers: &LedgerClient, items: Vec<T>) -> Paged<T> {
         let parts =
             (u16::try_from(self.partition).unwrap_or(u16::MAX), self.skip, user_id_of(&self.key));
         let next = ledgers
@@ -70,7 +69,7 @@ impl Cursor {
 
 impl LedgerClient {
     /// The caller's idempotency key, or else a random one, which covers the retries inside the cluster.
-    pub(crate) fn key_or_random(&self, key: Option<&[u8]>) -> Outcome<Vec<u8>> {
+    pub(crate) fn key_or_random(&self, key: Option<&[u8]>) -> NotifyResult<Vec<u8>> {
         match key {
             Some(key) if (1..=KEY_BYTES_MAX).contains(&key.len()) => Ok(key.to_vec()),
             Some(_) => {
@@ -81,13 +80,13 @@ impl LedgerClient {
     }
 
     /// Validates a request to send a notification against its template, and builds the waiting message to store.
-    fn build_message(&self, app: &str, sending: &Sending) -> Outcome<ledger::Message> {
+    fn build_message(&self, app: &str, sending: &Sending) -> NotifyResult<ledger::Message> {
         let template = self.template(app, &sending.template)?;
         let data = values_as_text(&sending.data)?;
         check_item(sending.item.as_ref())?;
         sending.page.iter().try_for_each(|page| check_page(page))?;
 
-        let version = sending.version.unwrap_or(template.number());
+        let version = sending.version.unwrap_or(template.latest_version());
         let definition =
             template.version(version).ok_or_else(|| not_found("version", &version.to_string()))?;
 
@@ -95,7 +94,8 @@ impl LedgerClient {
         let channels = match &sending.channels {
             None => definition.channels.clone(),
             Some(requested) => {
-                let requested = Definition::channels_of(requested.clone()).map_err(invalid)?;
+                let requested =
+                    Definition::normalize_channels(requested.clone()).map_err(invalid)?;
                 self.require_channels(app, &requested, &template.latest)?;
                 requested
             }
@@ -104,8 +104,12 @@ impl LedgerClient {
         let created = self.remote.now_ms();
         let (due, expires) = sending.due_and_expiry(created)?;
         // While the nodes' clocks disagree, the TTL counts from the latest time that it may be.
-        let disputed_now =
-            self.remote.node().quorum.disputes_time().then(|| self.remote.stamp_ms());
+        let disputed_now = self
+            .remote
+            .node()
+            .quorum
+            .is_time_disputed()
+            .then(|| self.remote.message_timestamp_ms());
         let expires = disputed_now
             .and_then(|latest_now| sending.due_and_expiry(latest_now).ok())
             .map_or(expires, |(_, expires)| expires);
@@ -117,11 +121,11 @@ impl LedgerClient {
             created,
             due,
             expires,
-            is_paid_by_item: false,
+            uses_item_consent: false,
             page: sending.page.clone(),
-            values: definition.values_of(data)?,
+            values: definition.validate_values(data)?,
             state: State::Waiting,
-            deliveries: channels.into_iter().map(Delivery::to).collect(),
+            deliveries: channels.into_iter().map(Delivery::pending).collect(),
         })
     }
 
@@ -129,14 +133,14 @@ impl LedgerClient {
     pub(crate) async fn call_for_message(
         &self,
         person: &AppUser,
-        ask: Ask,
-    ) -> Outcome<(Message, bool)> {
+        ask: UserOperation,
+    ) -> NotifyResult<(Message, bool)> {
         let Reply::Message(id, message, is_new) = self.call_user(person, ask).await? else {
             return Err(unexpected_reply());
         };
         Ok((
             Message::from_stored(&self.catalog(), &person.user, id, *message)?
-                .ok_or(Refusal::Deleted)?,
+                .ok_or(LedgerError::Deleted)?,
             is_new,
         ))
     }
@@ -144,7 +148,7 @@ impl LedgerClient {
 
 fn quota_bytes(message: &ledger::Message) -> usize {
     message.values.iter().chain(&message.item).chain(&message.page).map(String::len).sum::<usize>()
-        + size_of::<Id>()
+        + size_of::<MessageId>()
 }
 
 impl NotifyAgent {
@@ -155,7 +159,7 @@ impl NotifyAgent {
         app: &str,
         sending: &Sending,
         key: Option<&[u8]>,
-    ) -> Outcome<(Message, bool)> {
+    ) -> NotifyResult<(Message, bool)> {
         let ledgers = self.ledgers();
         let app = self.authorized_app(Action::Write, app)?;
         let person = AppUser::new(
@@ -166,9 +170,12 @@ impl NotifyAgent {
 
         match ledgers.build_message(&person.app.name, sending) {
             Ok(message) => {
-                self.pay(QuotaKind::Produce, quota_bytes(&message)).await;
+                self.charge_quota_and_wait(QuotaKind::Produce, quota_bytes(&message)).await;
                 let (message, is_new) = ledgers
-                    .call_for_message(&person, Ask::Send(Draft { key: effective_key, message }))
+                    .call_for_message(
+                        &person,
+                        UserOperation::Send(NewMessage { idempotency_key: effective_key, message }),
+                    )
                     .await?;
                 // Without a key from the caller, a duplicate can only be a retry of this same call inside the cluster.
                 Ok((message, is_new || key.is_none()))
@@ -182,7 +189,9 @@ impl NotifyAgent {
                 match ledgers
                     .call_user(
                         &person,
-                        Ask::Read(Reading::One(Id::of(person.app.id, &person.key, key))),
+                        UserOperation::Read(ReadSelection::Message(
+                            MessageId::from_idempotency_key(person.app.id, &person.key, key),
+                        )),
                     )
                     .await
                 {
@@ -208,31 +217,35 @@ impl NotifyAgent {
         app: &str,
         sending: &Sending,
         key: Option<&[u8]>,
-    ) -> Outcome<Broadcast> {
+    ) -> NotifyResult<Broadcast> {
         let ledgers = self.ledgers();
         let app = self.authorized_app(Action::Write, app)?;
         if sending.user.is_some() {
             return Err(invalid("A broadcast has no user."));
         }
 
-        let draft = Draft {
-            key: ledgers.key_or_random(key)?,
+        let draft = NewMessage {
+            idempotency_key: ledgers.key_or_random(key)?,
             message: ledgers.build_message(&app.name, sending)?,
         };
         if ledgers.template(&app.name, &sending.template)?.is_banned() {
-            return Err(Refusal::Banned.into());
+            return Err(LedgerError::Banned.into());
         }
 
         let bytes = quota_bytes(&draft.message);
-        self.pay(QuotaKind::Produce, bytes).await;
+        self.charge_quota_and_wait(QuotaKind::Produce, bytes).await;
         let counts = ledgers.scan_all(&app, &Scan::Broadcast(draft)).await?;
 
         // Charge for all copies afterwards. The caller's next request waits for that.
-        self.charge(
+        self.charge_quota(
             QuotaKind::Produce,
-            bytes.saturating_mul(counts.done.try_into().unwrap_or(usize::MAX)),
+            bytes.saturating_mul(counts.applied.try_into().unwrap_or(usize::MAX)),
         );
-        Ok(Broadcast { sent: counts.done, repeated: counts.before, refused: counts.refused })
+        Ok(Broadcast {
+            sent: counts.applied,
+            repeated: counts.already_sent,
+            refused: counts.rejected,
+        })
     }
 
     /// Cancels waiting messages, and returns their credits to their users.
@@ -240,7 +253,7 @@ impl NotifyAgent {
         &self,
         app: &str,
         Cancel { template, item, user, all_users }: Cancel,
-    ) -> Outcome<Cancelled> {
+    ) -> NotifyResult<Cancelled> {
         let ledgers = self.ledgers();
         let app = self.authorized_app(Action::Write, app)?;
         check_item(item.as_ref())?;
@@ -257,15 +270,18 @@ impl NotifyAgent {
                 .into());
         };
 
-        match ledgers.call_user(&AppUser::new(app, &user)?, Ask::Cancel(cancellation)).await? {
+        match ledgers
+            .call_user(&AppUser::new(app, &user)?, UserOperation::Cancel(cancellation))
+            .await?
+        {
             Reply::Counts(counts, _) => Ok(counts.into()),
             _ => Err(unexpected_reply()),
         }
     }
 
     /// Cancels one message. The response has its data only if the caller may read it.
-    pub async fn cancel_notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
-        self.change_notice(app, user, Ask::CancelOne(parse_message_id(id)?)).await
+    pub async fn cancel_notice(&self, app: &str, user: &str, id: &str) -> NotifyResult<Message> {
+        self.change_notice(app, user, UserOperation::CancelOne(parse_message_id(id)?)).await
     }
 
     /// Retries a message's delivery through `channel`, after that has been given up.
@@ -275,12 +291,17 @@ impl NotifyAgent {
         user: &str,
         id: &str,
         channel: String,
-    ) -> Outcome<Message> {
-        self.change_notice(app, user, Ask::Resend(parse_message_id(id)?, channel)).await
+    ) -> NotifyResult<Message> {
+        self.change_notice(app, user, UserOperation::Resend(parse_message_id(id)?, channel)).await
     }
 
     /// Changes one message of a user, and returns it. Its data, page and attempt log are left out unless the caller may read them.
-    async fn change_notice(&self, app: &str, user: &str, ask: Ask) -> Outcome<Message> {
+    async fn change_notice(
+        &self,
+        app: &str,
+        user: &str,
+        ask: UserOperation,
+    ) -> NotifyResult<Message> {
         let (mut message, _) = self
             .ledgers()
             .call_for_message(&AppUser::new(self.authorized_app(Action::Write, app)?, user)?, ask)
@@ -293,27 +314,29 @@ impl NotifyAgent {
     }
 
     /// One message with its attempts.
-    pub async fn notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
+    pub async fn notice(&self, app: &str, user: &str, id: &str) -> NotifyResult<Message> {
         let person = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
         Ok(self
             .ledgers()
-            .call_for_message(&person, Ask::Read(Reading::One(parse_message_id(id)?)))
+            .call_for_message(
+                &person,
+                UserOperation::Read(ReadSelection::Message(parse_message_id(id)?)),
+            )
             .await?
             .0)
     }
 
     /// Lists a page of the notification messages of all users of an application, by partition and user. A page ends early after `LIST_TIME_MAX`.
-    #[deprecated = "RN:pub:871767:notices:list_notices"]
-    pub async fn notices(
+    pub async fn list_notices(
         &self,
         app: &str,
         filter: Option<Filter>,
         cursor: Option<&str>,
         limit: usize,
-    ) -> Outcome<Paged<Message>> {
+    ) -> NotifyResult<Paged<Message>> {
         let ledgers = self.ledgers();
         let app = self.authorized_app(Action::Read, app)?;
-        let mut position = Cursor::read(&app.name, cursor)?;
+        let mut position = Cursor::parse(&app.name, cursor)?;
         let mut items = Vec::new();
         let deadline = Deadline::after(LIST_TIME_MAX);
 
@@ -333,6 +356,6 @@ impl NotifyAgent {
             })?);
             position.advance(next);
         }
-        Ok(position.end(ledgers, items))
+        Ok(position.into_page(ledgers, items))
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use env::clock::{Deadline, sleep, timeout};
 use gateway::Kind;
-use gateway::limits::RETRY_PAUSE;
-use ledger::{Reading, Reply, Request};
+use gateway::limits::RETRY_BACKOFF;
+use ledger::{ReadSelection, Reply, Request};
 use tokio::sync::Notify;
 
 use crate::driver::client::{CHANGE_BATCH_PAUSE, InboxWatch, LedgerClient};
-use crate::failure::Outcome;
+use crate::failure::NotifyResult;
 use crate::subscriber::Subscriber;
 use crate::views::{Inbox, Notice};
 
@@ -55,15 +55,17 @@ impl LedgerClient {
     async fn watch_inboxes(self: Arc<LedgerClient>, partition: i32) {
         let mut cursor = None;
         loop {
-            let Ok(Reply::Changes(next, changed_users)) =
-                self.call_partition(partition, Request::Changes(cursor)).await
+            let Ok(Reply::InboxChanges(next, changed_users)) =
+                self.call_partition(partition, Request::InboxChanges(cursor)).await
             else {
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
                 continue;
             };
 
             cursor = Some(next);
-            if let Some(InboxWatch { by_tag, .. }) = self.inbox_watches.lock().get(&partition) {
+            if let Some(InboxWatch { wakeups_by_user: by_tag, .. }) =
+                self.inbox_watches.lock().get(&partition)
+            {
                 match changed_users {
                     Some(changed_users) => changed_users
                         .iter()
@@ -81,20 +83,24 @@ impl LedgerClient {
 
 impl Subscriber {
     /// Opens a live stream of the user's inbox, after the position `after`, or else from now on. The first stream of a partition on this node starts the task that polls it for changes.
-    pub async fn follow(self, after: Option<i64>) -> Outcome<InboxStream> {
+    pub async fn follow(self, after: Option<i64>) -> NotifyResult<InboxStream> {
         let ledgers = self.ledgers.clone();
         let wakeup = Arc::new(Notify::new());
         let partition = ledgers.partition_of(&self.app_user.key)?;
-        let user_hash = ledger::tag_of(&self.app_user.key);
+        let user_hash = ledger::user_hash(&self.app_user.key);
         {
             let mut watches = ledgers.inbox_watches.lock();
             let start = || InboxWatch {
-                by_tag: HashMap::new(),
+                wakeups_by_user: HashMap::new(),
                 task: ledgers.remote.spawn(ledgers.clone().watch_inboxes(partition)),
             };
-            let wakeups =
-                watches.entry(partition).or_insert_with(start).by_tag.entry(user_hash).or_default();
-            Kind::Busy.unless(
+            let wakeups = watches
+                .entry(partition)
+                .or_insert_with(start)
+                .wakeups_by_user
+                .entry(user_hash)
+                .or_default();
+            Kind::Busy.ensure(
                 wakeups.len() < STREAMS_PER_USER_MAX,
                 format_args!("A user has at most {STREAMS_PER_USER_MAX} streams on a node."),
             )?;
@@ -113,7 +119,7 @@ impl Subscriber {
 
         // The stream is registered before this read, so no later notice is missed.
         let Inbox { items: newest, unread, .. } =
-            Box::pin(stream.subscriber.read_inbox(Reading::Before(i64::MAX, 1))).await?;
+            Box::pin(stream.subscriber.read_inbox(ReadSelection::InboxBefore(i64::MAX, 1))).await?;
         let end = newest.first().map_or(0, |notice| notice.position);
         stream.position = after.map_or(end, |after| after.min(end));
         stream.unread = unread;
@@ -154,16 +160,16 @@ impl InboxStream {
             .is_some()
                 && Box::pin(self.fetch_events()).await.is_err()
             {
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
                 self.wakeup.notify_one();
             }
         }
     }
 
     /// Reads the next notices after the stream's position, and queues them as events, with any change of the unread count.
-    async fn fetch_events(&mut self) -> Outcome<()> {
+    async fn fetch_events(&mut self) -> NotifyResult<()> {
         let Inbox { items: notices, unread, next } =
-            self.subscriber.read_inbox(Reading::After(self.position, PAGE_SIZE)).await?;
+            self.subscriber.read_inbox(ReadSelection::InboxAfter(self.position, PAGE_SIZE)).await?;
         if let Some(last) = notices.last() {
             self.position = last.position;
         }
@@ -187,12 +193,12 @@ impl Drop for InboxStream {
         let mut watches = self.subscriber.ledgers.inbox_watches.lock();
         let (partition, user_hash) = (self.partition, self.user_hash);
         let Some(feed) = watches.get_mut(&partition) else { return };
-        let wakeups = feed.by_tag.entry(user_hash).or_default();
+        let wakeups = feed.wakeups_by_user.entry(user_hash).or_default();
         wakeups.retain(|wakeup| !Arc::ptr_eq(wakeup, &self.wakeup));
         if wakeups.is_empty() {
-            feed.by_tag.remove(&user_hash);
+            feed.wakeups_by_user.remove(&user_hash);
         }
-        if feed.by_tag.is_empty() {
+        if feed.wakeups_by_user.is_empty() {
             watches.remove(&partition).and_then(|feed| feed.task).inspect(|task| task.abort());
         }
     }

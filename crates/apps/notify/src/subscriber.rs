@@ -4,13 +4,13 @@ use crate::agent::NotifyAgent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use broker::access::{APPS, Action, Login, Resource, principal_of};
+use broker::access::{Action, Login, NOTIFY_APP_ACL_PREFIX, Resource, principal_of};
 use gateway::Kind;
-use ledger::{Answers, Ask, Head, Origin, Reading, Reply};
+use ledger::{Answers, Origin, ReadSelection, Reply, UserOperation, UserProfile};
 use templates::Template;
 
 use crate::driver::client::{AppUser, LedgerClient, unexpected_reply};
-use crate::failure::{Failure, Outcome, Reason, invalid};
+use crate::failure::{ErrorReason, NotifyError, NotifyResult, invalid};
 use crate::input::{Prompted, check_item};
 use crate::sending::parse_message_id;
 use crate::tokens::{self, Grant};
@@ -62,9 +62,12 @@ impl Subscriber {
     /// Whether a login could still make this token.
     fn may_issue(&self, login: &Login, address: std::net::IpAddr) -> bool {
         let guard = &self.ledgers.remote.guard;
-        let (principal, app) =
-            (principal_of(login.user()), format!("{APPS}{}", self.app_user.app.name));
-        let may = |action| guard.permits_to((&principal, address), action, Resource::topic(&app));
+        let (principal, app) = (
+            principal_of(login.user()),
+            format!("{NOTIFY_APP_ACL_PREFIX}{}", self.app_user.app.name),
+        );
+        let may =
+            |action| guard.permits_principal((&principal, address), action, Resource::topic(&app));
         guard.is_open() || (may(Action::Read) && may(Action::Write))
     }
 
@@ -77,8 +80,8 @@ impl Subscriber {
     }
 }
 
-fn bad_token() -> Failure {
-    Reason::BadToken.into_error(
+fn bad_token() -> NotifyError {
+    ErrorReason::BadToken.into_error(
         Kind::Denied,
         "The token is wrong, or has ended. The application's server gives a new one.",
     )
@@ -86,8 +89,7 @@ fn bad_token() -> Failure {
 
 impl NotifyAgent {
     /// Authenticates an end user by a token. Fails if the token is forged, has expired or was revoked, or if the user was erased since.
-    #[deprecated = "RN:pub:9412619:subscriber:authenticate_subscriber"]
-    pub fn subscriber(&self, token: &str) -> Outcome<Subscriber> {
+    pub fn authenticate_subscriber(&self, token: &str) -> NotifyResult<Subscriber> {
         let (app, user, grant) =
             tokens::verify(&self.ledgers.catalog(), token).ok_or_else(bad_token)?;
         let (epoch, expires, erased_at, issuer) = match grant {
@@ -119,7 +121,7 @@ impl NotifyAgent {
     }
 
     /// Checks the token of a mail's unsubscribe link, and changes nothing. Returns the title of its template, unless that was deleted.
-    pub fn unsubscribe_title(&self, token: &str) -> Outcome<Option<String>> {
+    pub fn unsubscribe_title(&self, token: &str) -> NotifyResult<Option<String>> {
         let catalog = self.ledgers.catalog();
         let Some((_, _, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token) else {
             return Err(bad_token());
@@ -128,7 +130,7 @@ impl NotifyAgent {
     }
 
     /// Checks the token of a mail's unsubscribe link, and withdraws the user's consents to its template. Returns the template's title, unless it was deleted.
-    pub async fn unsubscribe(&self, token: &str) -> Outcome<Option<String>> {
+    pub async fn unsubscribe(&self, token: &str) -> NotifyResult<Option<String>> {
         let catalog = self.ledgers.catalog();
         let Some((app, user, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token)
         else {
@@ -136,7 +138,10 @@ impl NotifyAgent {
         };
 
         self.ledgers
-            .call_user(&AppUser::new(app, &user)?, Ask::Withdraw(template, None, Origin::Mail))
+            .call_user(
+                &AppUser::new(app, &user)?,
+                UserOperation::Withdraw(template, None, Origin::Mail),
+            )
             .await?;
         Ok(catalog.by_id(template).map(|template| template.latest.title.clone()))
     }
@@ -148,7 +153,7 @@ impl LedgerClient {
         &self,
         app: &str,
         names: impl Iterator<Item = &'a str>,
-    ) -> Outcome<Vec<(Arc<Template>, Option<Answer>)>> {
+    ) -> NotifyResult<Vec<(Arc<Template>, Option<Answer>)>> {
         let names = Vec::from_iter(names.take(PROMPT_MAX + 1));
         if !(1..=PROMPT_MAX).contains(&names.len()) {
             return Err(invalid(format_args!("A prompt has 1 to {PROMPT_MAX} templates.")));
@@ -184,7 +189,7 @@ impl LedgerClient {
         prompted: &Prompted,
         origin: Origin,
         key: Option<&[u8]>,
-    ) -> Outcome<Results> {
+    ) -> NotifyResult<Results> {
         check_item(prompted.item.as_ref())?;
         let offered = self.resolve_prompt(
             &person.app.name,
@@ -212,10 +217,10 @@ impl LedgerClient {
                 .iter()
                 .map(|template| (template.id, prompted.accept.contains(&template.name)))
                 .collect();
-            let ask = Ask::Answer(Answers {
+            let ask = UserOperation::RecordAnswers(Answers {
                 templates,
                 item: prompted.item.clone(),
-                are_kept: prompted.always,
+                are_saved: prompted.always,
                 origin,
             });
 
@@ -244,69 +249,74 @@ impl Subscriber {
     /// Reads the user's state from its partition's leader. Returns the profile, the messages that `selection` asks for, and the unread count.
     async fn read_user(
         &self,
-        selection: Reading,
-    ) -> Outcome<(Head, Vec<(ledger::Id, ledger::Message)>, usize)> {
-        match self.ledgers.call_user(&self.app_user, Ask::Read(selection)).await? {
-            Reply::Account { head, messages, unread, .. } => {
+        selection: ReadSelection,
+    ) -> NotifyResult<(UserProfile, Vec<(ledger::MessageId, ledger::Message)>, usize)> {
+        match self.ledgers.call_user(&self.app_user, UserOperation::Read(selection)).await? {
+            Reply::User { profile: head, messages, unread, .. } => {
                 Ok((*head.unwrap_or_default(), messages, unread))
             }
             _ => Err(unexpected_reply()),
         }
     }
 
-    fn template_id(&self, name: &str) -> Outcome<u32> {
+    fn template_id(&self, name: &str) -> NotifyResult<u32> {
         Ok(self.ledgers.template(&self.app_user.app.name, name)?.id)
     }
 
     /// The user's consents, remembered answers and waiting messages.
-    #[deprecated = "RN:pub:6128039:standing:overview"]
-    pub async fn standing(&self) -> Outcome<Standing> {
-        let (head, waiting, unread) = self.read_user(Reading::Standing).await?;
+    pub async fn overview(&self) -> NotifyResult<Standing> {
+        let (head, waiting, unread) = self.read_user(ReadSelection::ProfileAndWaiting).await?;
         let catalog = self.ledgers.catalog();
         let (consents, choices) = views::consents_and_choices(&catalog, &head);
         let app = self.app_user.app.name.clone();
         let user = self.app_user.user.clone();
         let waiting =
             views::to_views(waiting, |(id, message)| Upcoming::from_stored(&catalog, id, message))?;
-        Ok(Standing { app, user, enabled: !head.is_off, unread, consents, choices, waiting })
+        Ok(Standing { app, user, enabled: !head.is_disabled, unread, consents, choices, waiting })
     }
 
     /// Builds the questions of a consent prompt for `templates`, whose names commas separate. A question has its answer already if the user has saved one, or cannot be asked.
-    pub async fn prompt(&self, templates: &str) -> Outcome<Prompt> {
+    pub async fn prompt(&self, templates: &str) -> NotifyResult<Prompt> {
         let offered = self.ledgers.resolve_prompt(
             &self.app_user.app.name,
             templates.split(',').map(str::trim).filter(|name| !name.is_empty()),
         )?;
-        let (head, ..) = self.read_user(Reading::Head).await?;
+        let (head, ..) = self.read_user(ReadSelection::Profile).await?;
         let question = |(template, answer): (Arc<Template>, Option<Answer>)| Question {
             template: template.name.clone(),
             title: template.latest.title.clone(),
             kind: template.latest.kind,
             labels: template.latest.fields.iter().map(|field| field.label().to_owned()).collect(),
             answer: answer.or_else(|| {
-                head.choices
+                head.saved_answers
                     .iter()
                     .find(|&&(id, _)| id == template.id)
                     .map(|&(_, accepts)| accepts.into())
             }),
         };
-        Ok(Prompt { enabled: !head.is_off, templates: offered.into_iter().map(question).collect() })
+        Ok(Prompt {
+            enabled: !head.is_disabled,
+            templates: offered.into_iter().map(question).collect(),
+        })
     }
 
     /// Records the answers to a prompt.
-    #[deprecated = "RN:pub:4232170:answer:record_answers"]
-    pub async fn answer(&self, prompted: &Prompted, key: Option<&[u8]>) -> Outcome<Results> {
+    pub async fn record_answers(
+        &self,
+        prompted: &Prompted,
+        key: Option<&[u8]>,
+    ) -> NotifyResult<Results> {
         self.ledgers.record_answers(&self.app_user, prompted, Origin::User, key).await
     }
 
     /// Withdraws the consents to a template, and cancels their waiting messages. An empty item names the consent without one.
-    pub async fn withdraw(&self, template: &str, item: Option<String>) -> Outcome<Cancelled> {
+    pub async fn withdraw(&self, template: &str, item: Option<String>) -> NotifyResult<Cancelled> {
         check_item(item.as_ref().filter(|item| !item.is_empty()))?;
         match self
             .ledgers
             .call_user(
                 &self.app_user,
-                Ask::Withdraw(self.template_id(template)?, item, Origin::User),
+                UserOperation::Withdraw(self.template_id(template)?, item, Origin::User),
             )
             .await?
         {
@@ -316,37 +326,35 @@ impl Subscriber {
     }
 
     /// Forgets the remembered answer to a template.
-    #[deprecated = "RN:pub:4628850:forget:forget_saved_answer"]
-    pub async fn forget(&self, template: &str) -> Outcome<()> {
+    pub async fn forget_saved_answer(&self, template: &str) -> NotifyResult<()> {
         self.ledgers
-            .call_user(&self.app_user, Ask::Forget(self.template_id(template)?))
+            .call_user(&self.app_user, UserOperation::ForgetAnswer(self.template_id(template)?))
             .await
             .map(drop)
     }
 
     /// Sets the master switch.
-    #[deprecated = "RN:pub:9747652:switch:set_enabled"]
-    pub async fn switch(&self, is_on: bool) -> Outcome<()> {
-        self.ledgers.call_user(&self.app_user, Ask::Switch(is_on)).await.map(drop)
+    pub async fn set_enabled(&self, is_on: bool) -> NotifyResult<()> {
+        self.ledgers.call_user(&self.app_user, UserOperation::SetEnabled(is_on)).await.map(drop)
     }
 
     /// Cancels a waiting message.
-    pub async fn cancel(&self, id: &str) -> Outcome<()> {
+    pub async fn cancel(&self, id: &str) -> NotifyResult<()> {
         self.ledgers
-            .call_user(&self.app_user, Ask::CancelOne(parse_message_id(id)?))
+            .call_user(&self.app_user, UserOperation::CancelOne(parse_message_id(id)?))
             .await
             .map(drop)
     }
 
     /// The notices before a position, the newest first.
-    pub async fn inbox(&self, before: Option<i64>, limit: usize) -> Outcome<Inbox> {
-        self.read_inbox(Reading::Before(before.unwrap_or(i64::MAX), limit)).await
+    pub async fn inbox(&self, before: Option<i64>, limit: usize) -> NotifyResult<Inbox> {
+        self.read_inbox(ReadSelection::InboxBefore(before.unwrap_or(i64::MAX), limit)).await
     }
 
     /// Reads and renders a page of the user's inbox, before or after a position. The page ends early once its texts pass `PAGE_BYTES_MAX`.
-    pub(crate) async fn read_inbox(&self, selection: Reading) -> Outcome<Inbox> {
-        let Reply::Account { messages, unread, has_more, .. } =
-            self.ledgers.call_user(&self.app_user, Ask::Read(selection)).await?
+    pub(crate) async fn read_inbox(&self, selection: ReadSelection) -> NotifyResult<Inbox> {
+        let Reply::User { messages, unread, has_more, .. } =
+            self.ledgers.call_user(&self.app_user, UserOperation::Read(selection)).await?
         else {
             return Err(unexpected_reply());
         };
@@ -379,13 +387,13 @@ impl Subscriber {
     }
 
     /// Marks the notices with these ids, and all up to the position `until`, as read. Returns how many are still unread.
-    pub async fn mark_read(&self, ids: &[String], until: i64) -> Outcome<usize> {
+    pub async fn mark_read(&self, ids: &[String], until: i64) -> NotifyResult<usize> {
         let ids = ids
             .iter()
             .map(|id| id.parse().map_err(|()| invalid("An id has 24 hexadecimal digits.")))
-            .collect::<Outcome<_>>()?;
-        match self.ledgers.call_user(&self.app_user, Ask::MarkRead(ids, until)).await? {
-            Reply::Account { unread, .. } => Ok(unread),
+            .collect::<NotifyResult<_>>()?;
+        match self.ledgers.call_user(&self.app_user, UserOperation::MarkRead(ids, until)).await? {
+            Reply::User { unread, .. } => Ok(unread),
             _ => Err(unexpected_reply()),
         }
     }

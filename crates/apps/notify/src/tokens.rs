@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use broker::access::{Login, Secret};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
-use templates::{App, Catalog, UserTag};
+use templates::{App, TemplateCatalog, UserTag};
 
 /// The longest token that is decoded. One with the longest names fits.
 const TOKEN_BYTES_MAX: usize = 2_240;
@@ -66,7 +66,7 @@ pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {
 }
 
 /// Checks a token's signature, and returns its application, user and grant. The caller has to check the expiry and the epoch.
-pub(crate) fn verify(catalog: &Catalog, token: &str) -> Option<(Arc<App>, String, Grant)> {
+pub(crate) fn verify(catalog: &TemplateCatalog, token: &str) -> Option<(Arc<App>, String, Grant)> {
     let bytes = from_base64(token.trim())?;
     let (claims, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
     let (grant, app, user): (Grant, &str, String) = postcard::from_bytes(claims).ok()?;
@@ -77,18 +77,18 @@ pub(crate) fn verify(catalog: &Catalog, token: &str) -> Option<(Arc<App>, String
 #[cfg(test)]
 mod tests {
     use broker::access::limits::NAME_BYTES_MAX;
-    use broker::access::{Method, Policy};
-    use templates::{Change, Secret};
+    use broker::access::{AuthMethod, Policy};
+    use templates::{CatalogChange, Secret};
 
     use super::*;
 
     #[test]
     fn a_token_with_any_bit_changed_or_of_an_earlier_application_is_refused() {
         let app = App { id: 1, name: "a".repeat(64), secret: Secret([7; 32]), token_epoch: 0 };
-        let mut catalog = Catalog::default();
+        let mut catalog = TemplateCatalog::default();
         let user = "u".repeat(128);
         let key_id = "k".repeat(32);
-        let method = Method::Certificate { key_id, issued_ms: i64::MAX };
+        let method = AuthMethod::Certificate { key_id, issued_ms: i64::MAX };
         let login = Login::new(&Policy::default(), &"n".repeat(NAME_BYTES_MAX), method).unwrap();
         let login = (login, IpAddr::from([0xffff; 8]));
         let sealed = seal(&app, &login).unwrap();
@@ -101,7 +101,7 @@ mod tests {
             erased_at: Some(i64::MAX),
             login: Some(sealed),
         };
-        catalog.apply(&Change::App(app.clone()));
+        catalog.apply(&CatalogChange::App(app.clone()));
 
         let token = sign(&app, &user, grant.clone());
         assert_eq!(verify(&catalog, &token), Some((Arc::new(app.clone()), user, grant)));
@@ -113,7 +113,7 @@ mod tests {
             assert_eq!(verify(&catalog, &to_base64(&bytes[..bit / 8])), None, "{} bytes", bit / 8);
         }
 
-        catalog.apply(&Change::App(App { id: 2, secret: Secret([8; 32]), ..app }));
+        catalog.apply(&CatalogChange::App(App { id: 2, secret: Secret([8; 32]), ..app }));
         assert_eq!(verify(&catalog, &token), None);
     }
 }

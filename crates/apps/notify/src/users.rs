@@ -2,10 +2,10 @@
 
 use crate::agent::NotifyAgent;
 use broker::access::Action;
-use ledger::{Ask, Origin, Reading, Reply, Scan, Summary};
+use ledger::{Origin, ReadSelection, Reply, Scan, Summary, UserOperation};
 
 use crate::driver::client::{AppUser, unexpected_reply};
-use crate::failure::{Outcome, invalid, not_found};
+use crate::failure::{NotifyResult, invalid, not_found};
 use crate::input::{Contact, Prompted, check_id};
 use crate::sending::Cursor;
 use crate::tokens::{self, Grant};
@@ -17,8 +17,12 @@ const TOKEN_MS_MAX: u64 = templates::limits::TOKEN_MS_MAX;
 
 impl NotifyAgent {
     /// Issues a signed token with which an end user of the application acts. It works as long as the caller's credentials and permissions last. The caller needs the permissions to read and to write.
-    #[deprecated = "RN:pub:4876050:user_token:issue_user_token"]
-    pub fn user_token(&self, app: &str, user: &str, lifetime_ms: Option<u64>) -> Outcome<Token> {
+    pub fn issue_user_token(
+        &self,
+        app: &str,
+        user: &str,
+        lifetime_ms: Option<u64>,
+    ) -> NotifyResult<Token> {
         self.authorized_app(Action::Read, app)?;
         let person = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
         let lifetime_ms = Some(lifetime_ms.unwrap_or(TOKEN_MS_DEFAULT))
@@ -38,16 +42,15 @@ impl NotifyAgent {
     }
 
     /// Lists a page of an application's end users, by partition and id.
-    #[deprecated = "RN:pub:1955169:notify_users:list_notify_users"]
-    pub async fn notify_users(
+    pub async fn list_notify_users(
         &self,
         app: &str,
         cursor: Option<&str>,
         limit: usize,
-    ) -> Outcome<Paged<Summary>> {
+    ) -> NotifyResult<Paged<Summary>> {
         let ledgers = self.ledgers();
         let app = self.authorized_app(Action::Read, app)?;
-        let mut position = Cursor::read(&app.name, cursor)?;
+        let mut position = Cursor::parse(&app.name, cursor)?;
         let mut items = Vec::new();
         while items.len() < limit && ledgers.partitions().contains(&position.partition) {
             let Reply::Users(users, next) = ledgers
@@ -64,15 +67,15 @@ impl NotifyAgent {
             items.extend(users);
             position.advance(next.map(|key| (key, 0)));
         }
-        Ok(position.end(ledgers, items))
+        Ok(position.into_page(ledgers, items))
     }
 
     /// Exports all that is stored about an end user: addresses, consents and their history, and messages.
-    pub async fn export_user(&self, app: &str, user: &str) -> Outcome<Export> {
+    pub async fn export_user(&self, app: &str, user: &str) -> NotifyResult<Export> {
         let ledgers = self.ledgers();
         let person = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
-        let Reply::Account { head, history, messages, .. } =
-            ledgers.call_user(&person, Ask::Read(Reading::All)).await?
+        let Reply::User { profile: head, history, messages, .. } =
+            ledgers.call_user(&person, UserOperation::Read(ReadSelection::All)).await?
         else {
             return Err(unexpected_reply());
         };
@@ -82,7 +85,7 @@ impl NotifyAgent {
         let (consents, choices) = views::consents_and_choices(&catalog, &head);
         Ok(Export {
             user: person.user,
-            enabled: !head.is_off,
+            enabled: !head.is_disabled,
             email: head.email,
             openid: head.openid,
             consents,
@@ -96,15 +99,15 @@ impl NotifyAgent {
 
     /// Deletes everything about a user. The audit log does not name the user, because nobody could erase that.
     /// Returns whether there was anything.
-    pub async fn erase_user(&self, app: &str, user: &str) -> Outcome<bool> {
+    pub async fn erase_user(&self, app: &str, user: &str) -> NotifyResult<bool> {
         let person = AppUser::new(self.authorized_app(Action::Delete, app)?, user)?;
         // Revoke the tokens first, so that none stores the user again. The data is erased even if this fails.
         let revoked = self.revoke_tokens_of(&person).await;
         let erased = self
             .ledgers()
-            .call_user(&person, Ask::Erase)
+            .call_user(&person, UserOperation::Erase)
             .await
-            .map(|reply| matches!(reply, Reply::Counts(counts, _) if counts.done > 0))
+            .map(|reply| matches!(reply, Reply::Counts(counts, _) if counts.applied > 0))
             .map_err(|failure| failure.error);
         Ok(self.audit("EraseUser", app, revoked.and(erased))?)
     }
@@ -116,8 +119,10 @@ impl NotifyAgent {
         let tag = tokens::erasure_tag(&person.app, &person.user);
         let request =
             templates::CatalogRequest::EndTokensOf(person.app.name.clone(), tag, remote.now_ms());
-        Box::pin(remote.node().change_catalog(request)).await?.map_err(gateway::unavailable)?;
-        remote.spread_metadata().await;
+        Box::pin(remote.node().change_notification_catalog(request))
+            .await?
+            .map_err(gateway::unavailable)?;
+        remote.wait_for_metadata_propagation().await;
         Ok(())
     }
 
@@ -127,7 +132,7 @@ impl NotifyAgent {
         app: &str,
         user: &str,
         Contact { email, openid }: Contact,
-    ) -> Outcome<()> {
+    ) -> NotifyResult<()> {
         self.authorized_app(Action::Read, app)?;
         let person = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
         let non_blank = |text: Option<String>| {
@@ -137,7 +142,7 @@ impl NotifyAgent {
         let openid = non_blank(openid);
         email.iter().try_for_each(|email| channels::check_address(email)).map_err(invalid)?;
         openid.iter().try_for_each(|openid| check_id("The openid", openid))?;
-        self.ledgers().call_user(&person, Ask::Contact(email, openid)).await.map(drop)
+        self.ledgers().call_user(&person, UserOperation::SetContact(email, openid)).await.map(drop)
     }
 
     /// Records answers to a consent prompt that a user has given elsewhere. The consent history names the caller.
@@ -147,7 +152,7 @@ impl NotifyAgent {
         user: &str,
         prompted: &Prompted,
         key: Option<&[u8]>,
-    ) -> Outcome<Results> {
+    ) -> NotifyResult<Results> {
         let person = AppUser::new(self.authorized_app(Action::Alter, app)?, user)?;
         self.ledgers()
             .record_answers(

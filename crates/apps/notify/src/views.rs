@@ -6,11 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use ledger::{ConsentAction, Ending, Entry, Figures, Head, Id, Origin, Progress, State};
+use ledger::{
+    ConsentAction, DeliveryProgress, HistoryEntry, MessageId, NotifyStats, Origin, State,
+    UnsentReason, UserProfile,
+};
 use serde::{Deserialize, Serialize};
-use templates::{Catalog, ConsentKind, Definition, FilledField};
+use templates::{ConsentKind, Definition, FilledField, TemplateCatalog};
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{NotifyError, NotifyResult};
 
 /// Gives types the derives that all views have, and a name that is unique in the OpenAPI document.
 macro_rules! views {
@@ -34,7 +37,7 @@ views! {
         pub name: String,
         pub templates: usize,
         #[serde(flatten)]
-        pub figures: Figures,
+        pub figures: NotifyStats,
     }
 
     "NotifyChannel" => pub struct Channel {
@@ -212,45 +215,49 @@ views! {
 
 /// The name of a message's template, and the definition of the message's version. `None` if the template was deleted. Fails if this node's metadata does not have it yet.
 pub(crate) fn template_of<'a>(
-    catalog: &'a Catalog,
+    catalog: &'a TemplateCatalog,
     message: &ledger::Message,
-) -> Outcome<Option<(&'a str, &'a Definition)>> {
+) -> NotifyResult<Option<(&'a str, &'a Definition)>> {
     let template_version = catalog
         .by_id(message.template)
         .and_then(|template| Some((&*template.name, &**template.version(message.version)?)));
     if template_version.is_some() || catalog.has_deleted(message.template) {
         Ok(template_version)
     } else {
-        Err(Failure::from(ledger::Refusal::Behind))
+        Err(NotifyError::from(ledger::LedgerError::StaleMetadata))
     }
 }
 
 /// Converts messages to views with `to_view`, and leaves out those of deleted templates.
 pub(crate) fn to_views<M, V>(
     messages: Vec<M>,
-    to_view: impl Fn(M) -> Outcome<Option<V>>,
-) -> Outcome<Vec<V>> {
+    to_view: impl Fn(M) -> NotifyResult<Option<V>>,
+) -> NotifyResult<Vec<V>> {
     messages.into_iter().filter_map(|message| to_view(message).transpose()).collect()
 }
 
 impl Message {
     /// Converts a stored message to the view that its application gets. `None` if the catalog no longer has its template.
     pub(crate) fn from_stored(
-        catalog: &Catalog,
+        catalog: &TemplateCatalog,
         user: &str,
-        id: Id,
+        id: MessageId,
         message: ledger::Message,
-    ) -> Outcome<Option<Message>> {
+    ) -> NotifyResult<Option<Message>> {
         let Some((template, definition)) = template_of(catalog, &message)? else { return Ok(None) };
         let (state, ended, reason) = match message.state {
             State::Waiting => (MessageState::Waiting, None, None),
             State::Sent { position, .. } => (MessageState::Sent, Some(position), None),
             State::Unsent(time, ending) => match ending {
-                Ending::Cancelled(_) => (MessageState::Cancelled, Some(time), None),
-                Ending::Withdrawn(_) => (MessageState::Cancelled, Some(time), Some("withdrawn")),
-                Ending::Expired => (MessageState::Expired, Some(time), None),
-                Ending::SwitchedOff => (MessageState::Dropped, Some(time), Some("switched_off")),
-                Ending::Banned => (MessageState::Dropped, Some(time), Some("banned")),
+                UnsentReason::Cancelled(_) => (MessageState::Cancelled, Some(time), None),
+                UnsentReason::Withdrawn(_) => {
+                    (MessageState::Cancelled, Some(time), Some("withdrawn"))
+                }
+                UnsentReason::Expired => (MessageState::Expired, Some(time), None),
+                UnsentReason::SwitchedOff => {
+                    (MessageState::Dropped, Some(time), Some("switched_off"))
+                }
+                UnsentReason::Banned => (MessageState::Dropped, Some(time), Some("banned")),
             },
         };
         Ok(Some(Message {
@@ -283,14 +290,14 @@ impl From<ledger::Delivery> for Delivery {
         ledger::Delivery { channel, progress, attempts, log, .. }: ledger::Delivery,
     ) -> Delivery {
         let (state, next) = match progress {
-            Progress::Pending => (DeliveryState::Pending, None),
-            Progress::Waiting(time) => (DeliveryState::Waiting, Some(time)),
-            Progress::Trying { .. } => (DeliveryState::Trying, None),
-            Progress::Delivered => (DeliveryState::Delivered, None),
-            Progress::Failed => (DeliveryState::Failed, None),
-            Progress::Unknown => (DeliveryState::Unknown, None),
-            Progress::Expired => (DeliveryState::Expired, None),
-            Progress::Cancelled => (DeliveryState::Cancelled, None),
+            DeliveryProgress::Pending => (DeliveryState::Pending, None),
+            DeliveryProgress::Waiting(time) => (DeliveryState::Waiting, Some(time)),
+            DeliveryProgress::Trying { .. } => (DeliveryState::Trying, None),
+            DeliveryProgress::Delivered => (DeliveryState::Delivered, None),
+            DeliveryProgress::Failed => (DeliveryState::Failed, None),
+            DeliveryProgress::Unknown => (DeliveryState::Unknown, None),
+            DeliveryProgress::Expired => (DeliveryState::Expired, None),
+            DeliveryProgress::Cancelled => (DeliveryState::Cancelled, None),
         };
         Delivery {
             channel,
@@ -305,10 +312,10 @@ impl From<ledger::Delivery> for Delivery {
 impl Notice {
     /// Renders a stored message as a notice for its user. `None` if it is not sent, or if the catalog no longer has its template.
     pub(crate) fn from_stored(
-        catalog: &Catalog,
-        id: Id,
+        catalog: &TemplateCatalog,
+        id: MessageId,
         message: ledger::Message,
-    ) -> Outcome<Option<Notice>> {
+    ) -> NotifyResult<Option<Notice>> {
         let (Some((template, definition)), State::Sent { position, is_read, .. }) =
             (template_of(catalog, &message)?, message.state)
         else {
@@ -336,10 +343,10 @@ impl Notice {
 impl Upcoming {
     /// Converts a stored message to a preview with its title and due time. `None` if the catalog no longer has its template.
     pub(crate) fn from_stored(
-        catalog: &Catalog,
-        id: Id,
+        catalog: &TemplateCatalog,
+        id: MessageId,
         message: ledger::Message,
-    ) -> Outcome<Option<Upcoming>> {
+    ) -> NotifyResult<Option<Upcoming>> {
         Ok(template_of(catalog, &message)?.map(|(template, definition)| Upcoming {
             id: id.to_string(),
             template: template.to_owned(),
@@ -350,8 +357,8 @@ impl Upcoming {
     }
 }
 
-impl From<Entry> for Change {
-    fn from(entry: Entry) -> Change {
+impl From<HistoryEntry> for Change {
+    fn from(entry: HistoryEntry) -> Change {
         let (source, by) = match entry.origin {
             Origin::User => ("user", None),
             Origin::Import(principal) => ("import", Some(principal)),
@@ -363,7 +370,7 @@ impl From<Entry> for Change {
             what: entry.action,
             template: entry.template,
             item: entry.item,
-            always: entry.is_kept,
+            always: entry.is_saved,
             source: source.to_owned(),
             by,
         }
@@ -376,14 +383,17 @@ impl From<bool> for Answer {
     }
 }
 
-impl From<ledger::Counts> for Cancelled {
-    fn from(counts: ledger::Counts) -> Cancelled {
-        Cancelled { cancelled: counts.done, too_late: counts.before }
+impl From<ledger::MessageCounts> for Cancelled {
+    fn from(counts: ledger::MessageCounts) -> Cancelled {
+        Cancelled { cancelled: counts.applied, too_late: counts.already_sent }
     }
 }
 
 /// The views of a user's consents and remembered answers.
-pub(crate) fn consents_and_choices(catalog: &Catalog, head: &Head) -> (Vec<Consent>, Vec<Choice>) {
+pub(crate) fn consents_and_choices(
+    catalog: &TemplateCatalog,
+    head: &UserProfile,
+) -> (Vec<Consent>, Vec<Choice>) {
     let consents = head.consents.iter().filter_map(|consent| {
         let template = catalog.by_id(consent.template)?;
         Some(Consent {
@@ -395,7 +405,7 @@ pub(crate) fn consents_and_choices(catalog: &Catalog, head: &Head) -> (Vec<Conse
             since: consent.since,
         })
     });
-    let choices = head.choices.iter().filter_map(|(id, accepts)| {
+    let choices = head.saved_answers.iter().filter_map(|(id, accepts)| {
         catalog.by_id(*id).map(|template| Choice {
             template: template.name.clone(),
             title: template.latest.title.clone(),

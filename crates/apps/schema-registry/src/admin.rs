@@ -6,19 +6,19 @@ mod records;
 pub(crate) mod routes;
 
 use gateway::Agent;
-use gateway::admin::{AdminRequest, json};
+use gateway::admin::{AdminRequest, encode_response};
 use serde::{Deserialize, Serialize};
 
 /// A call of the registry. Its response is a result of its own, inside that of the admin request.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct RegistryRequest(pub registry::Call);
+pub struct RegistryRequest(pub registry::RegistryCall);
 
 impl AdminRequest for RegistryRequest {
-    const NAME: &'static str = registry::Call::NAME;
+    const NAME: &'static str = registry::RegistryCall::NAME;
 
     #[cfg(feature = "schemas")]
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&Ok(crate::agent::RegistryAgent::new(agent).call_registry(self.0).await))
+        encode_response(&Ok(crate::agent::RegistryAgent::new(agent).call_registry(self.0).await))
     }
 
     #[cfg(not(feature = "schemas"))]

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use broker::access::Action;
 use broker::internal::SCHEMAS_TOPIC;
-use gateway::limits::NODE_WAIT;
+use gateway::limits::NODE_TIMEOUT;
 use registry::limits::PAGE_MAX;
 use registry::{
-    Bundle, Call, Code, Mark, Mode, ModeView, Page, Refusal, Reply, Request, Shown, Submission,
-    Use, Version, Which,
+    DeletedFilter, Mode, ModeView, Page, RegistryCall, RegistryErrorCode, Reply, Request, SchemaId,
+    SchemaRegistryError, SchemaWithImports, SubjectVersionRef, Submission, Version,
+    VersionSelector,
 };
 use serde_json::{Value, json};
 
@@ -26,12 +27,12 @@ pub(crate) enum Imports {
     Omit,
 }
 
-pub(crate) fn unexpected_reply() -> Refusal {
-    Code::FAILED.because("The registry's leader has answered another question.")
+pub(crate) fn unexpected_reply() -> SchemaRegistryError {
+    RegistryErrorCode::FAILED.with_message("The registry's leader has answered another question.")
 }
 
 /// The JSON of a reply that goes to the caller as it is.
-fn reply_to_json(reply: Reply) -> Result<Value, Refusal> {
+fn reply_to_json(reply: Reply) -> Result<Value, SchemaRegistryError> {
     Ok(match reply {
         Reply::Version(value) => json!(value),
         Reply::Versions(value) => json!(value),
@@ -44,16 +45,18 @@ fn reply_to_json(reply: Reply) -> Result<Value, Refusal> {
 
 impl RegistryAgent {
     /// Executes a call of the schema registry, and returns the JSON that Confluent's API has for it. A change goes to the audit log.
-    pub async fn call_registry(&self, call: Call) -> Result<Value, Refusal> {
+    pub async fn call_registry(&self, call: RegistryCall) -> Result<Value, SchemaRegistryError> {
         let audit_entry = match &call {
-            Call::Register { subject, .. } => Some(("RegisterSchema", Some(subject))),
-            Call::Reserve { .. } => Some(("ReserveSchemaIds", None)),
-            Call::DeleteSubject { subject, .. } => Some(("DeleteSubject", Some(subject))),
-            Call::DeleteVersion { subject, .. } => Some(("DeleteSchemaVersion", Some(subject))),
-            Call::SetConfig { subject, .. } | Call::DeleteConfig { subject } => {
+            RegistryCall::Register { subject, .. } => Some(("RegisterSchema", Some(subject))),
+            RegistryCall::Reserve { .. } => Some(("ReserveSchemaIds", None)),
+            RegistryCall::DeleteSubject { subject, .. } => Some(("DeleteSubject", Some(subject))),
+            RegistryCall::DeleteVersion { subject, .. } => {
+                Some(("DeleteSchemaVersion", Some(subject)))
+            }
+            RegistryCall::SetConfig { subject, .. } | RegistryCall::DeleteConfig { subject } => {
                 Some(("AlterSchemaConfig", subject.as_ref()))
             }
-            Call::SetMode { subject, .. } | Call::DeleteMode { subject } => {
+            RegistryCall::SetMode { subject, .. } | RegistryCall::DeleteMode { subject } => {
                 Some(("AlterSchemaMode", subject.as_ref()))
             }
             _ => None,
@@ -64,43 +67,44 @@ impl RegistryAgent {
         });
         // These calls hold referenced schemas and earlier versions in memory, so only a few run at a time.
         let _permit = match call {
-            Call::Register { .. } | Call::LookUp { .. } | Call::Check { .. } => {
-                self.client.submissions.acquire().await.ok()
-            }
+            RegistryCall::Register { .. }
+            | RegistryCall::LookUp { .. }
+            | RegistryCall::Check { .. } => self.client.submission_permits.acquire().await.ok(),
             _ => None,
         };
 
         let outcome = Box::pin(self.execute(call)).await;
-        let result = outcome.as_ref().map_or_else(|error| error.error_code, |_| Code(200));
+        let result =
+            outcome.as_ref().map_or_else(|error| error.error_code, |_| RegistryErrorCode(200));
         // A denial was logged where it was decided.
         if let Some((name, subject)) = audit_entry
-            && result != Code::DENIED
+            && result != RegistryErrorCode::DENIED
         {
             let result =
                 if outcome.is_ok() { "ok".to_owned() } else { format!("error {}", result.0) };
-            self.gateway().guard().changed(self.caller(), name, &subject, &result);
+            self.gateway().guard().audit_change(self.caller(), name, &subject, &result);
         }
         outcome
     }
 
     /// Checks the caller's permissions for a call, and turns it into requests to the registry's leader.
-    async fn execute(&self, call: Call) -> Result<Value, Refusal> {
+    async fn execute(&self, call: RegistryCall) -> Result<Value, SchemaRegistryError> {
         use Action::{AlterConfigs, Delete, Describe, DescribeConfigs, Read};
         let request = match call {
-            Call::Register { subject, submission, normalize } => {
+            RegistryCall::Register { subject, submission, normalize } => {
                 return reply_to_json(self.register_schema(subject, submission, normalize).await?);
             }
-            Call::LookUp { subject, submission, normalize, shown } => {
+            RegistryCall::LookUp { subject, submission, normalize, shown } => {
                 self.require_subject(Read, &subject)?;
                 let digest =
                     self.prepare_submission(&subject, submission, normalize).await?.0.digest;
                 Request::LookUp { subject, digest, shown }
             }
-            Call::WithMetadata { subject, properties, shown } => {
+            RegistryCall::WithMetadata { subject, properties, shown } => {
                 self.require_subject(Read, &subject)?;
                 Request::WithMetadata { subject, properties, shown }
             }
-            Call::Check { subject, submission, normalize, against } => {
+            RegistryCall::Check { subject, submission, normalize, against } => {
                 self.require_subject(Read, &subject)?;
                 let (_, schema) = self.prepare_submission(&subject, submission, normalize).await?;
                 let Reply::Earlier(earlier) =
@@ -110,7 +114,7 @@ impl RegistryAgent {
                 };
                 return Ok(json!(self.check_compatibility(schema, earlier).await?.0));
             }
-            Call::Subjects { prefix, shown } => {
+            RegistryCall::Subjects { prefix, shown } => {
                 let Reply::Names(mut names) =
                     self.call_leader(&Request::Subjects { prefix, shown }).await?
                 else {
@@ -119,14 +123,14 @@ impl RegistryAgent {
                 names.retain(|subject| self.is_allowed_on_subject(Describe, subject));
                 return Ok(json!(names));
             }
-            Call::Versions { subject, shown } => {
+            RegistryCall::Versions { subject, shown } => {
                 self.require_subject(Describe, &subject)?;
                 Request::Versions { subject, shown }
             }
-            Call::Version { subject, which, shown } => {
+            RegistryCall::Version { subject, which, shown } => {
                 return Ok(json!(self.get_version(subject, which, shown).await?));
             }
-            Call::All { prefix, shown, latest_only, page: Page { offset, limit } } => {
+            RegistryCall::All { prefix, shown, latest_only, page: Page { offset, limit } } => {
                 let Reply::Uses(uses) =
                     self.call_leader(&Request::Listing { prefix, shown, latest_only }).await?
                 else {
@@ -139,31 +143,33 @@ impl RegistryAgent {
                     readable.skip(offset).take(limit.unwrap_or(PAGE_MAX).min(PAGE_MAX)).collect(),
                 )
             }
-            Call::Referrers { subject, which } => {
+            RegistryCall::Referrers { subject, which } => {
                 self.require_subject(Describe, &subject)?;
                 Request::Referrers { subject, which }
             }
-            Call::Schema { mark } => {
+            RegistryCall::Schema { mark } => {
                 return Ok(json!(
-                    self.fetch_schema(mark, Imports::Omit, NODE_WAIT).await?.0.definition
+                    self.fetch_schema(mark, Imports::Omit, NODE_TIMEOUT).await?.0.definition
                 ));
             }
-            Call::Bundle { mark } => {
-                return Ok(json!(self.fetch_schema(mark, Imports::Include, NODE_WAIT).await?.0));
+            RegistryCall::Bundle { mark } => {
+                return Ok(json!(self.fetch_schema(mark, Imports::Include, NODE_TIMEOUT).await?.0));
             }
-            Call::Uses { id, shown } => {
-                let (_, uses) = self.fetch_schema(Mark::Id(id), Imports::Omit, NODE_WAIT).await?;
+            RegistryCall::Uses { id, shown } => {
+                let (_, uses) =
+                    self.fetch_schema(SchemaId::Id(id), Imports::Omit, NODE_TIMEOUT).await?;
                 let visible = uses.into_iter().filter(|(version, is_deleted)| {
-                    shown.has(*is_deleted) && self.is_allowed_on_subject(Describe, &version.subject)
+                    shown.includes(*is_deleted)
+                        && self.is_allowed_on_subject(Describe, &version.subject)
                 });
                 return Ok(json!(Vec::from_iter(visible.map(|(version, _)| version))));
             }
-            Call::Reserve { id } => {
+            RegistryCall::Reserve { id } => {
                 self.require_import()?;
                 self.ensure_schemas_topic().await?;
                 Request::Reserve { id }
             }
-            Call::DeleteSubject { subject, permanent } => {
+            RegistryCall::DeleteSubject { subject, permanent } => {
                 self.require_subject(Delete, &subject)?;
                 let deleted = self
                     .call_leader(&Request::DeleteSubject { subject: subject.clone(), permanent })
@@ -172,23 +178,23 @@ impl RegistryAgent {
                 self.client.remote.replicas.schema_gate.expire_everywhere(subject).await;
                 return reply_to_json(deleted?);
             }
-            Call::DeleteVersion { subject, which, permanent } => {
+            RegistryCall::DeleteVersion { subject, which, permanent } => {
                 return self.delete_version(subject, which, permanent).await;
             }
-            Call::Config { subject, default_to_global } => {
+            RegistryCall::Config { subject, default_to_global } => {
                 self.require_for_settings(DescribeConfigs, subject.as_deref())?;
                 Request::Config { subject, default_to_global }
             }
-            Call::Mode { subject, default_to_global } => {
+            RegistryCall::Mode { subject, default_to_global } => {
                 self.require_for_settings(DescribeConfigs, subject.as_deref())?;
                 Request::Mode { subject, default_to_global }
             }
-            Call::SetConfig { subject, config } => {
+            RegistryCall::SetConfig { subject, config } => {
                 self.require_for_settings(AlterConfigs, subject.as_deref())?;
                 self.ensure_schemas_topic().await?;
                 Request::SetConfig { subject, config }
             }
-            Call::SetMode { subject, mode, force } => {
+            RegistryCall::SetMode { subject, mode, force } => {
                 self.require_for_settings(AlterConfigs, subject.as_deref())?;
                 if mode == Mode::Import {
                     self.require_import()?;
@@ -196,11 +202,11 @@ impl RegistryAgent {
                 self.ensure_schemas_topic().await?;
                 Request::SetMode { subject, mode, force }
             }
-            Call::DeleteConfig { subject } => {
+            RegistryCall::DeleteConfig { subject } => {
                 self.require_for_settings(AlterConfigs, subject.as_deref())?;
                 Request::DeleteConfig { subject }
             }
-            Call::DeleteMode { subject } => {
+            RegistryCall::DeleteMode { subject } => {
                 self.require_for_settings(AlterConfigs, subject.as_deref())?;
                 Request::DeleteMode { subject }
             }
@@ -208,15 +214,19 @@ impl RegistryAgent {
         reply_to_json(self.call_leader(&request).await?)
     }
 
-    pub(crate) async fn call_leader(&self, request: &Request) -> Result<Reply, Refusal> {
-        Box::pin(leader::call_leader(&self.client, request, NODE_WAIT)).await
+    pub(crate) async fn call_leader(
+        &self,
+        request: &Request,
+    ) -> Result<Reply, SchemaRegistryError> {
+        Box::pin(leader::call_leader(&self.client, request, NODE_TIMEOUT)).await
     }
 
     /// Creates the registry's topic if it is missing. Fails if an ordinary topic has that name.
-    async fn ensure_schemas_topic(&self) -> Result<(), Refusal> {
+    async fn ensure_schemas_topic(&self) -> Result<(), SchemaRegistryError> {
         let remote = &self.client.remote;
-        let creating = remote.ensure(SCHEMAS_TOPIC, remote.replicas.auto_create(SCHEMAS_TOPIC));
-        Code::NOT_PERMITTED.unless(
+        let creating =
+            remote.ensure_topic(SCHEMAS_TOPIC, remote.replicas.auto_create(SCHEMAS_TOPIC));
+        RegistryErrorCode::NOT_PERMITTED.ensure(
             Box::pin(creating).await.map_err(to_registry_error)?.internal,
             format_args!("An earlier release has created a topic {SCHEMAS_TOPIC}. The registry needs that name: delete it."),
         )
@@ -229,13 +239,17 @@ impl RegistryAgent {
         subject: String,
         submission: Submission,
         normalize: bool,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, SchemaRegistryError> {
         self.require_subject(Action::Write, &subject)?;
         let (draft, schema) = self.prepare_submission(&subject, submission, normalize).await?;
         if draft.definition.id > 0 && self.require_import().is_err() {
             // Some clients send the id that they know along with the schema. Without the permission to import, that is only a look-up.
             let existing = self
-                .call_leader(&Request::LookUp { subject, digest: draft.digest, shown: Shown::Live })
+                .call_leader(&Request::LookUp {
+                    subject,
+                    digest: draft.digest,
+                    shown: DeletedFilter::Live,
+                })
                 .await;
             return existing.or_else(|error| self.require_import().and(Err(error)));
         }
@@ -254,7 +268,7 @@ impl RegistryAgent {
             };
             let (verdict, stamp) =
                 self.check_compatibility(schema.clone(), earlier_versions).await?;
-            Code::INCOMPATIBLE.unless(
+            RegistryErrorCode::INCOMPATIBLE.ensure(
                 verdict.is_compatible,
                 format_args!(
                     "Schema being registered is incompatible with an earlier schema for subject \"{subject}\", whose level is {}. {}",
@@ -264,15 +278,16 @@ impl RegistryAgent {
             )?;
             checked_stamp = Some(stamp);
         }
-        Err(Code::TIMED_OUT.because("Others keep changing the subject. Try again."))
+        Err(RegistryErrorCode::TIMED_OUT
+            .with_message("Others keep changing the subject. Try again."))
     }
 
     pub(crate) async fn get_version(
         &self,
         subject: String,
-        which: Which,
-        shown: Shown,
-    ) -> Result<Version, Refusal> {
+        which: VersionSelector,
+        shown: DeletedFilter,
+    ) -> Result<Version, SchemaRegistryError> {
         self.require_subject(Action::Read, &subject)?;
         match self.call_leader(&Request::Version { subject, which, shown }).await? {
             Reply::Version(version) => Ok(version),
@@ -283,10 +298,10 @@ impl RegistryAgent {
     /// Fetches a schema by its id, and the subject versions that have it, each with whether it is soft-deleted. The caller must be allowed to read one subject that has the schema, and the subjects of all imports.
     pub(crate) async fn fetch_schema(
         &self,
-        schema_id: Mark,
+        schema_id: SchemaId,
         imports: Imports,
         timeout: Duration,
-    ) -> Result<(Bundle, Vec<(Use, bool)>), Refusal> {
+    ) -> Result<(SchemaWithImports, Vec<(SubjectVersionRef, bool)>), SchemaRegistryError> {
         let request =
             Request::Schema { mark: schema_id, with_imports: imports == Imports::Include };
         let Reply::Schema { bundle, uses, subjects } =
@@ -301,7 +316,7 @@ impl RegistryAgent {
         {
             let caller = self.caller();
             let resource = format!("schema {schema_id}");
-            self.gateway().guard().denied(
+            self.gateway().guard().audit_denial(
                 caller,
                 Action::Read.name(),
                 &resource,
@@ -309,7 +324,7 @@ impl RegistryAgent {
             );
 
             let user = caller.principal();
-            return Err(Code::DENIED.because(format_args!(
+            return Err(RegistryErrorCode::DENIED.with_message(format_args!(
                 "{user} lacks the permission 'read' on a subject of {resource}."
             )));
         }
@@ -320,15 +335,15 @@ impl RegistryAgent {
     async fn delete_version(
         &self,
         subject: String,
-        selector: Which,
+        selector: VersionSelector,
         permanent: bool,
-    ) -> Result<Value, Refusal> {
+    ) -> Result<Value, SchemaRegistryError> {
         self.require_subject(Action::Delete, &subject)?;
         // The router may repeat the request, and the latest version would be another one by then. So look up its number first.
-        let shown = if permanent { Shown::All } else { Shown::Live };
+        let shown = if permanent { DeletedFilter::All } else { DeletedFilter::Live };
         let version = match selector {
-            Which::Number(number) => number,
-            Which::Latest => {
+            VersionSelector::Number(number) => number,
+            VersionSelector::Latest => {
                 match self
                     .call_leader(&Request::Versions { subject: subject.clone(), shown })
                     .await?

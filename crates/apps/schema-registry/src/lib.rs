@@ -30,10 +30,10 @@ pub use self::metrics::METRICS;
 
 /// Starts what every node runs for the registry.
 pub fn attach(gateway: &Gateway) {
-    let client = Arc::new(RegistryClient::new(gateway.remote().clone()));
+    let client = Arc::new(RegistryClient::new(gateway.internal_client().clone()));
     client::serve(&client);
-    gateway.remote().run(&client.schemas.coordinator);
-    gateway.attach(&client);
-    gateway.administer::<RegistryRequest>();
+    gateway.internal_client().run_coordinator(&client.local_registry.coordinator);
+    gateway.attach_extension(&client);
+    gateway.register_admin_handler::<RegistryRequest>();
     gateway.add_metrics(METRICS);
 }

@@ -14,10 +14,10 @@ pub static METRICS: &[Metric] = &[
 
 /// Only the registry's leader has a sample.
 fn sample_size(scrape: &Scrape, out: &mut Samples<'_>, select: fn(RegistrySize) -> usize) {
-    scrape.look(|machine: &RegistryMachine| {
-        let value = select(machine.registry.figures());
+    scrape.for_each_machine(|machine: &RegistryMachine| {
+        let value = select(machine.registry.size());
         if value > 0 {
-            out.one(value);
+            out.add_unlabeled(value);
         }
     });
 }

@@ -6,19 +6,20 @@ use std::sync::Arc;
 use broker::access::Action;
 use registry::limits::{IMPORTS_MAX, METADATA_BYTES_MAX};
 use registry::{
-    Bundle, Code, Definition, Digest, Draft, Earlier, Format, Mark, Refusal, Reply, Request,
-    Resolved, Shown, Stamp, Submission, Verdict, Which,
+    CompatibilityResult, CompatibilityStamp, DeletedFilter, Digest, Format, RegistryErrorCode,
+    Reply, Request, ResolvedReferences, SchemaDefinition, SchemaDraft, SchemaId,
+    SchemaRegistryError, SchemaWithImports, Submission, VersionSelector, VersionsToCompare,
 };
 use ring::digest::{SHA256, digest};
 use schemas::limits::TEXT_BYTES_MAX;
-use schemas::{Budget, Schema};
+use schemas::{Schema, WorkBudget};
 use serde_json::{Value, json};
 
 use crate::calls::{Imports, unexpected_reply};
 use crate::driver::client as leader;
 use crate::limits::REGISTRY_WAIT;
 
-type ParsedDraft = (Box<Draft>, Arc<Schema>);
+type ParsedDraft = (Box<SchemaDraft>, Arc<Schema>);
 
 /// The messages of one verdict.
 const MESSAGES_MAX: usize = 40;
@@ -38,38 +39,43 @@ pub struct ParsedSchema {
 
 impl RegistryAgent {
     /// Fetches and parses the schema that a record names. `None` if there is none. The caller needs the same permissions as for a call.
-    #[deprecated = "RN:pub:9783727:schema_of:schema_by_id"]
-    pub async fn schema_of(&self, schema_id: Mark) -> Result<Option<ParsedSchema>, Refusal> {
+    pub async fn schema_by_id(
+        &self,
+        schema_id: SchemaId,
+    ) -> Result<Option<ParsedSchema>, SchemaRegistryError> {
         if !leader::has_schemas_topic(&self.client) {
             return Ok(None);
         }
         match self.fetch_schema(schema_id, Imports::Include, REGISTRY_WAIT).await {
             Ok((bundle, _)) => self.run_blocking(move || parse_stored(&bundle)).await.map(Some),
-            Err(error) if error.error_code == Code::NO_SCHEMA => Ok(None),
+            Err(error) if error.error_code == RegistryErrorCode::NO_SCHEMA => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Fetches and parses a live version of a subject, to write records with.
-    #[deprecated = "RN:pub:4218032:schema_in:schema_by_version"]
-    pub async fn schema_in(&self, subject: String, which: Which) -> Result<ParsedSchema, Refusal> {
-        let id = self.get_version(subject, which, Shown::Live).await?.definition.id;
-        self.schema_of(Mark::Id(id))
+    pub async fn schema_by_version(
+        &self,
+        subject: String,
+        which: VersionSelector,
+    ) -> Result<ParsedSchema, SchemaRegistryError> {
+        let id = self.get_version(subject, which, DeletedFilter::Live).await?.definition.id;
+        self.schema_by_id(SchemaId::Id(id))
             .await?
-            .ok_or_else(|| Code::NO_SCHEMA.because("The schema was deleted."))
+            .ok_or_else(|| RegistryErrorCode::NO_SCHEMA.with_message("The schema was deleted."))
     }
 
     /// Runs `work` on a blocking thread, once the limit on parsers allows it.
     async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
-    ) -> Result<T, Refusal> {
-        let permit = self.client.parsers.clone().acquire_owned().await;
+        work: impl FnOnce() -> Result<T, SchemaRegistryError> + Send + 'static,
+    ) -> Result<T, SchemaRegistryError> {
+        let permit = self.client.parser_permits.clone().acquire_owned().await;
         let done = env::blocking(move || {
             let _permit = permit;
             work()
         });
-        done.await.map_err(|error| Code::FAILED.because(error))?
+        done.await.map_err(|error| RegistryErrorCode::FAILED.with_message(error))?
     }
 
     /// Resolves the references of a submitted schema, checks that the caller may read them, and parses it. Returns the version to register, and the parsed schema.
@@ -78,9 +84,9 @@ impl RegistryAgent {
         subject: &str,
         mut submission: Submission,
         normalize: bool,
-    ) -> Result<ParsedDraft, Refusal> {
+    ) -> Result<ParsedDraft, SchemaRegistryError> {
         let references = std::mem::take(&mut submission.references);
-        Code::TOO_LARGE.unless(
+        RegistryErrorCode::TOO_LARGE.ensure(
             references.len() <= IMPORTS_MAX && submission.schema.len() <= TEXT_BYTES_MAX,
             format_args!(
                 "A schema may have {TEXT_BYTES_MAX} bytes and {IMPORTS_MAX} references at most."
@@ -89,7 +95,7 @@ impl RegistryAgent {
 
         for reference in &references {
             self.require_subject(Action::Read, &reference.subject)?;
-            Code::BAD_SCHEMA.unless(
+            RegistryErrorCode::BAD_SCHEMA.ensure(
                 (1..=1024).contains(&reference.name.len()),
                 "A reference needs a name of 1 to 1024 bytes.",
             )?;
@@ -110,7 +116,7 @@ impl RegistryAgent {
             let subject = subject.to_owned();
             let digest = unsorted.digest;
             if self
-                .call_leader(&Request::LookUp { subject, digest, shown: Shown::Live })
+                .call_leader(&Request::LookUp { subject, digest, shown: DeletedFilter::Live })
                 .await
                 .is_ok()
             {
@@ -124,21 +130,26 @@ impl RegistryAgent {
     pub(crate) async fn check_compatibility(
         &self,
         new: Arc<Schema>,
-        earlier: Earlier,
-    ) -> Result<(Verdict, Stamp), Refusal> {
+        earlier: VersionsToCompare,
+    ) -> Result<(CompatibilityResult, CompatibilityStamp), SchemaRegistryError> {
         self.run_blocking(move || {
             let messages = incompatibility_messages(&new, &earlier)?;
-            Ok((Verdict { is_compatible: messages.is_empty(), messages }, earlier.stamp))
+            Ok((
+                CompatibilityResult { is_compatible: messages.is_empty(), messages },
+                earlier.stamp,
+            ))
         })
         .await
     }
 }
 
-fn invalid_schema(cause: impl std::fmt::Display) -> Refusal {
-    Code::BAD_SCHEMA.because(format_args!("Invalid schema: {cause}."))
+fn invalid_schema(cause: impl std::fmt::Display) -> SchemaRegistryError {
+    RegistryErrorCode::BAD_SCHEMA.with_message(format_args!("Invalid schema: {cause}."))
 }
 
-fn parse_stored(Bundle { definition, imports }: &Bundle) -> Result<ParsedSchema, Refusal> {
+fn parse_stored(
+    SchemaWithImports { definition, imports }: &SchemaWithImports,
+) -> Result<ParsedSchema, SchemaRegistryError> {
     let schema = Schema::parse(definition.schema_type, &definition.schema, imports)
         .map_err(invalid_schema)?;
     let bytes =
@@ -167,24 +178,24 @@ fn depth(value: &Value) -> usize {
 /// The second result is the same version with its Protobuf fields in their declared order, if normalizing has changed that. An earlier release stored it in that form.
 fn parse_submitted(
     submission: Submission,
-    Resolved { references, referred, imports, imported, normalizes, .. }: Resolved,
+    ResolvedReferences { references, referred, imports, imported, normalizes, .. }: ResolvedReferences,
     normalize: bool,
-) -> Result<(ParsedDraft, Option<Box<Draft>>), Refusal> {
+) -> Result<(ParsedDraft, Option<Box<SchemaDraft>>), SchemaRegistryError> {
     let format = if submission.schema_type.is_empty() {
         Format::Avro
     } else {
         submission.schema_type.parse()?
     };
-    Code::BAD_SCHEMA
-        .unless(!submission.schema.trim().is_empty(), "Invalid schema: it is empty.")?;
-    Code::NOT_PERMITTED.unless(
+    RegistryErrorCode::BAD_SCHEMA
+        .ensure(!submission.schema.trim().is_empty(), "Invalid schema: it is empty.")?;
+    RegistryErrorCode::NOT_PERMITTED.ensure(
         submission.rule_set.as_ref().is_none_or(is_empty),
         "This registry has no rule sets. Send the schema without its ruleSet.",
     )?;
 
     let mut metadata = submission.metadata.filter(|value| !is_empty(value));
     metadata.iter_mut().for_each(Value::sort_all_objects);
-    Code::TOO_LARGE.unless(
+    RegistryErrorCode::TOO_LARGE.ensure(
         metadata.iter().all(|value| {
             depth(value) <= METADATA_DEPTH_MAX && value.to_string().len() <= METADATA_BYTES_MAX
         }),
@@ -207,7 +218,7 @@ fn parse_submitted(
     let declared_digest =
         (format == Format::Protobuf).then(|| digest_of(&context, &submitted.identity()));
     // Generated Avro classes define all imported types inline, so that form gets a digest too.
-    let written_out = if references.is_empty() { None } else { schema.written_out() };
+    let written_out = if references.is_empty() { None } else { schema.inlined_identity() };
     let written_out =
         written_out.map(|identity| digest_of(&json!([format.name(), [], {}, metadata]), &identity));
     let guid = submission
@@ -218,7 +229,7 @@ fn parse_submitted(
         .map_err(invalid_schema)?;
 
     let id = submission.id.unwrap_or(0).max(0);
-    let definition = Definition {
+    let definition = SchemaDefinition {
         id,
         guid: if id > 0 { guid } else { None },
         schema_type: format,
@@ -229,10 +240,10 @@ fn parse_submitted(
     };
 
     let version = submission.version.filter(|version| *version > 0);
-    let draft = Box::new(Draft { definition, digest, written_out, referred, version });
+    let draft = Box::new(SchemaDraft { definition, digest, written_out, referred, version });
     let unsorted = declared_digest.filter(|declared| *declared != digest).map(|digest| {
-        let definition = Definition { schema: submitted.text(), ..draft.definition.clone() };
-        Box::new(Draft { definition, digest, ..(*draft).clone() })
+        let definition = SchemaDefinition { schema: submitted.text(), ..draft.definition.clone() };
+        Box::new(SchemaDraft { definition, digest, ..(*draft).clone() })
     });
     Ok(((draft, Arc::new(schema)), unsorted))
 }
@@ -246,14 +257,14 @@ fn digest_of(context: &Value, identity: &[u8]) -> Digest {
 /// Compares a new schema with the earlier versions, in the directions that the compatibility level demands. Returns a message for each incompatibility.
 fn incompatibility_messages(
     new: &Schema,
-    Earlier { stamp: Stamp { level, .. }, versions }: &Earlier,
-) -> Result<Vec<String>, Refusal> {
+    VersionsToCompare { stamp: CompatibilityStamp { level, .. }, versions }: &VersionsToCompare,
+) -> Result<Vec<String>, SchemaRegistryError> {
     if !level.is_backward() && !level.is_forward() {
         return Ok(Vec::new());
     }
 
     let mut messages = Vec::new();
-    let mut budget = Budget::default();
+    let mut budget = WorkBudget::default();
     for (version, bundle) in versions {
         let old = parse_stored(bundle)?.schema;
         let directions = [
@@ -274,11 +285,12 @@ fn incompatibility_messages(
         for (_, reader, writer, direction) in
             directions.into_iter().filter(|&(is_required, ..)| is_required)
         {
-            let incompatibilities = reader.breaks(writer, &mut budget).map_err(|error| {
-                Code::TOO_LARGE.because(format_args!(
-                    "The schema cannot be checked: {error}. Set the level NONE to register it."
-                ))
-            })?;
+            let incompatibilities =
+                reader.incompatibilities(writer, &mut budget).map_err(|error| {
+                    RegistryErrorCode::TOO_LARGE.with_message(format_args!(
+                        "The schema cannot be checked: {error}. Set the level NONE to register it."
+                    ))
+                })?;
             messages.extend(
                 incompatibilities
                     .iter()

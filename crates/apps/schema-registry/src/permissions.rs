@@ -1,9 +1,9 @@
 //! The permissions that the calls of the registry need.
 
 use crate::agent::RegistryAgent;
-use broker::access::{Action, Resource, SCHEMAS};
+use broker::access::{Action, Resource, SCHEMA_ACL_PREFIX};
 use registry::limits::SUBJECT_BYTES_MAX;
-use registry::{Code, Refusal};
+use registry::{RegistryErrorCode, SchemaRegistryError};
 
 use crate::driver::client::to_registry_error;
 
@@ -12,17 +12,22 @@ impl RegistryAgent {
     pub(crate) fn is_allowed_on_subject(&self, action: Action, subject: &str) -> bool {
         let guard = self.gateway().guard();
         let caller = self.caller();
-        guard
-            .permits_if(caller, || guard.explain_schema(caller.who(), action, subject).is_allowed())
+        guard.permits_if(caller, || {
+            guard.explain_schema(caller.principal_and_address(), action, subject).is_allowed()
+        })
     }
 
     /// Fails unless the subject's name is valid and the caller may do `action` on it. A denial goes to the audit log.
-    pub(crate) fn require_subject(&self, action: Action, subject: &str) -> Result<(), Refusal> {
+    pub(crate) fn require_subject(
+        &self,
+        action: Action,
+        subject: &str,
+    ) -> Result<(), SchemaRegistryError> {
         let is_valid = (1..=SUBJECT_BYTES_MAX).contains(&subject.len())
             && !subject.contains(char::is_control)
             && !["*", "__GLOBAL", "__EMPTY", ".", ".."].contains(&subject)
             && !subject.starts_with(":.");
-        Code::BAD_SUBJECT.unless(
+        RegistryErrorCode::BAD_SUBJECT.ensure(
             is_valid,
             format_args!("A subject has 1 to {SUBJECT_BYTES_MAX} bytes without control characters, no context, and no reserved name."),
         )?;
@@ -32,19 +37,22 @@ impl RegistryAgent {
 
         let user = self.caller().principal();
         let action = action.name();
-        let resource = format!("topic {SCHEMAS}{subject}");
-        self.gateway().guard().denied(
+        let resource = format!("topic {SCHEMA_ACL_PREFIX}{subject}");
+        self.gateway().guard().audit_denial(
             self.caller(),
             action,
             &resource,
             "no rule allows it, or one denies it",
         );
-        Err(Code::DENIED.because(format_args!(
+        Err(RegistryErrorCode::DENIED.with_message(format_args!(
             "{user} lacks the permission '{action}' on the subject {subject}."
         )))
     }
 
-    pub(crate) fn require_read_on_all(&self, subjects: &[String]) -> Result<(), Refusal> {
+    pub(crate) fn require_read_on_all(
+        &self,
+        subjects: &[String],
+    ) -> Result<(), SchemaRegistryError> {
         subjects.iter().try_for_each(|subject| self.require_subject(Action::Read, subject))
     }
 
@@ -54,7 +62,7 @@ impl RegistryAgent {
         &self,
         action: Action,
         subject: Option<&str>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), SchemaRegistryError> {
         match subject {
             Some(subject) => self.require_subject(action, subject),
             None if action == Action::DescribeConfigs => Ok(()),
@@ -64,7 +72,7 @@ impl RegistryAgent {
 
     /// Checks the permission to import, which is one on the cluster. Ids belong to all subjects: one import with the highest id would
     /// leave none for the others.
-    pub(crate) fn require_import(&self) -> Result<(), Refusal> {
+    pub(crate) fn require_import(&self) -> Result<(), SchemaRegistryError> {
         self.require(Action::AlterConfigs, Resource::CLUSTER).map_err(to_registry_error)
     }
 }

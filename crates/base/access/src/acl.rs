@@ -8,12 +8,12 @@ use std::fmt;
 use std::net::IpAddr;
 use std::ops::Bound;
 
-use names::Pattern;
+use names::AclPattern;
 use serde::{Deserialize, Serialize};
 
-use crate::copies::{ANY_SOURCE, Copies};
+use crate::copies::{ANY_SOURCE, CopySources};
 use crate::regex::Regex;
-use crate::resource::{AMQP, Action, COPIES, Resource, ResourceKind};
+use crate::resource::{AMQP_ACL_PREFIX, Action, COPIES_ACL_PREFIX, Resource, ResourceKind};
 
 /// The wildcard of ACLs. As a literal name it stands for every resource of a kind, and as a host for every host.
 pub const WILDCARD: &str = "*";
@@ -51,23 +51,23 @@ impl Acl {
 
     /// The MQTT topic filter, if this ACL is about MQTT topics.
     #[must_use]
-    #[deprecated = "RN:pub:2481584:names:mqtt_filter"]
-    pub fn names(&self) -> Option<&str> {
-        Resource { kind: self.kind, name: &self.name }.names()
+    pub fn mqtt_filter(&self) -> Option<&str> {
+        Resource { kind: self.kind, name: &self.name }.mqtt_filter()
     }
 
     /// The NATS subject filter, if this ACL is about subjects.
     #[must_use]
-    #[deprecated = "RN:pub:7993317:subjects:nats_filter"]
-    pub fn subjects(&self) -> Option<&str> {
-        Resource { kind: self.kind, name: &self.name }.subjects()
+    pub fn nats_filter(&self) -> Option<&str> {
+        Resource { kind: self.kind, name: &self.name }.nats_filter()
     }
 
     /// The escaped virtual host and the regular expression of an ACL with an AMQP pattern.
     #[must_use]
-    #[deprecated = "RN:pub:8678791:amqp:amqp_pattern"]
-    pub fn amqp(&self) -> Option<(&str, &str)> {
-        self.name.strip_prefix(AMQP).filter(|_| self.kind == ResourceKind::Topic)?.split_once('/')
+    pub fn amqp_pattern(&self) -> Option<(&str, &str)> {
+        self.name
+            .strip_prefix(AMQP_ACL_PREFIX)
+            .filter(|_| self.kind == ResourceKind::Topic)?
+            .split_once('/')
     }
 
     /// Whether this ACL denies reading real topics. The pseudo-topics that stand for other resources have an `@` or a colon in their
@@ -151,8 +151,7 @@ pub struct AclFilter {
     /// See [`Acl::name`].
     pub name: Option<String>,
     /// How `name` is compared.
-    #[deprecated = "RN:pub:8323478:by:name_match"]
-    pub by: NameFilter,
+    pub name_match: PatternTypeFilter,
     /// See [`Acl::principal`].
     pub principal: Option<String>,
     /// See [`Acl::host`].
@@ -165,8 +164,7 @@ pub struct AclFilter {
 
 /// How a filter compares names. The numbers are Kafka's pattern types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:1183080:NameFilter:PatternTypeFilter"]
-pub enum NameFilter {
+pub enum PatternTypeFilter {
     /// ACLs with this very name.
     #[default]
     Any = 1,
@@ -181,16 +179,15 @@ pub enum NameFilter {
 impl AclFilter {
     /// Whether the ACL matches every field that is set in this filter, as in Kafka's `DescribeAcls` and `DeleteAcls`.
     #[must_use]
-    #[deprecated = "RN:pub:3568172:selects:matches"]
-    pub fn selects(&self, acl: &Acl) -> bool {
+    pub fn matches(&self, acl: &Acl) -> bool {
         let field_matches = |filter_value: &Option<String>, acl_value: &str| {
             filter_value.as_ref().is_none_or(|required| required == acl_value)
         };
-        let name_matches = match self.by {
-            NameFilter::Any => field_matches(&self.name, &acl.name),
-            NameFilter::Covering => self.name.as_ref().is_none_or(|name| acl.covers(name)),
-            NameFilter::Literal => !acl.is_prefix && field_matches(&self.name, &acl.name),
-            NameFilter::Prefixed => acl.is_prefix && field_matches(&self.name, &acl.name),
+        let name_matches = match self.name_match {
+            PatternTypeFilter::Any => field_matches(&self.name, &acl.name),
+            PatternTypeFilter::Covering => self.name.as_ref().is_none_or(|name| acl.covers(name)),
+            PatternTypeFilter::Literal => !acl.is_prefix && field_matches(&self.name, &acl.name),
+            PatternTypeFilter::Prefixed => acl.is_prefix && field_matches(&self.name, &acl.name),
         };
         name_matches
             && self.kind.is_none_or(|kind| kind == acl.kind)
@@ -217,7 +214,7 @@ pub struct Acls {
     topic_read_denial_counts: BTreeMap<String, usize>,
     /// For each principal, the number of ACLs that deny it anything.
     denial_counts: BTreeMap<String, usize>,
-    pub(crate) copy_sources: Copies,
+    pub(crate) copy_sources: CopySources,
     count: usize,
 }
 
@@ -236,13 +233,13 @@ impl Acls {
         if !acl.allows && !self.contains(&acl) {
             *self.denial_counts.entry(acl.principal.clone()).or_default() += 1;
         }
-        if acl.names().or(acl.subjects()).is_some() && !acl.is_prefix {
+        if acl.mqtt_filter().or(acl.nats_filter()).is_some() && !acl.is_prefix {
             self.mqtt_nats_by_principal
                 .entry(acl.principal.clone())
                 .or_default()
                 .insert(acl.clone());
         }
-        if let Some((_, regex)) = acl.amqp().filter(|_| acl.allows && !acl.is_prefix) {
+        if let Some((_, regex)) = acl.amqp_pattern().filter(|_| acl.allows && !acl.is_prefix) {
             let principal_acls = self.amqp_by_principal.entry(acl.principal.clone()).or_default();
             principal_acls.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
         }
@@ -297,8 +294,7 @@ impl Acls {
     ///
     /// A denial of reading a topic also applies to the topics into which the broker copies its messages, such as dead-letter topics.
     #[must_use]
-    #[deprecated = "RN:pub:195595:deciding:find_deciding"]
-    pub fn deciding(
+    pub fn find_deciding(
         &self,
         principal: &str,
         address: IpAddr,
@@ -318,21 +314,20 @@ impl Acls {
                 && !acl.is_prefix
                 && acl.name == WILDCARD
                 && (resource.exposes_other_users(action)
-                    || (resource.reveals_copies(action) && has_read_denial()))
+                    || (resource.reads_retry_or_trace(action) && has_read_denial()))
         };
         let direct_acl = first_deny_or_allow(applicable.filter(|acl| !is_ignored_wildcard(acl)));
 
         let reads_topic = action == Action::Read && resource.kind == ResourceKind::Topic;
         if reads_topic && direct_acl.is_none_or(|acl| acl.allows) && has_read_denial() {
-            return self.denying_source(principal, address, resource.name).or(direct_acl);
+            return self.find_source_denial(principal, address, resource.name).or(direct_acl);
         }
         direct_acl
     }
 
     /// Finds an ACL that denies the principal the action on the resource itself. Denials inherited through copied messages are ignored.
     #[must_use]
-    #[deprecated = "RN:pub:8859779:denying:find_denial"]
-    pub fn denying(
+    pub fn find_denial(
         &self,
         principal: &str,
         address: IpAddr,
@@ -345,18 +340,22 @@ impl Acls {
 
     /// Finds an ACL that denies the principal reading a topic whose messages the broker copies into `target`, for example as dead letters. Returns `None` if there is none, or if an ACL exempts the principal from such inherited denials.
     #[must_use]
-    #[deprecated = "RN:pub:9871892:denying_source:find_source_denial"]
-    pub fn denying_source(&self, principal: &str, address: IpAddr, target: &str) -> Option<&Acl> {
+    pub fn find_source_denial(
+        &self,
+        principal: &str,
+        address: IpAddr,
+        target: &str,
+    ) -> Option<&Acl> {
         let denial =
             self.copy_sources.sources_of(target).into_iter().find_map(|source| match source {
                 // The topic has too many sources to track, so a read denial on any topic counts.
                 ANY_SOURCE => self.iter().find(|acl| {
                     acl.denies_topic_read() && acl.applies_to(principal, address, Action::Read)
                 }),
-                _ => self.denying(principal, address, Action::Read, Resource::topic(source)),
+                _ => self.find_denial(principal, address, Action::Read, Resource::topic(source)),
             })?;
 
-        (!self.exempt_from_sources(principal, address, target)).then_some(denial)
+        (!self.is_exempt_from_source_denials(principal, address, target)).then_some(denial)
     }
 
     /// Whether the ACLs on the topic `target` let a principal read it, but it is denied reading a source topic whose messages the broker copies into `target`.
@@ -367,22 +366,26 @@ impl Acls {
         let resource = Resource::topic(target);
         let allows_read =
             |acl: &Acl| acl.allows && acl.applies_to(principal, address, Action::Read);
-        self.denying_source(principal, address, target).is_some()
-            && !resource.reveals_copies(Action::Read)
+        self.find_source_denial(principal, address, target).is_some()
+            && !resource.reads_retry_or_trace(Action::Read)
             && !resource.exposes_other_users(Action::Read)
-            && self.denying(principal, address, Action::Read, resource).is_none()
+            && self.find_denial(principal, address, Action::Read, resource).is_none()
             && self.covering(resource).any(allows_read)
     }
 
     /// Whether an ACL on the pseudo-topic `@copies:TOPIC` lets a principal read the copied messages in `topic`, such as dead letters, even if it is denied reading the topics that they came from.
     #[must_use]
-    #[deprecated = "RN:pub:1497298:exempt_from_sources:is_exempt_from_source_denials"]
-    pub fn exempt_from_sources(&self, principal: &str, address: IpAddr, topic: &str) -> bool {
-        let name = format!("{COPIES}{topic}");
+    pub fn is_exempt_from_source_denials(
+        &self,
+        principal: &str,
+        address: IpAddr,
+        topic: &str,
+    ) -> bool {
+        let name = format!("{COPIES_ACL_PREFIX}{topic}");
         self.covering(Resource::topic(&name)).any(|acl| {
             acl.allows
                 // An allow on `*` or on a shorter prefix grants no exemption.
-                && acl.name.starts_with(COPIES)
+                && acl.name.starts_with(COPIES_ACL_PREFIX)
                 && acl.applies_to(principal, address, Action::Read)
         })
     }
@@ -397,8 +400,7 @@ impl Acls {
 
     /// The source topics of each topic that holds copied messages.
     #[must_use]
-    #[deprecated = "RN:pub:7370286:copies:copy_sources"]
-    pub fn copies(&self) -> &Copies {
+    pub fn copy_sources(&self) -> &CopySources {
         &self.copy_sources
     }
 
@@ -409,30 +411,29 @@ impl Acls {
 
     /// Finds the ACL that decides an action on all MQTT topics that `filter` selects. A deny wins over an allow. In an ACL's pattern, `%u` stands for the user and `%c` for the MQTT client id.
     #[must_use]
-    #[deprecated = "RN:pub:7689556:deciding_names:find_deciding_mqtt"]
-    pub fn deciding_names(
+    pub fn find_deciding_mqtt(
         &self,
         (principal, address, client_id): (&str, IpAddr, &str),
         action: Action,
         filter: &str,
     ) -> Option<&Acl> {
         let covers =
-            |text| Pattern { text, user: user_of(principal), client: client_id }.covers(filter);
+            |text| AclPattern { text, user: user_of(principal), client: client_id }.covers(filter);
         self.find_deciding_mqtt_or_nats(principal, address, action, |acl| {
-            acl.names().is_some_and(covers)
+            acl.mqtt_filter().is_some_and(covers)
         })
     }
 
     /// Whether an ACL denies a principal reading the MQTT topic `name`, from every address and with every client id.
     #[must_use]
-    #[deprecated = "RN:pub:5441580:hide_name:denies_mqtt_read"]
-    pub fn hide_name(&self, principal: &str, name: &str) -> bool {
+    pub fn denies_mqtt_read(&self, principal: &str, name: &str) -> bool {
         let covers = |text: &str| {
             !text.contains("%c")
-                && Pattern { text, user: user_of(principal), client: "" }.covers(name)
+                && AclPattern { text, user: user_of(principal), client: "" }.covers(name)
         };
-        let denies_everywhere =
-            |acl: &Acl| !acl.allows && acl.host == WILDCARD && acl.names().is_some_and(covers);
+        let denies_everywhere = |acl: &Acl| {
+            !acl.allows && acl.host == WILDCARD && acl.mqtt_filter().is_some_and(covers)
+        };
         // The address does not matter, because only ACLs for all hosts count.
         self.find_deciding_mqtt_or_nats(principal, [0; 4].into(), Action::Read, denies_everywhere)
             .is_some()
@@ -442,8 +443,7 @@ impl Acls {
     ///
     /// The client id placeholder `%c` matches no client here, because a NATS client chooses its own name.
     #[must_use]
-    #[deprecated = "RN:pub:9469819:deciding_subjects:find_deciding_nats"]
-    pub fn deciding_subjects(
+    pub fn find_deciding_nats(
         &self,
         principal: &str,
         address: IpAddr,
@@ -451,11 +451,11 @@ impl Acls {
         filter: &str,
     ) -> Option<&Acl> {
         let covers = |text| {
-            Pattern { text, user: user_of(principal), client: "" }
-                .covers_in::<subjects::Dots>(filter)
+            AclPattern { text, user: user_of(principal), client: "" }
+                .covers_in::<subjects::NatsSyntax>(filter)
         };
         self.find_deciding_mqtt_or_nats(principal, address, action, |acl| {
-            acl.subjects().is_some_and(covers)
+            acl.nats_filter().is_some_and(covers)
         })
     }
 
@@ -463,8 +463,7 @@ impl Acls {
     ///
     /// Permission to create includes deleting, and any such ACL allows describing the whole virtual host. An empty regex matches nothing.
     #[must_use]
-    #[deprecated = "RN:pub:8290620:allowing_amqp:find_amqp_allow"]
-    pub fn allowing_amqp(
+    pub fn find_amqp_allow(
         &self,
         (principal, address): (&str, IpAddr),
         action: Action,
@@ -478,7 +477,7 @@ impl Acls {
         let matching = principal_acls.flatten().find(|(acl, regex)| {
             let matches_action_and_name =
                 || acl.action == action && !regex.as_str().is_empty() && regex.is_match(name);
-            acl.amqp().is_some_and(|(acl_vhost, _)| acl_vhost == vhost)
+            acl.amqp_pattern().is_some_and(|(acl_vhost, _)| acl_vhost == vhost)
                 && acl.matches_host(address) == Some(true)
                 && (action == Action::Describe || matches_action_and_name())
         });
@@ -493,16 +492,15 @@ impl Acls {
     }
 
     /// The ACLs with AMQP patterns that name a principal.
-    #[deprecated = "RN:pub:8660961:amqp_of:amqp_acls_of"]
-    pub fn amqp_of(&self, principal: &str) -> impl Iterator<Item = &Acl> {
+    pub fn amqp_acls_of(&self, principal: &str) -> impl Iterator<Item = &Acl> {
         self.amqp_by_principal.get(principal).into_iter().flat_map(BTreeMap::keys)
     }
 
     /// Whether any NATS ACL, for any principal, covers a subject filter.
     #[must_use]
-    #[deprecated = "RN:pub:1649982:cover_subjects:any_covers_nats_filter"]
-    pub fn cover_subjects(&self, filter: &str) -> bool {
-        let mut patterns = self.mqtt_nats_by_principal.values().flatten().filter_map(Acl::subjects);
+    pub fn any_covers_nats_filter(&self, filter: &str) -> bool {
+        let mut patterns =
+            self.mqtt_nats_by_principal.values().flatten().filter_map(Acl::nats_filter);
         patterns.any(|pattern| subjects::covers(&pattern.replace("%u", "*"), filter))
     }
 
@@ -524,15 +522,13 @@ impl Acls {
 
     /// Whether any ACL, for any principal, covers the resource.
     #[must_use]
-    #[deprecated = "RN:pub:4826676:cover:any_covers"]
-    pub fn cover(&self, resource: Resource<'_>) -> bool {
+    pub fn any_covers(&self, resource: Resource<'_>) -> bool {
         self.covering(resource).next().is_some()
     }
 
     /// Whether a principal may read or write at least some MQTT topics, from at least one address. `log_topic` is the Kafka topic that stores their messages. An allow on it or on any MQTT filter counts, unless it is denied for all hosts.
     #[must_use]
-    #[deprecated = "RN:pub:5973435:allow_names_in:allows_any_mqtt_in"]
-    pub fn allow_names_in(&self, principal: &str, log_topic: &str) -> bool {
+    pub fn allows_any_mqtt_in(&self, principal: &str, log_topic: &str) -> bool {
         let principals = [principal, EVERY_PRINCIPAL];
         [Action::Read, Action::Write].into_iter().any(|action| {
             let applies = |acl: &&Acl| {
@@ -543,7 +539,8 @@ impl Acls {
                 .into_iter()
                 .filter_map(|principal| self.mqtt_nats_by_principal.get(principal))
                 .flatten();
-            let mqtt_acls = principal_acls.filter(|acl| acl.names().is_some()).filter(applies);
+            let mqtt_acls =
+                principal_acls.filter(|acl| acl.mqtt_filter().is_some()).filter(applies);
             !topic_acls().any(|acl| !acl.allows && acl.host == WILDCARD)
                 && topic_acls().chain(mqtt_acls).any(|acl| acl.allows)
         })
@@ -551,8 +548,7 @@ impl Acls {
 
     /// Returns the longest prefix of the resource's name that an allow ACL has as its pattern. The prefix is empty for `*`. Returns `None` if an allow ACL has exactly this literal name, or if none covers the resource.
     #[must_use]
-    #[deprecated = "RN:pub:6549315:scope:longest_allowed_prefix"]
-    pub fn scope<'a>(&self, resource: Resource<'a>) -> Option<&'a str> {
+    pub fn longest_allowed_prefix<'a>(&self, resource: Resource<'a>) -> Option<&'a str> {
         let prefix_len = |acl: &Acl| {
             if acl.is_prefix {
                 acl.name.len()
@@ -570,8 +566,7 @@ impl Acls {
 
     /// Whether the ACLs allow the action on at least one resource of a kind, like Kafka's `authorizeByResourceType`.
     #[must_use]
-    #[deprecated = "RN:pub:6956930:allow_some:allows_any_of_kind"]
-    pub fn allow_some(
+    pub fn allows_any_of_kind(
         &self,
         principal: &str,
         address: IpAddr,
@@ -585,7 +580,7 @@ impl Acls {
             // Test a prefix with a longer name, because an ACL that denies one name does not deny everything that begins with it.
             let name = if acl.is_prefix { format!("{}\0", acl.name) } else { acl.name.clone() };
             let deciding_acl =
-                self.deciding(principal, address, action, Resource { kind, name: &name });
+                self.find_deciding(principal, address, action, Resource { kind, name: &name });
             deciding_acl.is_some_and(|acl| acl.allows)
         })
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{ADMIN_PASSWORDS_PER_NODE_MAX, FORMER_ADMIN_CREDENTIALS_MAX};
-use crate::scram::{Credential, Hash};
+use crate::scram::{Credential, ScramHash};
 
 /// A value of `admin.password` that a node has started with, or a former credential of its user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,7 +16,7 @@ pub struct AdminPassword {
     /// `None` for a former credential. A node's settings may have that password without the node having started with it.
     node: Option<i32>,
     pub(crate) user: String,
-    pub(crate) credentials: BTreeMap<Hash, Credential>,
+    pub(crate) credentials: BTreeMap<ScramHash, Credential>,
     /// Whether something other than the setting has changed or removed a credential of the user since.
     pub is_withdrawn: bool,
 }
@@ -25,8 +25,9 @@ impl AdminPassword {
     /// The value that `node` has for `user`. `salt` has to be random.
     #[must_use]
     pub fn new(node: i32, user: &str, password: &[u8], salt: &[u8]) -> AdminPassword {
-        let credentials =
-            Hash::ALL.map(|hash| (hash, Credential::of_password(hash, password, salt))).into();
+        let credentials = ScramHash::ALL
+            .map(|hash| (hash, Credential::from_password(hash, password, salt)))
+            .into();
         AdminPassword { node: Some(node), user: user.to_owned(), credentials, is_withdrawn: false }
     }
 
@@ -37,7 +38,7 @@ impl AdminPassword {
     fn matches(&self, user: &str, password: &[u8]) -> bool {
         let first = self.credentials.first_key_value();
         self.user == user
-            && first.is_some_and(|(hash, credential)| credential.accepts(*hash, password))
+            && first.is_some_and(|(hash, credential)| credential.verify_password(*hash, password))
     }
 }
 
@@ -84,9 +85,9 @@ impl AdminPasswords {
     pub(crate) fn record_credential_change(
         &mut self,
         user: &str,
-        hash: Hash,
+        hash: ScramHash,
         new_credential: Option<&Credential>,
-        replaced: BTreeMap<Hash, Credential>,
+        replaced: BTreeMap<ScramHash, Credential>,
     ) {
         if !self.0.iter().any(|entry| entry.user == user) {
             return;
@@ -112,8 +113,8 @@ impl AdminPasswords {
         }
     }
 
-    /// Whether a node's recorded value has this credential. Salts are random, so only `Change::admin_password` sets such a one.
-    fn is_from_setting(&self, hash: Hash, credential: &Credential) -> bool {
+    /// Whether a node's recorded value has this credential. Salts are random, so only `PolicyChange::set_admin_password` sets such a one.
+    fn is_from_setting(&self, hash: ScramHash, credential: &Credential) -> bool {
         self.0
             .iter()
             .any(|entry| entry.node.is_some() && entry.credentials.get(&hash) == Some(credential))

@@ -3,15 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use crate::acl::{Acl, WILDCARD};
-use crate::login::{Login, Method};
-use crate::policy::{Invalid, Policy};
+use crate::login::{AuthMethod, Login};
+use crate::policy::{Policy, PolicyError};
 use crate::resource::{Action, Resource};
 
 /// The settings of a node that decide, together with the policy, who is an administrator: a user
 /// who can log in and may alter the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6324651:Administrators:AdministratorSettings"]
-pub struct Administrators {
+pub struct AdministratorSettings {
     /// The names in `super.users`.
     pub super_users: Vec<String>,
     /// The users that the settings let in: those in `sasl.jaas.config`, and `ANONYMOUS` if a
@@ -23,17 +22,17 @@ pub struct Administrators {
     pub allows_without_acl: bool,
 }
 
-impl Administrators {
+impl AdministratorSettings {
     /// Rejects a change of users or ACLs that would remove the last administrator: a user who can log in and may alter the cluster. `author` is the user who requested the change.
     pub fn check_change(
         &self,
         before: &Policy,
         after: &Policy,
         author: Option<&Login>,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), PolicyError> {
         // The cluster cannot see who has a certificate or a bearer token. It assumes one for a user who had no password, and it knows whether the author logged in with one.
         let external_author = author.filter(|login| {
-            matches!(login.method(), Method::Certificate { .. } | Method::Bearer { .. })
+            matches!(login.method(), AuthMethod::Certificate { .. } | AuthMethod::Bearer { .. })
         });
         let external_author = external_author.map(Login::user);
         let is_external = |user: &str| {
@@ -47,7 +46,7 @@ impl Administrators {
         match self.find_administrator(before, external_author, is_external) {
             // There was no administrator before, so the change loses none.
             None => Ok(()),
-            Some(last) => Err(Invalid::Value(format!(
+            Some(last) => Err(PolicyError::Value(format!(
                 "'{last}' is the last administrator: nobody else could manage users and ACLs. \
                  First allow another user to alter the cluster."
             ))),
@@ -56,8 +55,7 @@ impl Administrators {
 
     /// Whether the policy has an administrator with a password.
     #[must_use]
-    #[deprecated = "RN:pub:1762866:has_one_with_password:has_admin_with_password"]
-    pub fn has_one_with_password(&self, policy: &Policy) -> bool {
+    pub fn has_admin_with_password(&self, policy: &Policy) -> bool {
         self.find_administrator(policy, None, |_| false).is_some()
     }
 
@@ -70,7 +68,7 @@ impl Administrators {
     ) -> Option<&'a str> {
         let can_log_in = |user: &str| {
             let is_listed = self.listed_users.iter().any(|listed| listed == user)
-                && Login::new(policy, user, Method::Jaas).is_ok();
+                && Login::new(policy, user, AuthMethod::Jaas).is_ok();
             let has_external_credential = user != "ANONYMOUS" && is_external(user);
             policy.user_id(user).is_some()
                 && (policy.users().contains_key(user) || is_listed || has_external_credential)

@@ -11,12 +11,11 @@ pub(crate) const ANY_SOURCE: &str = "*";
 
 /// The sources of each topic that holds copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:9482685:Copies:CopySources"]
-pub struct Copies {
+pub struct CopySources {
     sources: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Copies {
+impl CopySources {
     /// Whether the read denials of `source` apply to `target` already.
     #[must_use]
     pub fn contains(&self, source: &str, target: &str) -> bool {
@@ -81,19 +80,20 @@ impl Copies {
 #[cfg(test)]
 mod tests {
     use super::COPY_SOURCES_MAX;
-    use crate::{Acl, Action, Change, Policy, Resource};
+    use crate::{Acl, Action, Policy, PolicyChange, Resource};
 
     fn denied_pay() -> Policy {
         let mut policy = Policy::default();
         for (name, allows) in [("*", true), ("pay", false)] {
             let acl = Acl::allowing("User:eve", Action::All, Resource::topic(name));
-            policy.apply(&Change::AddAcl(Acl { allows, ..acl }));
+            policy.apply(&PolicyChange::AddAcl(Acl { allows, ..acl }));
         }
         policy
     }
 
     fn copy(policy: &mut Policy, source: &str, target: &str) {
-        policy.apply(&Change::AddCopy { source: source.to_owned(), target: target.to_owned() });
+        policy
+            .apply(&PolicyChange::AddCopy { source: source.to_owned(), target: target.to_owned() });
     }
 
     /// Asks a policy that was rebuilt from a snapshot.
@@ -103,7 +103,11 @@ mod tests {
         assert_eq!(rebuilt, *policy);
 
         let address = [0; 4].into();
-        rebuilt.acls().deciding("User:eve", address, action, Resource::topic(topic)).unwrap().allows
+        rebuilt
+            .acls()
+            .find_deciding("User:eve", address, action, Resource::topic(topic))
+            .unwrap()
+            .allows
     }
 
     #[test]
@@ -117,7 +121,7 @@ mod tests {
         assert!(may(&policy, Action::Write, "dead"));
         assert!(may(&policy, Action::Read, "other"));
 
-        policy.forget_copies_in("retry");
+        policy.remove_copy_sources("retry");
         assert!(may(&policy, Action::Read, "retry"));
         assert!(!may(&policy, Action::Read, "dead"));
     }

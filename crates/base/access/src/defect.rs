@@ -5,10 +5,11 @@
 use std::net::IpAddr;
 
 use crate::acl::{Acl, WILDCARD};
-use crate::quota::{Entity, Name};
+use crate::quota::{EntityName, QuotaEntity};
 use crate::resource::{
-    AMQP, APPS, Action, COPIES, MANAGEMENT, NAMES, PURGES, Resource, ResourceKind, SCHEMAS,
-    SUBJECTS,
+    AMQP_ACL_PREFIX, Action, COPIES_ACL_PREFIX, MANAGEMENT_ACL_TOPIC, MQTT_ACL_PREFIX,
+    NATS_ACL_PREFIX, NOTIFY_APP_ACL_PREFIX, PURGE_ACL_PREFIX, Resource, ResourceKind,
+    SCHEMA_ACL_PREFIX,
 };
 
 /// Kafka's tools show the default entity of a quota under this name.
@@ -23,8 +24,7 @@ const TOPIC_BYTES_MAX: usize = 249;
 
 /// A likely mistake in an ACL or a quota: why it does not match what its author meant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[deprecated = "RN:pub:3760081:Defect:PolicyMistake"]
-pub enum Defect {
+pub enum PolicyMistake {
     /// The principal is not a user.
     #[error("no client is '{0}': a principal has the form User:NAME, and there are no user groups")]
     NotAUser(String),
@@ -69,42 +69,42 @@ pub enum Defect {
 }
 
 fn wrong_effect_message() -> String {
-    format!("{PURGES} counts only in a deny ACL, and {COPIES} only in an allow ACL")
+    format!(
+        "{PURGE_ACL_PREFIX} counts only in a deny ACL, and {COPIES_ACL_PREFIX} only in an allow ACL"
+    )
 }
 
 fn join_action_names(actions: &[Action]) -> String {
     Vec::from_iter(actions.iter().map(|action| action.name())).join(", ")
 }
 
-impl Defect {
+impl PolicyMistake {
     /// Whether an ACL or quota with this mistake matches no request at all. Otherwise it matches an odd but legal name.
     #[must_use]
     pub fn matches_nothing(&self) -> bool {
         !matches!(
             self,
-            Defect::PrincipalAsName(_)
-                | Defect::LiteralStar(_)
-                | Defect::LiteralHash(_)
-                | Defect::Blanks(_)
-                | Defect::LiteralDefault(_)
+            PolicyMistake::PrincipalAsName(_)
+                | PolicyMistake::LiteralStar(_)
+                | PolicyMistake::LiteralHash(_)
+                | PolicyMistake::Blanks(_)
+                | PolicyMistake::LiteralDefault(_)
         )
     }
 
     /// The error message for a user who tries to save an ACL with this mistake. `None` if saving it is allowed.
     #[must_use]
-    #[deprecated = "RN:pub:8995192:refusal_of:rejection_message"]
-    pub fn refusal_of(&self, acl: &Acl) -> Option<String> {
+    pub fn rejection_message(&self, acl: &Acl) -> Option<String> {
         // An operator who writes `User:user:7` means that name.
-        let is_deliberate = matches!(self, Defect::PrincipalAsName(_));
+        let is_deliberate = matches!(self, PolicyMistake::PrincipalAsName(_));
         (!is_deliberate).then(|| format!("The ACL '{acl}' would not work: {self}."))
     }
 
     /// Why no client can be this principal, or why it is probably not the one that was meant.
     #[must_use]
-    #[deprecated = "RN:pub:3697006:of_principal:in_principal"]
-    pub fn of_principal(principal: &str) -> Option<Defect> {
+    pub fn in_principal(principal: &str) -> Option<PolicyMistake> {
         let Some(name) = principal.strip_prefix(USER_PREFIX).filter(|name| !name.is_empty()) else {
-            return Some(Defect::NotAUser(principal.to_owned()));
+            return Some(PolicyMistake::NotAUser(principal.to_owned()));
         };
         if name == WILDCARD { None } else { mistake_in_user_name(name) }
     }
@@ -113,8 +113,7 @@ impl Defect {
 /// The principal that a person means by a user's name or a principal: `kim` is `User:kim`, and
 /// `Group:x` stays what it is. The user with the name `group:x` is written `User:group:x`.
 #[must_use]
-#[deprecated = "RN:pub:3271698:typed_principal:principal_from_input"]
-pub fn typed_principal(text: &str) -> String {
+pub fn principal_from_input(text: &str) -> String {
     let text = text.trim();
     if looks_like_principal(text) { text.to_owned() } else { format!("{USER_PREFIX}{text}") }
 }
@@ -127,19 +126,20 @@ fn looks_like_principal(text: &str) -> bool {
     })
 }
 
-fn mistake_in_user_name(name: &str) -> Option<Defect> {
-    let as_principal = || looks_like_principal(name).then(|| Defect::PrincipalAsName(name.into()));
+fn mistake_in_user_name(name: &str) -> Option<PolicyMistake> {
+    let as_principal =
+        || looks_like_principal(name).then(|| PolicyMistake::PrincipalAsName(name.into()));
     mistake_in_client_name(name).or_else(as_principal)
 }
 
 /// Only a star at the end counts, because the subject of a certificate may be `CN=*.example.com`.
-fn mistake_in_client_name(name: &str) -> Option<Defect> {
+fn mistake_in_client_name(name: &str) -> Option<PolicyMistake> {
     check_surrounding_blanks(name)
-        .or_else(|| name.ends_with('*').then(|| Defect::LiteralStar(name.to_owned())))
+        .or_else(|| name.ends_with('*').then(|| PolicyMistake::LiteralStar(name.to_owned())))
 }
 
-fn check_surrounding_blanks(name: &str) -> Option<Defect> {
-    (name.trim() != name).then(|| Defect::Blanks(name.to_owned()))
+fn check_surrounding_blanks(name: &str) -> Option<PolicyMistake> {
+    (name.trim() != name).then(|| PolicyMistake::Blanks(name.to_owned()))
 }
 
 impl Resource<'_> {
@@ -156,16 +156,22 @@ impl Resource<'_> {
                 &[Create, Alter, Describe, DescribeConfigs, AlterConfigs, IdempotentWrite]
             }
             ResourceKind::TransactionalId => &[Write, Describe],
-            ResourceKind::Topic if has_prefix(NAMES) => &[Read, Write],
-            ResourceKind::Topic if has_prefix(SUBJECTS) => &[Read, Write, Alter],
-            ResourceKind::Topic if has_prefix(AMQP) => &[Read, Write, Create],
-            ResourceKind::Topic if has_prefix(APPS) => &[Read, Write, Delete, Alter, Describe],
-            ResourceKind::Topic if has_prefix(SCHEMAS) => {
+            ResourceKind::Topic if has_prefix(MQTT_ACL_PREFIX) => &[Read, Write],
+            ResourceKind::Topic if has_prefix(NATS_ACL_PREFIX) => &[Read, Write, Alter],
+            ResourceKind::Topic if has_prefix(AMQP_ACL_PREFIX) => &[Read, Write, Create],
+            ResourceKind::Topic if has_prefix(NOTIFY_APP_ACL_PREFIX) => {
+                &[Read, Write, Delete, Alter, Describe]
+            }
+            ResourceKind::Topic if has_prefix(SCHEMA_ACL_PREFIX) => {
                 &[Read, Write, Delete, Describe, DescribeConfigs, AlterConfigs]
             }
-            ResourceKind::Topic if has_prefix(PURGES) || has_prefix(COPIES) => &[Read],
-            ResourceKind::Topic if self.name == MANAGEMENT => &[Alter, Describe],
-            ResourceKind::Topic if self.exchange().is_some() => {
+            ResourceKind::Topic
+                if has_prefix(PURGE_ACL_PREFIX) || has_prefix(COPIES_ACL_PREFIX) =>
+            {
+                &[Read]
+            }
+            ResourceKind::Topic if self.name == MANAGEMENT_ACL_TOPIC => &[Alter, Describe],
+            ResourceKind::Topic if self.amqp_exchange().is_some() => {
                 &[Read, Write, Create, Delete, Describe]
             }
             kind => kind.actions(),
@@ -179,15 +185,19 @@ impl Resource<'_> {
         match self.kind {
             ResourceKind::User => name.starts_with(USER_PREFIX),
             ResourceKind::Topic => {
-                if let Some(rest) = name.strip_prefix(AMQP) {
+                if let Some(rest) = name.strip_prefix(AMQP_ACL_PREFIX) {
                     return rest.split_once('/').is_some_and(|(vhost, _)| is_escaped_vhost(vhost));
                 }
-                if let Some(topic) = name.strip_prefix(PURGES).or(name.strip_prefix(COPIES)) {
+                if let Some(topic) =
+                    name.strip_prefix(PURGE_ACL_PREFIX).or(name.strip_prefix(COPIES_ACL_PREFIX))
+                {
                     return is_valid_topic_name(topic);
                 }
-                [NAMES, SUBJECTS, APPS, SCHEMAS].iter().any(|prefix| name.starts_with(prefix))
-                    || name == MANAGEMENT
-                    || self.exchange().is_some_and(|(vhost, _)| is_escaped_vhost(vhost))
+                [MQTT_ACL_PREFIX, NATS_ACL_PREFIX, NOTIFY_APP_ACL_PREFIX, SCHEMA_ACL_PREFIX]
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
+                    || name == MANAGEMENT_ACL_TOPIC
+                    || self.amqp_exchange().is_some_and(|(vhost, _)| is_escaped_vhost(vhost))
                     || is_valid_topic_name(name)
             }
             _ => true,
@@ -201,7 +211,7 @@ impl Resource<'_> {
         };
         let kind_prefixes: &[&str] = match self.kind {
             ResourceKind::User => &[USER_PREFIX],
-            _ => &[APPS, SCHEMAS, PURGES, COPIES],
+            _ => &[NOTIFY_APP_ACL_PREFIX, SCHEMA_ACL_PREFIX, PURGE_ACL_PREFIX, COPIES_ACL_PREFIX],
         };
         // An AMQP exchange is named `@VHOST/NAME`. The prefix may end inside a `-XX` escape of the virtual host.
         let ends_inside_vhost =
@@ -232,16 +242,15 @@ fn is_escaped_vhost(vhost: &str) -> bool {
 impl Acl {
     /// Finds a likely mistake in this ACL, such as a name or host that can never match. `super_users` are the principals in `super.users`, to whom no denial applies.
     #[must_use]
-    #[deprecated = "RN:pub:2749559:defect:find_mistake"]
-    pub fn defect(&self, super_users: &[String]) -> Option<Defect> {
+    pub fn find_mistake(&self, super_users: &[String]) -> Option<PolicyMistake> {
         let is_unspecified = self.host.parse().is_ok_and(|host: IpAddr| host.is_unspecified());
         let denies_super_user = !self.allows && super_users.contains(&self.principal);
         let mistakes = [
             self.mistake_in_name(),
             self.mistake_in_action(),
-            is_unspecified.then(|| Defect::UnspecifiedHost(self.host.clone())),
-            denies_super_user.then(|| Defect::SuperUser(self.principal.clone())),
-            Defect::of_principal(&self.principal),
+            is_unspecified.then(|| PolicyMistake::UnspecifiedHost(self.host.clone())),
+            denies_super_user.then(|| PolicyMistake::SuperUser(self.principal.clone())),
+            PolicyMistake::in_principal(&self.principal),
         ];
 
         // Prefer a mistake that makes the ACL match nothing over one that is only an odd name.
@@ -249,33 +258,39 @@ impl Acl {
     }
 
     /// Finds a likely mistake in the ACL's resource name, such as a wildcard character that would be taken literally. The name may be an MQTT filter, a NATS subject or an AMQP regex, which have different wildcards.
-    fn mistake_in_name(&self) -> Option<Defect> {
+    fn mistake_in_name(&self) -> Option<PolicyMistake> {
         let resource = Resource { kind: self.kind, name: &self.name };
         if self.name == WILDCARD && !self.is_prefix {
             return None;
         }
 
-        let has_literal_star = match resource.names() {
+        let has_literal_star = match resource.mqtt_filter() {
             Some(filter) => filter.ends_with('*'),
             None if self.name.starts_with(ESCAPED_QUEUE_PREFIX) => self.name.contains(ESCAPED_STAR),
-            None => self.name.contains('*') && self.subjects().is_none() && self.amqp().is_none(),
+            None => {
+                self.name.contains('*')
+                    && self.nats_filter().is_none()
+                    && self.amqp_pattern().is_none()
+            }
         };
         let is_possible =
             if self.is_prefix { resource.is_possible_prefix() } else { resource.can_exist() };
-        let has_mqtt_prefix = resource.names().is_some_and(|filter| {
+        let has_mqtt_prefix = resource.mqtt_filter().is_some_and(|filter| {
             ["$share/", "$queue/", "$delayed/"].iter().any(|prefix| filter.starts_with(prefix))
         });
 
         if has_literal_star {
-            Some(Defect::LiteralStar(self.name.clone()))
-        } else if self.subjects().is_some_and(|filter| filter.split('.').any(|token| token == "#"))
+            Some(PolicyMistake::LiteralStar(self.name.clone()))
+        } else if self
+            .nats_filter()
+            .is_some_and(|filter| filter.split('.').any(|token| token == "#"))
         {
-            Some(Defect::LiteralHash(self.name.clone()))
+            Some(PolicyMistake::LiteralHash(self.name.clone()))
         } else if !is_possible {
-            Some(Defect::ImpossibleName(self.name.clone()))
+            Some(PolicyMistake::ImpossibleName(self.name.clone()))
         } else if has_mqtt_prefix {
-            Some(Defect::MqttPrefix)
-        } else if self.amqp().is_some() {
+            Some(PolicyMistake::MqttPrefix)
+        } else if self.amqp_pattern().is_some() {
             // Blanks may be deliberate in a regular expression.
             None
         } else {
@@ -284,29 +299,30 @@ impl Acl {
     }
 
     /// Reports an ACL that has no effect, because the broker never checks its operation on its resource, or ignores its permission type there.
-    fn mistake_in_action(&self) -> Option<Defect> {
+    fn mistake_in_action(&self) -> Option<PolicyMistake> {
         let checked = Resource { kind: self.kind, name: &self.name }.checked_actions();
         if !checked.iter().any(|action| self.covers_action(*action)) {
-            return Some(Defect::UncheckedAction { action: self.action, checked });
+            return Some(PolicyMistake::UncheckedAction { action: self.action, checked });
         }
 
         // The pseudo-topic `@purge:TOPIC` counts only in a deny ACL, and `@copies:TOPIC` only in an allow ACL.
-        let ignored_prefix = if self.allows { PURGES } else { COPIES };
+        let ignored_prefix = if self.allows { PURGE_ACL_PREFIX } else { COPIES_ACL_PREFIX };
         let is_ignored = self.kind == ResourceKind::Topic && self.name.starts_with(ignored_prefix);
-        is_ignored.then_some(Defect::WrongEffect)
+        is_ignored.then_some(PolicyMistake::WrongEffect)
     }
 }
 
-impl Entity {
+impl QuotaEntity {
     /// Finds a likely mistake in the names of this quota entity, such as `*` used as if it were a wildcard.
     #[must_use]
-    #[deprecated = "RN:pub:8157679:defect:find_mistake"]
-    pub fn defect(&self) -> Option<Defect> {
+    pub fn find_mistake(&self) -> Option<PolicyMistake> {
         self.parts().find_map(|(kind, name)| match name? {
-            name @ (WILDCARD | DEFAULT_ENTITY) => Some(Defect::LiteralDefault(name.to_owned())),
+            name @ (WILDCARD | DEFAULT_ENTITY) => {
+                Some(PolicyMistake::LiteralDefault(name.to_owned()))
+            }
             name if kind == "user" => mistake_in_user_name(name),
             name if name.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) => {
-                Some(Defect::UnspecifiedHost(name.to_owned()))
+                Some(PolicyMistake::UnspecifiedHost(name.to_owned()))
             }
             name => mistake_in_client_name(name),
         })
@@ -314,8 +330,7 @@ impl Entity {
 
     /// Normalizes the names of a quota entity that a person typed: `*` and `<default>` become the default entity, and surrounding blanks and `User:` are removed.
     #[must_use]
-    #[deprecated = "RN:pub:1557641:as_meant:normalized"]
-    pub fn as_meant(&self) -> Entity {
+    pub fn normalized(&self) -> QuotaEntity {
         let parts = self.parts().map(|(kind, name)| {
             let name = name.map(str::trim).map(|name| match kind {
                 "user" => name.strip_prefix(USER_PREFIX).unwrap_or(name),
@@ -323,19 +338,18 @@ impl Entity {
             });
             (kind, name.filter(|name| !matches!(*name, WILDCARD | DEFAULT_ENTITY)))
         });
-        Entity::from_parts(parts).unwrap_or_default()
+        QuotaEntity::from_parts(parts).unwrap_or_default()
     }
 
     /// Normalizes the names of a quota entity that a person typed. Fails with a message for that person if a quota for it would not match the intended clients.
-    #[deprecated = "RN:pub:1449157:to_effective:normalize_and_check"]
-    pub fn to_effective(&self) -> Result<Entity, String> {
-        let entity = self.as_meant();
+    pub fn normalize_and_check(&self) -> Result<QuotaEntity, String> {
+        let entity = self.normalized();
         // An operator who writes `User:user:7` means that name.
-        let user = self.user.as_ref().and_then(Name::text);
+        let user = self.user.as_ref().and_then(EntityName::text);
         let has_user_prefix = user.is_some_and(|name| name.starts_with(USER_PREFIX));
-        match entity.defect() {
+        match entity.find_mistake() {
             None => Ok(entity),
-            Some(Defect::PrincipalAsName(_)) if has_user_prefix => Ok(entity),
+            Some(PolicyMistake::PrincipalAsName(_)) if has_user_prefix => Ok(entity),
             Some(mistake) => Err(format!("The quota of {entity} would not work: {mistake}.")),
         }
     }

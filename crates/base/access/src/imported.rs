@@ -1,6 +1,6 @@
 //! The password hashes of RabbitMQ and Mosquitto, so that their users keep their passwords.
 //!
-//! Such a hash is a [`Credential`] under [`Hash::Imported`]. Its stored key is the digest, and its server key names the scheme.
+//! Such a hash is a [`Credential`] under [`ScramHash::Imported`]. Its stored key is the digest, and its server key names the scheme.
 //! It can check a password that a client sends, but it cannot take part in SCRAM.
 
 use base64::Engine;
@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
 
 use crate::limits::{IMPORTED_ITERATIONS, ITERATIONS};
-use crate::scram::{Credential, Hash};
+use crate::scram::{Credential, ScramHash};
 use crate::secret::Secret;
 
 /// RabbitMQ hashes the salt and then the password. Each scheme has the length of its digest.
@@ -25,8 +25,10 @@ const MOSQUITTO_PBKDF2: &str = "7";
 
 impl Credential {
     /// Parses a `password_hash` from a RabbitMQ definitions file. If the file names no algorithm, the length of the hash identifies it.
-    #[deprecated = "RN:pub:7677151:of_rabbitmq:from_rabbitmq_hash"]
-    pub fn of_rabbitmq(text: &str, algorithm: Option<&str>) -> Result<Credential, &'static str> {
+    pub fn from_rabbitmq_hash(
+        text: &str,
+        algorithm: Option<&str>,
+    ) -> Result<Credential, &'static str> {
         let bytes = STANDARD.decode(text.trim()).map_err(|_| "its hash is not in Base64")?;
         let (salt, digest) = bytes.split_at(bytes.len().min(RABBITMQ_SALT_BYTES));
         let is_named = |name: &str| {
@@ -50,8 +52,7 @@ impl Credential {
     }
 
     /// Parses the hash that follows the user name in a Mosquitto password file: `$6$SALT$DIGEST` or `$7$ITERATIONS$SALT$DIGEST`.
-    #[deprecated = "RN:pub:9559542:of_mosquitto:from_mosquitto_hash"]
-    pub fn of_mosquitto(text: &str) -> Result<Credential, &'static str> {
+    pub fn from_mosquitto_hash(text: &str) -> Result<Credential, &'static str> {
         let (scheme, iterations, salt, digest) = match Vec::from_iter(text.split('$'))[..] {
             ["", scheme @ MOSQUITTO_SHA512, salt, digest] => (scheme, "1", salt, digest),
             ["", scheme @ MOSQUITTO_PBKDF2, count, salt, digest] => (scheme, count, salt, digest),
@@ -89,16 +90,16 @@ impl Credential {
         let salt = &self.salt[..];
         let mut iterations_done = 0;
         let digest = match self.server_key.expose_text() {
-            MOSQUITTO_SHA512 => Hash::Sha512.digest(&[password, salt].concat()),
+            MOSQUITTO_SHA512 => ScramHash::Sha512.digest(&[password, salt].concat()),
             MOSQUITTO_PBKDF2 => {
                 iterations_done = self.iterations;
-                Hash::Sha512.salted(password, salt, iterations_done)
+                ScramHash::Sha512.salted_password(password, salt, iterations_done)
             }
             scheme if scheme == RABBITMQ_SCHEMES[0].0 => {
-                Hash::Sha256.digest(&[salt, password].concat())
+                ScramHash::Sha256.digest(&[salt, password].concat())
             }
             scheme if scheme == RABBITMQ_SCHEMES[1].0 => {
-                Hash::Sha512.digest(&[salt, password].concat())
+                ScramHash::Sha512.digest(&[salt, password].concat())
             }
             scheme if scheme == RABBITMQ_SCHEMES[2].0 => {
                 Secret::new(Md5::digest([salt, password].concat()))
@@ -107,7 +108,7 @@ impl Credential {
         };
 
         // Spend the rest of the iterations that a SCRAM check would take.
-        std::hint::black_box(Hash::Sha512.salted(
+        std::hint::black_box(ScramHash::Sha512.salted_password(
             password,
             salt,
             ITERATIONS.start().saturating_sub(iterations_done),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::policy::{Incarnation, Invalid, Policy};
+use crate::policy::{PasswordVersion, Policy, PolicyError};
 use crate::user_id::UserId;
 
 /// An authenticated user, with its kind of credential. Only [`Login::new`] resolves a name to a user.
@@ -12,15 +12,14 @@ use crate::user_id::UserId;
 pub struct Login {
     user: String,
     id: UserId,
-    method: Method,
+    method: AuthMethod,
 }
 
 /// The credential of a login, which the node has verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2207433:Method:AuthMethod"]
-pub enum Method {
+pub enum AuthMethod {
     /// A password that the cluster stores, with its incarnation at the time of the login.
-    Password(Incarnation),
+    Password(PasswordVersion),
     /// The delegation token that has this id.
     Token(String),
     /// A client certificate.
@@ -53,15 +52,15 @@ pub enum LoginEnded {
     Revoked,
 }
 
-impl From<LoginEnded> for Invalid {
-    fn from(_: LoginEnded) -> Invalid {
-        Invalid::Value("The caller's login has ended.".to_owned())
+impl From<LoginEnded> for PolicyError {
+    fn from(_: LoginEnded) -> PolicyError {
+        PolicyError::Value("The caller's login has ended.".to_owned())
     }
 }
 
 impl Login {
     /// Creates the session of a client whose credential for the name `user` is verified. Fails if the user is deleted, if the credential is revoked, or if it may belong to an earlier, deleted user with the same name.
-    pub fn new(policy: &Policy, user: &str, method: Method) -> Result<Login, LoginEnded> {
+    pub fn new(policy: &Policy, user: &str, method: AuthMethod) -> Result<Login, LoginEnded> {
         let id = policy.user_id(user).ok_or(LoginEnded::Deleted)?;
         if let Some(deletion) = policy.deletions().get(user)
             && !method.is_newer_than(deletion.at_ms)
@@ -81,13 +80,13 @@ impl Login {
         }
 
         let is_valid = match &self.method {
-            Method::Password(password_version) => {
-                policy.incarnation(&self.user) == Some(*password_version)
+            AuthMethod::Password(password_version) => {
+                policy.password_version(&self.user) == Some(*password_version)
             }
-            Method::Token(id) => policy.tokens().contains_key(id),
-            Method::Certificate { key_id, .. } => !policy.revoked_keys().contains_key(key_id),
+            AuthMethod::Token(id) => policy.tokens().contains_key(id),
+            AuthMethod::Certificate { key_id, .. } => !policy.revoked_keys().contains_key(key_id),
             // The cluster does not store these credentials, so it cannot revoke them.
-            Method::Bearer { .. } | Method::Jaas => true,
+            AuthMethod::Bearer { .. } | AuthMethod::Jaas => true,
         };
         if is_valid { Ok(()) } else { Err(LoginEnded::Revoked) }
     }
@@ -106,20 +105,20 @@ impl Login {
 
     /// The credential.
     #[must_use]
-    pub fn method(&self) -> &Method {
+    pub fn method(&self) -> &AuthMethod {
         &self.method
     }
 }
 
-impl Method {
+impl AuthMethod {
     /// Whether the credential is known to have been issued after an earlier user with the same name was deleted at `deleted_ms`.
     fn is_newer_than(&self, deleted_ms: i64) -> bool {
         match *self {
             // The deletion has removed the older ones.
-            Method::Password(_) | Method::Token(_) => true,
-            Method::Certificate { issued_ms, .. }
-            | Method::Bearer { issued_ms: Some(issued_ms) } => issued_ms > deleted_ms,
-            Method::Bearer { issued_ms: None } | Method::Jaas => false,
+            AuthMethod::Password(_) | AuthMethod::Token(_) => true,
+            AuthMethod::Certificate { issued_ms, .. }
+            | AuthMethod::Bearer { issued_ms: Some(issued_ms) } => issued_ms > deleted_ms,
+            AuthMethod::Bearer { issued_ms: None } | AuthMethod::Jaas => false,
         }
     }
 }

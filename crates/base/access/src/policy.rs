@@ -19,21 +19,21 @@ use crate::limits::{
 };
 use crate::principal::DELETED_SUFFIX;
 use crate::principal::principal_of;
-use crate::quota::{Entity, QuotaKind, Rate};
+use crate::quota::{QuotaEntity, QuotaKind, Rate};
 use crate::regex::Regex;
 use crate::resource::{Action, Resource, ResourceKind};
-use crate::scram::{Credential, Hash};
+use crate::scram::{Credential, ScramHash};
 use crate::user_id::{Deletion, UserId};
 
 /// Who may do what. Clones share the parts that do not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    users: Arc<BTreeMap<String, BTreeMap<Hash, Credential>>>,
-    password_versions: Arc<BTreeMap<String, Incarnation>>,
+    users: Arc<BTreeMap<String, BTreeMap<ScramHash, Credential>>>,
+    password_versions: Arc<BTreeMap<String, PasswordVersion>>,
     deletions: Arc<BTreeMap<String, Deletion>>,
     acls: Arc<Acls>,
-    quotas: Arc<BTreeMap<Entity, BTreeMap<QuotaKind, Rate>>>,
-    tokens: Arc<BTreeMap<String, Token>>,
+    quotas: Arc<BTreeMap<QuotaEntity, BTreeMap<QuotaKind, Rate>>>,
+    tokens: Arc<BTreeMap<String, DelegationToken>>,
     revoked_keys: Arc<BTreeMap<String, String>>,
     node_keys: Arc<BTreeMap<i32, String>>,
     is_secured: bool,
@@ -42,8 +42,7 @@ pub struct Policy {
 
 /// The version of a user's stored password. It tells the current sessions from revoked ones. Both numbers are 0 for a user of an earlier release. The user itself has a [`UserId`], which outlasts its password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8513808:Incarnation:PasswordVersion"]
-pub struct Incarnation {
+pub struct PasswordVersion {
     /// A random number, chosen when a user without a password gets one.
     pub birth: u64,
     /// A random number, chosen anew whenever the user's logins are revoked.
@@ -52,9 +51,8 @@ pub struct Incarnation {
 
 /// A delegation token. Its secret is derived from its id, and is not stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8427642:Token:DelegationToken"]
-pub struct Token {
-    /// Its id, from [`Token::new_id`].
+pub struct DelegationToken {
+    /// Its id, from [`DelegationToken::new_id`].
     pub id: String,
     /// The principal that it logs in as.
     pub owner: String,
@@ -70,7 +68,7 @@ pub struct Token {
     pub expires_ms_max: i64,
 }
 
-impl Token {
+impl DelegationToken {
     /// The id of a new token. If the requester has logged in with a certificate, `key_id` is its
     /// key, and `authorities` are the keys of the CAs that it relies on. They are part of the id,
     /// because the stored record has no field for them.
@@ -106,8 +104,7 @@ impl Token {
 
 /// A change of the policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:239544:Change:PolicyChange"]
-pub enum Change {
+pub enum PolicyChange {
     /// Adds an ACL.
     AddAcl(Acl),
     /// Removes an ACL.
@@ -118,21 +115,21 @@ pub enum Change {
         /// The user's name.
         user: String,
         /// The mechanism.
-        hash: Hash,
+        hash: ScramHash,
         /// `None` removes it.
         credential: Option<Credential>,
     },
     /// Sets or removes a quota.
     SetQuota {
         /// Whom it limits.
-        entity: Entity,
+        entity: QuotaEntity,
         /// What it limits.
         kind: QuotaKind,
         /// `None` removes it.
         rate: Option<Rate>,
     },
     /// Adds a delegation token.
-    AddToken(Token),
+    AddToken(DelegationToken),
     /// Moves the expiry of a delegation token.
     SetTokenExpiry {
         /// The token's id.
@@ -140,9 +137,9 @@ pub enum Change {
         /// `None` removes the token.
         expires_ms: Option<i64>,
     },
-    /// Sets [`Incarnation::birth`]. The controller writes it before a user's first credential.
+    /// Sets [`PasswordVersion::birth`]. The controller writes it before a user's first credential.
     SetBirth(String, u64),
-    /// Sets [`Incarnation::logins`], and removes the user's delegation tokens.
+    /// Sets [`PasswordVersion::logins`], and removes the user's delegation tokens.
     EndLogins(String, u64),
     /// Records that the cluster demands logins.
     MarkSecured,
@@ -178,30 +175,29 @@ pub enum Change {
     SetNodeKey(i32, Option<String>),
 }
 
-impl Change {
+impl PolicyChange {
     /// The changes that give a user a password for both SCRAM mechanisms. `salt` has to be random.
     #[must_use]
-    #[deprecated = "RN:pub:1717357:password:set_password"]
-    pub fn password(user: &str, password: &str, salt: impl AsRef<[u8]>) -> Vec<Change> {
-        let change = |hash| Change::SetCredential {
+    pub fn set_password(user: &str, password: &str, salt: impl AsRef<[u8]>) -> Vec<PolicyChange> {
+        let change = |hash| PolicyChange::SetCredential {
             user: user.to_owned(),
             hash,
-            credential: Some(Credential::of_password(hash, password.as_bytes(), salt.as_ref())),
+            credential: Some(Credential::from_password(hash, password.as_bytes(), salt.as_ref())),
         };
-        Hash::ALL.map(change).into()
+        ScramHash::ALL.map(change).into()
     }
 
     /// Returns the changes that record a value of the `admin.password` setting, and then make it the user's password.
     #[must_use]
-    #[deprecated = "RN:pub:7676806:admin_password:set_admin_password"]
-    pub fn admin_password(admin_password: &AdminPassword) -> Vec<Change> {
-        let credentials =
-            admin_password.credentials.iter().map(|(hash, credential)| Change::SetCredential {
+    pub fn set_admin_password(admin_password: &AdminPassword) -> Vec<PolicyChange> {
+        let credentials = admin_password.credentials.iter().map(|(hash, credential)| {
+            PolicyChange::SetCredential {
                 user: admin_password.user.clone(),
                 hash: *hash,
                 credential: Some(credential.clone()),
-            });
-        [Change::RecordAdminPassword(admin_password.clone())]
+            }
+        });
+        [PolicyChange::RecordAdminPassword(admin_password.clone())]
             .into_iter()
             .chain(credentials)
             .collect()
@@ -210,53 +206,59 @@ impl Change {
     /// Whether it revokes a certificate's key or removes a token.
     #[must_use]
     pub fn is_revocation(&self) -> bool {
-        matches!(self, Change::RevokeKey { .. } | Change::SetTokenExpiry { expires_ms: None, .. })
+        matches!(
+            self,
+            PolicyChange::RevokeKey { .. } | PolicyChange::SetTokenExpiry { expires_ms: None, .. }
+        )
     }
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for PolicyChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Change::AddAcl(acl) => write!(f, "add the rule: {acl}"),
-            Change::RemoveAcl(acl) => write!(f, "remove the rule: {acl}"),
-            Change::SetCredential { user, hash, credential } => {
+            PolicyChange::AddAcl(acl) => write!(f, "add the rule: {acl}"),
+            PolicyChange::RemoveAcl(acl) => write!(f, "remove the rule: {acl}"),
+            PolicyChange::SetCredential { user, hash, credential } => {
                 let verb = if credential.is_some() { "set" } else { "remove" };
                 write!(f, "{verb} the {} credential of {user}", hash.mechanism())
             }
-            Change::SetQuota { entity, kind, rate: Some(rate) } => {
+            PolicyChange::SetQuota { entity, kind, rate: Some(rate) } => {
                 write!(f, "set {} of {entity} to {}", kind.name(), rate.get())
             }
-            Change::SetQuota { entity, kind, rate: None } => {
+            PolicyChange::SetQuota { entity, kind, rate: None } => {
                 write!(f, "remove {} of {entity}", kind.name())
             }
-            Change::AddToken(token) => write!(f, "add token {} for {}", token.id, token.owner),
-            Change::SetTokenExpiry { id, expires_ms: Some(expires_ms) } => {
+            PolicyChange::AddToken(token) => {
+                write!(f, "add token {} for {}", token.id, token.owner)
+            }
+            PolicyChange::SetTokenExpiry { id, expires_ms: Some(expires_ms) } => {
                 write!(f, "let token {id} expire at {expires_ms}")
             }
-            Change::SetTokenExpiry { id, expires_ms: None } => write!(f, "remove token {id}"),
-            Change::MarkSecured => f.write_str("remember that the cluster demands logins"),
-            Change::AddCopy { source, target } => {
+            PolicyChange::SetTokenExpiry { id, expires_ms: None } => write!(f, "remove token {id}"),
+            PolicyChange::MarkSecured => f.write_str("remember that the cluster demands logins"),
+            PolicyChange::AddCopy { source, target } => {
                 write!(f, "apply the read denials of {source} to {target}")
             }
-            Change::RevokeKey { id, .. } => write!(f, "revoke the key {id}"),
-            Change::RecordAdminPassword(admin_password) => match admin_password.node() {
+            PolicyChange::RevokeKey { id, .. } => write!(f, "revoke the key {id}"),
+            PolicyChange::RecordAdminPassword(admin_password) => match admin_password.node() {
                 Some(node) => write!(f, "remember the admin.password of node {node}"),
                 None => f.write_str("remember a former password"),
             },
-            Change::DeleteUser { user, .. } => write!(f, "delete the user {user}"),
-            Change::SetDeletion(user, _) => write!(f, "update the deletion of {user}"),
-            Change::SetNodeKey(node, Some(id)) => write!(f, "note the key {id} of node {node}"),
-            Change::SetNodeKey(node, None) => write!(f, "forget the key of node {node}"),
-            Change::SetBirth(user, _) => write!(f, "create the user {user}"),
-            Change::EndLogins(user, _) => write!(f, "end the logins and tokens of {user}"),
+            PolicyChange::DeleteUser { user, .. } => write!(f, "delete the user {user}"),
+            PolicyChange::SetDeletion(user, _) => write!(f, "update the deletion of {user}"),
+            PolicyChange::SetNodeKey(node, Some(id)) => {
+                write!(f, "note the key {id} of node {node}")
+            }
+            PolicyChange::SetNodeKey(node, None) => write!(f, "forget the key of node {node}"),
+            PolicyChange::SetBirth(user, _) => write!(f, "create the user {user}"),
+            PolicyChange::EndLogins(user, _) => write!(f, "end the logins and tokens of {user}"),
         }
     }
 }
 
 /// Why a change is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[deprecated = "RN:pub:3463611:Invalid:PolicyError"]
-pub enum Invalid {
+pub enum PolicyError {
     /// A value is not allowed. The text states the requirement.
     #[error("{0}")]
     Value(String),
@@ -271,7 +273,7 @@ pub enum Invalid {
 impl Policy {
     /// The credentials of each user.
     #[must_use]
-    pub fn users(&self) -> &BTreeMap<String, BTreeMap<Hash, Credential>> {
+    pub fn users(&self) -> &BTreeMap<String, BTreeMap<ScramHash, Credential>> {
         &self.users
     }
 
@@ -279,27 +281,28 @@ impl Policy {
     #[must_use]
     pub fn has_password(&self, user: &str, password: &[u8]) -> bool {
         self.users.get(user).is_some_and(|credentials| {
-            credentials.iter().all(|(hash, credential)| credential.accepts(*hash, password))
+            credentials.iter().all(|(hash, credential)| credential.verify_password(*hash, password))
         })
     }
 
     /// The current version of a user's stored password. `None` if the user has none.
     #[must_use]
-    #[deprecated = "RN:pub:7460946:incarnation:password_version"]
-    pub fn incarnation(&self, user: &str) -> Option<Incarnation> {
+    pub fn password_version(&self, user: &str) -> Option<PasswordVersion> {
         let stored = self.password_versions.get(user).copied();
-        stored.or_else(|| self.users.contains_key(user).then(Incarnation::default))
+        stored.or_else(|| self.users.contains_key(user).then(PasswordVersion::default))
     }
 
     /// Whether a session that was valid under the `earlier` policy may be invalid under this one, or expire sooner: a user was removed, recreated or had its sessions revoked, a token was removed or shortened, or a certificate's key was revoked.
     #[must_use]
-    #[deprecated = "RN:pub:3289038:ends_logins_of:may_end_sessions_of"]
-    pub fn ends_logins_of(&self, earlier: &Policy) -> bool {
+    pub fn may_end_sessions_of(&self, earlier: &Policy) -> bool {
         // Clones of a policy share their unchanged maps, so equal pointers save the comparison.
         let keeps_users = (Arc::ptr_eq(&self.users, &earlier.users)
             && Arc::ptr_eq(&self.password_versions, &earlier.password_versions))
-            || earlier.users.keys().all(|user| self.incarnation(user) == earlier.incarnation(user));
-        let is_not_shortened = |old_token: &Token| {
+            || earlier
+                .users
+                .keys()
+                .all(|user| self.password_version(user) == earlier.password_version(user));
+        let is_not_shortened = |old_token: &DelegationToken| {
             self.tokens
                 .get(&old_token.id)
                 .is_some_and(|token| token.expires_ms >= old_token.expires_ms)
@@ -325,8 +328,7 @@ impl Policy {
     }
 
     /// Forgets which topics' messages were copied into a topic that is now deleted.
-    #[deprecated = "RN:pub:6515591:forget_copies_in:remove_copy_sources"]
-    pub fn forget_copies_in(&mut self, topic: &str) {
+    pub fn remove_copy_sources(&mut self, topic: &str) {
         Arc::make_mut(&mut self.acls).copy_sources.remove(topic);
     }
 
@@ -338,13 +340,13 @@ impl Policy {
 
     /// The quotas of each entity.
     #[must_use]
-    pub fn quotas(&self) -> &BTreeMap<Entity, BTreeMap<QuotaKind, Rate>> {
+    pub fn quotas(&self) -> &BTreeMap<QuotaEntity, BTreeMap<QuotaKind, Rate>> {
         &self.quotas
     }
 
     /// The delegation tokens by id. Some may have expired.
     #[must_use]
-    pub fn tokens(&self) -> &BTreeMap<String, Token> {
+    pub fn tokens(&self) -> &BTreeMap<String, DelegationToken> {
         &self.tokens
     }
 
@@ -362,12 +364,11 @@ impl Policy {
 
     /// Finds the most specific quota of this kind for a client, in Kafka's order of precedence. `client` has the client's user, client id or address. Returns the entity whose clients share the quota, and the rate per second.
     #[must_use]
-    #[deprecated = "RN:pub:333648:quota:find_quota"]
-    pub fn quota(&self, client: &Entity, kind: QuotaKind) -> Option<(Entity, f64)> {
+    pub fn find_quota(&self, client: &QuotaEntity, kind: QuotaKind) -> Option<(QuotaEntity, f64)> {
         client.candidates().find_map(|entity| {
             let rate = self.quotas.get(&entity)?.get(&kind)?.get();
             // A default quota is not shared: each user, client id or address gets the full rate for itself.
-            let shared_by = Entity {
+            let shared_by = QuotaEntity {
                 user: entity.user.and(client.user.clone()),
                 client: entity.client.and(client.client.clone()),
                 ip: entity.ip.and(client.ip.clone()),
@@ -377,30 +378,30 @@ impl Policy {
     }
 
     /// Validates a change of users, ACLs, quotas or tokens against the current policy and its size limits.
-    pub fn check(&self, change: &Change) -> Result<(), Invalid> {
-        let ensure_exists = |exists: bool| exists.then_some(()).ok_or(Invalid::NotFound);
+    pub fn check(&self, change: &PolicyChange) -> Result<(), PolicyError> {
+        let ensure_exists = |exists: bool| exists.then_some(()).ok_or(PolicyError::NotFound);
         let ensure_below_limit =
-            |count: usize, max| (count < max).then_some(()).ok_or(Invalid::Full(max));
+            |count: usize, max| (count < max).then_some(()).ok_or(PolicyError::Full(max));
         match change {
-            Change::AddAcl(acl) => {
+            PolicyChange::AddAcl(acl) => {
                 check_acl(acl).and(ensure_below_limit(self.acls.count(), ACLS_MAX))
             }
-            Change::RemoveAcl(_)
-            | Change::MarkSecured
-            | Change::AddCopy { .. }
-            | Change::SetNodeKey(..)
-            | Change::RecordAdminPassword(_) => Ok(()),
-            Change::SetCredential { user, hash, credential: None } => ensure_exists(
+            PolicyChange::RemoveAcl(_)
+            | PolicyChange::MarkSecured
+            | PolicyChange::AddCopy { .. }
+            | PolicyChange::SetNodeKey(..)
+            | PolicyChange::RecordAdminPassword(_) => Ok(()),
+            PolicyChange::SetCredential { user, hash, credential: None } => ensure_exists(
                 self.users.get(user).is_some_and(|credentials| credentials.contains_key(hash)),
             ),
-            Change::SetCredential { user, hash, credential: Some(credential) } => {
+            PolicyChange::SetCredential { user, hash, credential: Some(credential) } => {
                 check_name("A user's name", user.as_bytes())?;
                 ensure(
                     !user.ends_with(DELETED_SUFFIX),
                     "A user's name cannot end with ' (deleted)'.",
                 )?;
                 check_name("A salt", &credential.salt)?;
-                let is_imported = *hash == Hash::Imported;
+                let is_imported = *hash == ScramHash::Imported;
                 let iterations = if is_imported { IMPORTED_ITERATIONS } else { ITERATIONS };
                 ensure(
                     iterations.contains(&credential.iterations),
@@ -424,14 +425,14 @@ impl Policy {
                     ENTRIES_MAX,
                 )
             }
-            Change::SetQuota { entity, kind, rate } => {
+            PolicyChange::SetQuota { entity, kind, rate } => {
                 check_quota(entity, *kind, *rate)?;
                 ensure_below_limit(
                     self.quotas.len() - usize::from(self.quotas.contains_key(entity)),
                     ENTRIES_MAX,
                 )
             }
-            Change::AddToken(token) => {
+            PolicyChange::AddToken(token) => {
                 ensure(
                     token.key_id().is_none_or(|key_id| !self.revoked_keys.contains_key(key_id)),
                     "The key of the requester's certificate is revoked.",
@@ -450,32 +451,32 @@ impl Policy {
                 ensure_below_limit(requester_tokens.count(), TOKENS_PER_REQUESTER_MAX)
                     .and(ensure_below_limit(self.tokens.len(), ENTRIES_MAX))
             }
-            Change::SetTokenExpiry { id, .. } => ensure_exists(self.tokens.contains_key(id)),
-            Change::RevokeKey { id, subject } => {
+            PolicyChange::SetTokenExpiry { id, .. } => ensure_exists(self.tokens.contains_key(id)),
+            PolicyChange::RevokeKey { id, subject } => {
                 check_revocation(id, subject)?;
                 let other_keys =
                     self.revoked_keys.len() - usize::from(self.revoked_keys.contains_key(id));
                 ensure_below_limit(other_keys, ENTRIES_MAX)
             }
-            Change::SetBirth(..) | Change::SetDeletion(..) => {
-                Err(Invalid::Value("Only the controller creates a user.".to_owned()))
+            PolicyChange::SetBirth(..) | PolicyChange::SetDeletion(..) => {
+                Err(PolicyError::Value("Only the controller creates a user.".to_owned()))
             }
-            Change::DeleteUser { user, .. } => self.check_deletion(user),
-            Change::EndLogins(user, _) => ensure_exists(self.users.contains_key(user)),
+            PolicyChange::DeleteUser { user, .. } => self.check_deletion(user),
+            PolicyChange::EndLogins(user, _) => ensure_exists(self.users.contains_key(user)),
         }
     }
 
     /// Applies a committed change of users, ACLs, quotas or tokens. It never fails, because `check` has validated the change.
-    pub fn apply(&mut self, change: &Change) {
+    pub fn apply(&mut self, change: &PolicyChange) {
         match change {
-            Change::AddAcl(acl) => Arc::make_mut(&mut self.acls).insert(acl.clone()),
-            Change::RemoveAcl(acl) => Arc::make_mut(&mut self.acls).remove(acl),
-            Change::SetCredential { user, hash, credential } => {
+            PolicyChange::AddAcl(acl) => Arc::make_mut(&mut self.acls).insert(acl.clone()),
+            PolicyChange::RemoveAcl(acl) => Arc::make_mut(&mut self.acls).remove(acl),
+            PolicyChange::SetCredential { user, hash, credential } => {
                 let mut replaced = self.users.get(user).cloned().unwrap_or_default();
                 set_nested(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
                 // A SCRAM credential replaces a hash imported from another broker.
-                if credential.is_some() && *hash != Hash::Imported {
-                    set_nested(Arc::make_mut(&mut self.users), user, Hash::Imported, None);
+                if credential.is_some() && *hash != ScramHash::Imported {
+                    set_nested(Arc::make_mut(&mut self.users), user, ScramHash::Imported, None);
                 }
                 // The user's last credential is gone, so its sessions and tokens end too.
                 if !self.users.contains_key(user) {
@@ -495,49 +496,49 @@ impl Policy {
                     replaced,
                 );
             }
-            Change::RecordAdminPassword(admin_password) => {
+            PolicyChange::RecordAdminPassword(admin_password) => {
                 Arc::make_mut(&mut self.admin_passwords).record(admin_password.clone());
             }
-            Change::DeleteUser { user, at_ms, successor } => {
+            PolicyChange::DeleteUser { user, at_ms, successor } => {
                 self.delete_user(user, *at_ms, *successor);
             }
-            Change::SetDeletion(user, deletion) => self.set_deletion(user, *deletion),
-            Change::SetNodeKey(node, key_id) => {
+            PolicyChange::SetDeletion(user, deletion) => self.set_deletion(user, *deletion),
+            PolicyChange::SetNodeKey(node, key_id) => {
                 let keys = Arc::make_mut(&mut self.node_keys);
                 keys.remove(node);
                 keys.extend(key_id.clone().map(|key_id| (*node, key_id)));
             }
-            Change::MarkSecured => self.is_secured = true,
-            Change::RevokeKey { id, subject } => {
+            PolicyChange::MarkSecured => self.is_secured = true,
+            PolicyChange::RevokeKey { id, subject } => {
                 let keys = Arc::make_mut(&mut self.revoked_keys);
                 keys.entry(id.clone()).or_insert_with(|| subject.clone());
                 Arc::make_mut(&mut self.tokens)
                     .retain(|_, token| token.key_id() != Some(id.as_str()));
             }
-            Change::AddCopy { source, target } => {
+            PolicyChange::AddCopy { source, target } => {
                 Arc::make_mut(&mut self.acls).add_copy(source, target);
             }
-            Change::SetBirth(user, birth) => {
+            PolicyChange::SetBirth(user, birth) => {
                 Arc::make_mut(&mut self.password_versions).entry(user.clone()).or_default().birth =
                     *birth;
             }
-            Change::EndLogins(user, logins) => {
+            PolicyChange::EndLogins(user, logins) => {
                 Arc::make_mut(&mut self.password_versions)
                     .entry(user.clone())
                     .or_default()
                     .logins = *logins;
                 self.remove_tokens_of(user);
             }
-            Change::SetQuota { entity, kind, rate } => {
+            PolicyChange::SetQuota { entity, kind, rate } => {
                 set_nested(Arc::make_mut(&mut self.quotas), entity, *kind, *rate);
             }
-            Change::AddToken(token) => {
+            PolicyChange::AddToken(token) => {
                 Arc::make_mut(&mut self.tokens).insert(token.id.clone(), token.clone());
             }
-            Change::SetTokenExpiry { id, expires_ms } => {
+            PolicyChange::SetTokenExpiry { id, expires_ms } => {
                 let tokens = Arc::make_mut(&mut self.tokens);
                 if let (Some(token), Some(expires_ms)) = (tokens.remove(id), *expires_ms) {
-                    tokens.insert(id.clone(), Token { expires_ms, ..token });
+                    tokens.insert(id.clone(), DelegationToken { expires_ms, ..token });
                 }
             }
         }
@@ -550,45 +551,49 @@ impl Policy {
     }
 
     /// Returns the changes that rebuild this policy from an empty one, for a metadata snapshot.
-    pub fn to_changes(&self) -> impl Iterator<Item = Change> {
+    pub fn to_changes(&self) -> impl Iterator<Item = PolicyChange> {
         let users = self.users.iter().flat_map(|(user, entries)| {
-            entries.iter().map(|(hash, credential)| Change::SetCredential {
+            entries.iter().map(|(hash, credential)| PolicyChange::SetCredential {
                 user: user.clone(),
                 hash: *hash,
                 credential: Some(credential.clone()),
             })
         });
         let quotas = self.quotas.iter().flat_map(|(entity, entries)| {
-            entries.iter().map(|(kind, rate)| Change::SetQuota {
+            entries.iter().map(|(kind, rate)| PolicyChange::SetQuota {
                 entity: entity.clone(),
                 kind: *kind,
                 rate: Some(*rate),
             })
         });
-        let acls = self.acls.iter().cloned().map(Change::AddAcl);
+        let acls = self.acls.iter().cloned().map(PolicyChange::AddAcl);
         let password_versions = self.password_versions.iter().flat_map(|(user, version)| {
             [
-                Change::SetBirth(user.clone(), version.birth),
-                Change::EndLogins(user.clone(), version.logins),
+                PolicyChange::SetBirth(user.clone(), version.birth),
+                PolicyChange::EndLogins(user.clone(), version.logins),
             ]
         });
-        let tokens = self.tokens.values().cloned().map(Change::AddToken);
+        let tokens = self.tokens.values().cloned().map(PolicyChange::AddToken);
         let copy_sources = self.acls.copy_sources.iter().flat_map(|(target, sources)| {
-            sources
-                .iter()
-                .map(|source| Change::AddCopy { source: source.clone(), target: target.clone() })
+            sources.iter().map(|source| PolicyChange::AddCopy {
+                source: source.clone(),
+                target: target.clone(),
+            })
         });
-        let revocations = self
-            .revoked_keys
-            .iter()
-            .map(|(id, subject)| Change::RevokeKey { id: id.clone(), subject: subject.clone() });
+        let revocations = self.revoked_keys.iter().map(|(id, subject)| PolicyChange::RevokeKey {
+            id: id.clone(),
+            subject: subject.clone(),
+        });
         let deletions = (self.deletions.iter())
-            .map(|(user, deletion)| Change::SetDeletion(user.clone(), Some(*deletion)));
-        let node_keys =
-            self.node_keys.iter().map(|(node, id)| Change::SetNodeKey(*node, Some(id.clone())));
-        let secured = self.is_secured.then_some(Change::MarkSecured);
+            .map(|(user, deletion)| PolicyChange::SetDeletion(user.clone(), Some(*deletion)));
+        let node_keys = self
+            .node_keys
+            .iter()
+            .map(|(node, id)| PolicyChange::SetNodeKey(*node, Some(id.clone())));
+        let secured = self.is_secured.then_some(PolicyChange::MarkSecured);
         // The recorded values of `admin.password` have to follow the users, because setting a credential marks them as withdrawn.
-        let admin_passwords = self.admin_passwords.iter().cloned().map(Change::RecordAdminPassword);
+        let admin_passwords =
+            self.admin_passwords.iter().cloned().map(PolicyChange::RecordAdminPassword);
 
         // Password versions and revocations come before the tokens, because applying one searches all tokens.
         password_versions
@@ -622,11 +627,11 @@ fn set_nested<K: Ord + Clone, L: Ord, V>(
     }
 }
 
-fn ensure(condition: bool, message: &str) -> Result<(), Invalid> {
-    if condition { Ok(()) } else { Err(Invalid::Value(message.to_owned())) }
+fn ensure(condition: bool, message: &str) -> Result<(), PolicyError> {
+    if condition { Ok(()) } else { Err(PolicyError::Value(message.to_owned())) }
 }
 
-fn check_name(label: &str, name: &[u8]) -> Result<(), Invalid> {
+fn check_name(label: &str, name: &[u8]) -> Result<(), PolicyError> {
     ensure(
         (1..=NAME_BYTES_MAX).contains(&name.len()),
         &format!("{label} needs 1 to {NAME_BYTES_MAX} bytes."),
@@ -634,7 +639,7 @@ fn check_name(label: &str, name: &[u8]) -> Result<(), Invalid> {
 }
 
 /// Validates the key id and the subject of a certificate that is to be revoked.
-fn check_revocation(key_id: &str, subject: &str) -> Result<(), Invalid> {
+fn check_revocation(key_id: &str, subject: &str) -> Result<(), PolicyError> {
     let is_hexadecimal = key_id.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     ensure(
         key_id.len() == KEY_ID_DIGITS && is_hexadecimal,
@@ -647,7 +652,7 @@ fn check_revocation(key_id: &str, subject: &str) -> Result<(), Invalid> {
 }
 
 /// Checks the fields of a new ACL, including the syntax of its MQTT, NATS or AMQP pattern.
-fn check_acl(acl: &Acl) -> Result<(), Invalid> {
+fn check_acl(acl: &Acl) -> Result<(), PolicyError> {
     check_name("The name of a resource", acl.name.as_bytes())?;
     check_name("A principal", acl.principal.as_bytes())?;
     check_name("A host", acl.host.as_bytes())?;
@@ -657,7 +662,8 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
     let is_valid_host = acl.matches_host(Ipv4Addr::LOCALHOST.into()).is_some();
     ensure(is_valid_host, "A host is an IP address, a network such as 10.0.0.0/8, or *.")?;
     ensure(
-        acl.names().is_none_or(|filter| !acl.is_prefix && names::Pattern::is_valid(filter)),
+        acl.mqtt_filter()
+            .is_none_or(|filter| !acl.is_prefix && names::AclPattern::is_valid(filter)),
         "An ACL for MQTT topics is literal, and has a filter such as plant/%c/#. Each of +, #, %u and %c is a whole level.",
     )?;
 
@@ -666,20 +672,22 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
             || !["%u", "%c", "*", ">"].iter().any(|wildcard| token.contains(wildcard))
     };
     ensure(
-        acl.subjects().is_none_or(|filter| {
-            !acl.is_prefix && subjects::is_filter(filter) && filter.split('.').all(is_valid_token)
+        acl.nats_filter().is_none_or(|filter| {
+            !acl.is_prefix
+                && subjects::is_valid_filter(filter)
+                && filter.split('.').all(is_valid_token)
         }),
         "An ACL for subjects is literal, and has a filter such as news.%u.>. Each of *, > and %u is a whole token.",
     )?;
 
-    if let Some((_, regex)) = acl.amqp() {
+    if let Some((_, regex)) = acl.amqp_pattern() {
         ensure(
             acl.allows
                 && !acl.is_prefix
                 && matches!(acl.action, Action::Create | Action::Write | Action::Read),
             "An ACL with an AMQP pattern is literal, and allows create, write or read.",
         )?;
-        Regex::from(regex.to_owned()).check().map_err(Invalid::Value)?;
+        Regex::from(regex.to_owned()).check().map_err(PolicyError::Value)?;
     }
 
     let has_valid_name = acl.kind != ResourceKind::Cluster || acl.name == Resource::CLUSTER.name;
@@ -687,7 +695,11 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
 }
 
 /// Checks that the entity is valid and fits the kind of quota, and that the rate is a positive number.
-fn check_quota(entity: &Entity, kind: QuotaKind, rate: Option<Rate>) -> Result<(), Invalid> {
+fn check_quota(
+    entity: &QuotaEntity,
+    kind: QuotaKind,
+    rate: Option<Rate>,
+) -> Result<(), PolicyError> {
     let is_address = entity.ip.is_some();
     let is_client = entity.user.is_some() || entity.client.is_some();
     ensure(is_address != is_client, "A quota is for a user, a client id, both, or an address.")?;

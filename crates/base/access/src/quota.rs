@@ -40,8 +40,7 @@ impl QuotaKind {
 
     /// The kind with this name in Kafka.
     #[must_use]
-    #[deprecated = "RN:pub:550189:named:from_name"]
-    pub fn named(name: &str) -> Option<QuotaKind> {
+    pub fn from_name(name: &str) -> Option<QuotaKind> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
@@ -64,74 +63,72 @@ impl Rate {
     }
 }
 
-/// One part of an [`Entity`].
+/// One part of an [`QuotaEntity`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2060357:Name:EntityName"]
-pub enum Name {
+pub enum EntityName {
     /// Every user, client id or address that has no quota of its own.
     Default,
     /// The user, client id or address with this name.
     Named(Arc<str>),
 }
 
-impl Name {
+impl EntityName {
     /// `None` is the default, as in Kafka's protocol.
     #[must_use]
-    pub fn new(name: Option<&str>) -> Name {
-        name.map_or(Name::Default, |name| Name::Named(name.into()))
+    pub fn new(name: Option<&str>) -> EntityName {
+        name.map_or(EntityName::Default, |name| EntityName::Named(name.into()))
     }
 
     /// The name; `None` for the default.
     #[must_use]
     pub fn text(&self) -> Option<&str> {
         match self {
-            Name::Default => None,
-            Name::Named(name) => Some(name),
+            EntityName::Default => None,
+            EntityName::Named(name) => Some(name),
         }
     }
 }
 
 /// The clients that share a quota: a user, a client id, both together, or an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5538718:Entity:QuotaEntity"]
-pub struct Entity {
+pub struct QuotaEntity {
     /// The user, without `User:`.
-    pub user: Option<Name>,
+    pub user: Option<EntityName>,
     /// The client id.
-    pub client: Option<Name>,
-    /// The address, in the form of [`Entity::address`].
-    pub ip: Option<Name>,
+    pub client: Option<EntityName>,
+    /// The address, in the form of [`QuotaEntity::from_address`].
+    pub ip: Option<EntityName>,
 }
 
-impl Entity {
+impl QuotaEntity {
     /// The entity of an address.
     #[must_use]
-    #[deprecated = "RN:pub:1136403:address:from_address"]
-    pub fn address(address: IpAddr) -> Entity {
-        Entity {
-            ip: Some(Name::Named(address.to_canonical().to_string().into())),
-            ..Entity::default()
+    pub fn from_address(address: IpAddr) -> QuotaEntity {
+        QuotaEntity {
+            ip: Some(EntityName::Named(address.to_canonical().to_string().into())),
+            ..QuotaEntity::default()
         }
     }
 
     /// Builds a quota entity from Kafka's pairs of entity type and name. A name of `None` is the default entity. Returns `None` if a type is unknown or comes twice.
     pub fn from_parts<'a>(
         parts: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
-    ) -> Option<Entity> {
-        let mut entity = Entity::default();
+    ) -> Option<QuotaEntity> {
+        let mut entity = QuotaEntity::default();
         for (entity_type, name) in parts {
             let (part, canonical_name) = match entity_type {
                 "user" => (&mut entity.user, None),
                 "client-id" => (&mut entity.client, None),
-                "ip" => {
-                    (&mut entity.ip, name.and_then(|text| Entity::address(text.parse().ok()?).ip))
-                }
+                "ip" => (
+                    &mut entity.ip,
+                    name.and_then(|text| QuotaEntity::from_address(text.parse().ok()?).ip),
+                ),
                 _ => return None,
             };
             if part.is_some() {
                 return None;
             }
-            *part = Some(canonical_name.unwrap_or_else(|| Name::new(name)));
+            *part = Some(canonical_name.unwrap_or_else(|| EntityName::new(name)));
         }
         Some(entity)
     }
@@ -143,17 +140,17 @@ impl Entity {
     }
 
     /// Lists the entities whose quota may apply to this client, in Kafka's order of precedence. Each part is tried with its name, then as the default, then left out.
-    pub(crate) fn candidates(&self) -> impl Iterator<Item = Entity> {
-        let alternatives = |part: &Option<Name>| {
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = QuotaEntity> {
+        let alternatives = |part: &Option<EntityName>| {
             let name_then_default =
-                part.clone().into_iter().flat_map(|name| [Some(name), Some(Name::Default)]);
+                part.clone().into_iter().flat_map(|name| [Some(name), Some(EntityName::Default)]);
             name_then_default.chain([None])
         };
         let pairs = alternatives(&self.user).flat_map(move |user| {
             alternatives(&self.client).map(move |client| (user.clone(), client))
         });
         pairs.flat_map(move |(user, client)| {
-            alternatives(&self.ip).map(move |ip| Entity {
+            alternatives(&self.ip).map(move |ip| QuotaEntity {
                 user: user.clone(),
                 client: client.clone(),
                 ip,
@@ -162,7 +159,7 @@ impl Entity {
     }
 }
 
-impl fmt::Display for Entity {
+impl fmt::Display for QuotaEntity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let part =
             |(kind, name): (&str, Option<&str>)| format!("{kind} {}", name.unwrap_or("(default)"));

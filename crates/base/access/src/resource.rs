@@ -135,30 +135,22 @@ impl Action {
 }
 
 /// The pseudo-topic `mqtt:PATTERN` stands for MQTT topics. No real topic has a colon, and Kafka's tools can manage such ACLs.
-#[deprecated = "RN:pub:1131823:NAMES:MQTT_ACL_PREFIX"]
-pub const NAMES: &str = "mqtt:";
+pub const MQTT_ACL_PREFIX: &str = "mqtt:";
 /// The pseudo-topic `nats:PATTERN` stands for NATS subjects.
-#[deprecated = "RN:pub:1862110:SUBJECTS:NATS_ACL_PREFIX"]
-pub const SUBJECTS: &str = "nats:";
+pub const NATS_ACL_PREFIX: &str = "nats:";
 /// The pseudo-topic `amqp:VHOST/REGEX` stands for the queues and exchanges of a virtual host, as a permission of RabbitMQ does.
-#[deprecated = "RN:pub:9296222:AMQP:AMQP_ACL_PREFIX"]
-pub const AMQP: &str = "amqp:";
+pub const AMQP_ACL_PREFIX: &str = "amqp:";
 /// The topic `@notify:APP` stands for an application of notices. No prefix of a real topic covers it.
-#[deprecated = "RN:pub:2596375:APPS:NOTIFY_APP_ACL_PREFIX"]
-pub const APPS: &str = "@notify:";
+pub const NOTIFY_APP_ACL_PREFIX: &str = "@notify:";
 /// The topic `@schema:SUBJECT` stands for a subject of the schema registry.
-#[deprecated = "RN:pub:953064:SCHEMAS:SCHEMA_ACL_PREFIX"]
-pub const SCHEMAS: &str = "@schema:";
+pub const SCHEMA_ACL_PREFIX: &str = "@schema:";
 /// A denial of reading the topic `@purge:TOPIC` keeps a reader of that queue from purging it.
-#[deprecated = "RN:pub:4390157:PURGES:PURGE_ACL_PREFIX"]
-pub const PURGES: &str = "@purge:";
+pub const PURGE_ACL_PREFIX: &str = "@purge:";
 /// Allowing a user to read `@copies:TOPIC` exempts it from the denials that the topic has from the sources of its copies.
-#[deprecated = "RN:pub:4920905:COPIES:COPIES_ACL_PREFIX"]
-pub const COPIES: &str = "@copies:";
+pub const COPIES_ACL_PREFIX: &str = "@copies:";
 
-/// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP`] ACL.
-#[deprecated = "RN:pub:232374:MANAGEMENT:MANAGEMENT_ACL_TOPIC"]
-pub const MANAGEMENT: &str = "@management";
+/// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP_ACL_PREFIX`] ACL.
+pub const MANAGEMENT_ACL_TOPIC: &str = "@management";
 
 /// Followed by a group's name, this is the topic where the group's failed messages wait for a retry. The prefix `retry.` would collide
 /// with topics that users have.
@@ -205,22 +197,19 @@ impl<'a> Resource<'a> {
 
     /// The MQTT topic or filter, if this resource stands for MQTT topics.
     #[must_use]
-    #[deprecated = "RN:pub:3215051:names:mqtt_filter"]
-    pub fn names(self) -> Option<&'a str> {
-        self.name.strip_prefix(NAMES).filter(|_| self.kind == ResourceKind::Topic)
+    pub fn mqtt_filter(self) -> Option<&'a str> {
+        self.name.strip_prefix(MQTT_ACL_PREFIX).filter(|_| self.kind == ResourceKind::Topic)
     }
 
     /// The NATS subject or filter, if this resource stands for NATS subjects.
     #[must_use]
-    #[deprecated = "RN:pub:9571654:subjects:nats_filter"]
-    pub fn subjects(self) -> Option<&'a str> {
-        self.name.strip_prefix(SUBJECTS).filter(|_| self.kind == ResourceKind::Topic)
+    pub fn nats_filter(self) -> Option<&'a str> {
+        self.name.strip_prefix(NATS_ACL_PREFIX).filter(|_| self.kind == ResourceKind::Topic)
     }
 
     /// The escaped virtual host and the name of an AMQP exchange, if it stands for one.
     #[must_use]
-    #[deprecated = "RN:pub:4658759:exchange:amqp_exchange"]
-    pub fn exchange(self) -> Option<(&'a str, &'a str)> {
+    pub fn amqp_exchange(self) -> Option<(&'a str, &'a str)> {
         let (vhost, name) = self.name.strip_prefix('@')?.split_once('/')?;
         // A subject of the schema registry may have a slash too.
         (self.kind == ResourceKind::Topic && !vhost.contains(':')).then_some((vhost, name))
@@ -229,8 +218,7 @@ impl<'a> Resource<'a> {
     /// Whether the action reads an internal topic or changes its settings. Such a topic holds the data of all users, so access to it
     /// bypasses the ACLs about that data.
     #[must_use]
-    #[deprecated = "RN:pub:3473759:reaches_all:exposes_internal_topic"]
-    pub fn reaches_all(self, action: Action) -> bool {
+    pub fn exposes_internal_topic(self, action: Action) -> bool {
         matches!(action, Action::Read | Action::AlterConfigs)
             && self.kind == ResourceKind::Topic
             && INTERNAL_TOPICS.contains(&self.name)
@@ -238,14 +226,13 @@ impl<'a> Resource<'a> {
 
     /// Whether the action exposes the data of other users: it reads or reconfigures an internal topic, or the resource is a notification app.
     pub(crate) fn exposes_other_users(self, action: Action) -> bool {
-        self.reaches_all(action)
-            || (self.kind == ResourceKind::Topic && self.name.starts_with(APPS))
+        self.exposes_internal_topic(action)
+            || (self.kind == ResourceKind::Topic && self.name.starts_with(NOTIFY_APP_ACL_PREFIX))
     }
 
     /// Whether the action reads a retry or trace topic, into which the broker may have copied data from any topic.
     #[must_use]
-    #[deprecated = "RN:pub:8051597:reveals_copies:reads_retry_or_trace"]
-    pub fn reveals_copies(self, action: Action) -> bool {
+    pub fn reads_retry_or_trace(self, action: Action) -> bool {
         (action, self.kind) == (Action::Read, ResourceKind::Topic)
             && (self.name.starts_with(RETRY_PREFIX) || self.name == TRACE_TOPIC)
     }

@@ -14,8 +14,7 @@ use crate::secret::Secret;
 
 /// The hash function of a mechanism. The numbers are Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5313353:Hash:ScramHash"]
-pub enum Hash {
+pub enum ScramHash {
     /// SCRAM-SHA-256.
     Sha256 = 1,
     /// SCRAM-SHA-512.
@@ -24,24 +23,23 @@ pub enum Hash {
     Imported = 0,
 }
 
-impl Hash {
+impl ScramHash {
     /// The hash functions of the SCRAM mechanisms, without `Imported`.
-    pub const ALL: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
+    pub const ALL: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
 
     /// The hash with this number.
     #[must_use]
-    #[deprecated = "RN:pub:7946306:numbered:from_number"]
-    pub fn numbered(number: i8) -> Option<Hash> {
-        Hash::ALL.into_iter().find(|hash| *hash as i8 == number)
+    pub fn from_number(number: i8) -> Option<ScramHash> {
+        ScramHash::ALL.into_iter().find(|hash| *hash as i8 == number)
     }
 
     /// The name of the SASL mechanism.
     #[must_use]
     pub fn mechanism(self) -> &'static str {
         match self {
-            Hash::Sha256 => "SCRAM-SHA-256",
-            Hash::Sha512 => "SCRAM-SHA-512",
-            Hash::Imported => "imported",
+            ScramHash::Sha256 => "SCRAM-SHA-256",
+            ScramHash::Sha512 => "SCRAM-SHA-512",
+            ScramHash::Imported => "imported",
         }
     }
 
@@ -53,8 +51,7 @@ impl Hash {
 
     /// The salted password, from which all keys are derived.
     #[must_use]
-    #[deprecated = "RN:pub:1942253:salted:salted_password"]
-    pub fn salted(self, password: &[u8], salt: &[u8], iterations: u32) -> Secret {
+    pub fn salted_password(self, password: &[u8], salt: &[u8], iterations: u32) -> Secret {
         let (hmac, pbkdf2) = self.algorithms();
         let mut salted = vec![0; hmac.digest_algorithm().output_len()];
         let iterations = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
@@ -68,8 +65,10 @@ impl Hash {
 
     fn algorithms(self) -> (hmac::Algorithm, pbkdf2::Algorithm) {
         match self {
-            Hash::Sha256 => (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
-            Hash::Sha512 | Hash::Imported => (hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
+            ScramHash::Sha256 => (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
+            ScramHash::Sha512 | ScramHash::Imported => {
+                (hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512)
+            }
         }
     }
 }
@@ -78,7 +77,7 @@ impl Hash {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
     /// The client proves that it knows the password.
-    Scram(Hash),
+    Scram(ScramHash),
     /// The client sends the password.
     Plain,
     /// The client sends a signed token.
@@ -87,8 +86,12 @@ pub enum Mechanism {
 
 impl Mechanism {
     /// Every mechanism.
-    pub const ALL: [Mechanism; 4] =
-        [Self::Scram(Hash::Sha512), Self::Scram(Hash::Sha256), Self::Plain, Self::OauthBearer];
+    pub const ALL: [Mechanism; 4] = [
+        Self::Scram(ScramHash::Sha512),
+        Self::Scram(ScramHash::Sha256),
+        Self::Plain,
+        Self::OauthBearer,
+    ];
 
     /// Its name in SASL.
     #[must_use]
@@ -102,8 +105,7 @@ impl Mechanism {
 
     /// The mechanism with this name, in any case.
     #[must_use]
-    #[deprecated = "RN:pub:4557230:named:from_name"]
-    pub fn named(name: &str) -> Option<Mechanism> {
+    pub fn from_name(name: &str) -> Option<Mechanism> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
     }
 }
@@ -122,7 +124,12 @@ pub struct Credential {
 impl Credential {
     /// Derives SCRAM's `StoredKey` and `ServerKey` from the salted password.
     #[must_use]
-    pub fn new(hash: Hash, salted_password: &Secret, salt: &[u8], iterations: u32) -> Credential {
+    pub fn new(
+        hash: ScramHash,
+        salted_password: &Secret,
+        salt: &[u8],
+        iterations: u32,
+    ) -> Credential {
         Credential {
             salt: salt.to_vec(),
             iterations,
@@ -133,27 +140,25 @@ impl Credential {
 
     /// The credential for a password, with Kafka's default number of iterations.
     #[must_use]
-    #[deprecated = "RN:pub:9268546:of_password:from_password"]
-    pub fn of_password(hash: Hash, password: &[u8], salt: &[u8]) -> Credential {
+    pub fn from_password(hash: ScramHash, password: &[u8], salt: &[u8]) -> Credential {
         let iterations = *ITERATIONS.start();
-        Credential::new(hash, &hash.salted(password, salt, iterations), salt, iterations)
+        Credential::new(hash, &hash.salted_password(password, salt, iterations), salt, iterations)
     }
 
     /// Whether this is the credential of `password`. Takes about a millisecond.
     #[must_use]
-    #[deprecated = "RN:pub:8456318:accepts:verify_password"]
-    pub fn accepts(&self, hash: Hash, password: &[u8]) -> bool {
-        if hash == Hash::Imported {
+    pub fn verify_password(&self, hash: ScramHash, password: &[u8]) -> bool {
+        if hash == ScramHash::Imported {
             return self.verify_imported_password(password);
         }
-        let salted = hash.salted(password, &self.salt, self.iterations);
+        let salted = hash.salted_password(password, &self.salt, self.iterations);
         Credential::new(hash, &salted, &self.salt, self.iterations) == *self
     }
 
     /// A key for protocols that sign requests with a shared secret. It changes with the password.
     #[must_use]
     pub fn signing_key(&self) -> String {
-        URL_SAFE_NO_PAD.encode(Hash::Sha256.sign(&self.server_key, b"Signing Key").expose())
+        URL_SAFE_NO_PAD.encode(ScramHash::Sha256.sign(&self.server_key, b"Signing Key").expose())
     }
 }
 
@@ -161,8 +166,7 @@ const CLIENT_KEY: &[u8] = b"Client Key";
 
 /// Splits off the GS2 header that SCRAM and OAUTHBEARER begin with (RFC 5801). Returns the authorization identity, if the client names one, and the rest of the message. Returns `None` if the header is malformed or demands channel binding.
 #[must_use]
-#[deprecated = "RN:pub:7575444:split_header:split_gs2_header"]
-pub fn split_header(message: &str) -> Option<(Option<String>, &str)> {
+pub fn split_gs2_header(message: &str) -> Option<(Option<String>, &str)> {
     let rest = message.strip_prefix("n,").or_else(|| message.strip_prefix("y,"))?;
     match rest.split_once(',')? {
         ("", rest) => Some((None, rest)),
@@ -186,7 +190,7 @@ impl ScramClientFirst {
     /// Parses a client's first message. `None` if it is malformed, or if the client wants to act as another user.
     #[must_use]
     pub fn parse(message: &str) -> Option<ScramClientFirst> {
-        let (authzid, bare) = split_header(message)?;
+        let (authzid, bare) = split_gs2_header(message)?;
         let mut fields = bare.split(',');
         let user = unescape(fields.next()?.strip_prefix("n=")?)?;
         let nonce = fields.next()?.strip_prefix("r=")?;
@@ -205,8 +209,7 @@ impl ScramClientFirst {
 
     /// Builds SCRAM's server-first message. `server_nonce` has to be random, printable and without commas.
     #[must_use]
-    #[deprecated = "RN:pub:5699084:challenge:server_first_message"]
-    pub fn challenge(&self, credential: &Credential, server_nonce: &str) -> String {
+    pub fn server_first_message(&self, credential: &Credential, server_nonce: &str) -> String {
         format!(
             "r={}{server_nonce},s={},i={}",
             self.nonce,
@@ -219,7 +222,7 @@ impl ScramClientFirst {
     #[must_use]
     pub fn verify(
         &self,
-        hash: Hash,
+        hash: ScramHash,
         credential: &Credential,
         server_nonce: &str,
         client_final: &str,
@@ -239,7 +242,7 @@ impl ScramClientFirst {
         let auth_message = format!(
             "{},{},{without_proof}",
             self.client_first_bare,
-            self.challenge(credential, server_nonce)
+            self.server_first_message(credential, server_nonce)
         );
         let signature = hash.sign(&credential.stored_key, auth_message.as_bytes());
         let client_key = xor(&STANDARD.decode(proof).ok()?, signature.expose())?;
@@ -270,8 +273,12 @@ impl ScramClientFirst {
 
     /// Computes SCRAM's client-final message (RFC 5802) from the server-first message. Returns `None` if that is malformed, or its iteration count is out of range.
     #[must_use]
-    #[deprecated = "RN:pub:3291050:prove:client_final"]
-    pub fn prove(&self, hash: Hash, password: &[u8], server_first: &str) -> Option<Proof> {
+    pub fn client_final(
+        &self,
+        hash: ScramHash,
+        password: &[u8],
+        server_first: &str,
+    ) -> Option<ScramClientFinal> {
         let mut fields = server_first.split(',');
         let nonce =
             fields.next()?.strip_prefix("r=").filter(|nonce| nonce.starts_with(&self.nonce))?;
@@ -282,15 +289,19 @@ impl ScramClientFirst {
             .parse()
             .ok()
             .filter(|count| ITERATIONS.contains(count))?;
-        let salted_password = hash.salted(password, &salt, iterations);
+        let salted_password = hash.salted_password(password, &salt, iterations);
         let credential = Credential::new(hash, &salted_password, &salt, iterations);
         let without_proof = format!("c={},r={nonce}", STANDARD.encode(&self.gs2_header));
         let auth_message = format!("{},{server_first},{without_proof}", self.client_first_bare);
         let signature = hash.sign(&credential.stored_key, auth_message.as_bytes());
         let proof = xor(hash.sign(&salted_password, CLIENT_KEY).expose(), signature.expose())?;
-        Some(Proof {
-            answer: format!("{without_proof},p={}", STANDARD.encode(proof)),
-            farewell: Secret::new(server_final_message(hash, &credential, &auth_message)),
+        Some(ScramClientFinal {
+            message: format!("{without_proof},p={}", STANDARD.encode(proof)),
+            expected_server_final: Secret::new(server_final_message(
+                hash,
+                &credential,
+                &auth_message,
+            )),
             credential,
         })
     }
@@ -298,19 +309,16 @@ impl ScramClientFirst {
 
 /// The client's result of a SCRAM challenge: its final message, and what it expects from the server.
 #[derive(Debug)]
-#[deprecated = "RN:pub:5655920:Proof:ScramClientFinal"]
-pub struct Proof {
+pub struct ScramClientFinal {
     /// The client's last message.
-    #[deprecated = "RN:pub:5649755:answer:message"]
-    pub answer: String,
+    pub message: String,
     /// The last message that the server must send to prove that it has the credential.
-    #[deprecated = "RN:pub:6600307:farewell:expected_server_final"]
-    pub farewell: Secret,
+    pub expected_server_final: Secret,
     /// The credential that the client has derived from its password.
     pub credential: Credential,
 }
 
-fn server_final_message(hash: Hash, credential: &Credential, auth_message: &str) -> String {
+fn server_final_message(hash: ScramHash, credential: &Credential, auth_message: &str) -> String {
     format!(
         "v={}",
         STANDARD.encode(hash.sign(&credential.server_key, auth_message.as_bytes()).expose())

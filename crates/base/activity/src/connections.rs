@@ -15,8 +15,7 @@ use tokio::task::futures::TaskLocalFuture;
 use crate::text::truncate_text;
 
 /// How many topics or filters a connection remembers that it reads. The same limit applies to those that it writes.
-#[deprecated = "RN:pub:6287048:READS_MAX:USED_NAMES_MAX"]
-pub const READS_MAX: usize = 8;
+pub const USED_NAMES_MAX: usize = 8;
 const TOTALS_CACHE_TTL_MS: u64 = 5_000;
 /// The time that a protocol has to tell its client that an operator closes the connection.
 const CLOSE_GRACE: Duration = Duration::from_secs(2);
@@ -30,7 +29,7 @@ tokio::task_local! {
 pub struct Connections {
     table: Mutex<ConnectionTable>,
     /// The last totals, with their time.
-    cached_totals: Mutex<(i64, BTreeMap<&'static str, Totals>)>,
+    cached_totals: Mutex<(i64, BTreeMap<&'static str, ConnectionTotals>)>,
     env: env::Env,
 }
 
@@ -46,33 +45,28 @@ struct ConnectionTable {
 #[derive(Debug)]
 pub struct Connection {
     /// Unique on its node.
-    #[deprecated = "RN:pub:5882745:number:id"]
-    pub number: u64,
+    pub id: u64,
     /// The protocol of its listener.
     pub protocol: &'static str,
     /// Where it comes from.
     pub peer: SocketAddr,
     /// When it began.
-    #[deprecated = "RN:pub:6712012:since_ms:opened_ms"]
-    pub since_ms: i64,
+    pub opened_ms: i64,
     socket: Option<Arc<Socket>>,
-    client_details: Mutex<Notes>,
+    client_details: Mutex<ClientDetails>,
     /// Set if its protocol tells a client why the connection ends.
     close_request: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 /// What is known about a connection's client: its identity, and what it reads and writes.
 #[derive(Clone, Debug, Default)]
-#[deprecated = "RN:pub:3119555:Notes:ClientDetails"]
-pub struct Notes {
+pub struct ClientDetails {
     /// The principal of its last login.
     pub user: Option<Arc<str>>,
     /// Its client id.
-    #[deprecated = "RN:pub:3694371:client:client_id"]
-    pub client: Option<Arc<str>>,
+    pub client_id: Option<Arc<str>>,
     /// Its virtual host.
-    #[deprecated = "RN:pub:2098525:host:vhost"]
-    pub host: Option<Arc<str>>,
+    pub vhost: Option<Arc<str>>,
     /// The last names that it has asked to read.
     pub reads: Vec<UsedName>,
     /// The last names that it has written to.
@@ -90,8 +84,7 @@ pub struct UsedName {
 
 /// The connections of one protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:3884178:Totals:ConnectionTotals"]
-pub struct Totals {
+pub struct ConnectionTotals {
     /// How many are open.
     pub open: usize,
     /// The bytes that they and the ended ones have received and sent.
@@ -128,10 +121,10 @@ impl Connections {
         let id = table.last_id;
         let client_details = Mutex::default();
         let connection = Arc::new(Connection {
-            number: id,
+            id,
             protocol,
             peer,
-            since_ms: opened_ms,
+            opened_ms,
             socket,
             client_details,
             close_request: Mutex::default(),
@@ -170,8 +163,7 @@ impl Connections {
 
     /// Closes a connection at an operator's request. A protocol that awaits [`close_requested`] gets a grace period to tell its client why, and any other is shut down at once. Returns the connection, if it was open.
     #[must_use]
-    #[deprecated = "RN:pub:3954105:close_with_notice:close_gracefully"]
-    pub fn close_with_notice(&self, id: u64) -> Option<Arc<Connection>> {
+    pub fn close_gracefully(&self, id: u64) -> Option<Arc<Connection>> {
         let connection = self.get(id)?;
         let close_sender = connection.close_request.lock().take();
         if close_sender.is_none_or(|sender| sender.send(()).is_err()) {
@@ -203,13 +195,13 @@ impl Connections {
 
     /// Returns, for each protocol that has had a connection, the number of open connections and the traffic of the open and closed ones.
     #[must_use]
-    pub fn totals(&self) -> BTreeMap<&'static str, Totals> {
+    pub fn totals(&self) -> BTreeMap<&'static str, ConnectionTotals> {
         let (mut totals, open) = {
             let table = self.table.lock();
             let closed = table
                 .closed_traffic
                 .iter()
-                .map(|(protocol, &traffic)| (*protocol, Totals { open: 0, traffic }));
+                .map(|(protocol, &traffic)| (*protocol, ConnectionTotals { open: 0, traffic }));
             (BTreeMap::from_iter(closed), Vec::from_iter(table.open.values().cloned()))
         };
         for connection in open {
@@ -230,14 +222,13 @@ impl Connection {
 
     /// A copy of what is known about its client so far.
     #[must_use]
-    #[deprecated = "RN:pub:7974171:notes:client_details"]
-    pub fn notes(&self) -> Notes {
+    pub fn client_details(&self) -> ClientDetails {
         self.client_details.lock().clone()
     }
 
     pub(crate) fn user_and_client_id(&self) -> (Option<Arc<str>>, Option<Arc<str>>) {
         let details = self.client_details.lock();
-        (details.user.clone(), details.client.clone())
+        (details.user.clone(), details.client_id.clone())
     }
 
     fn add_traffic_to(&self, sums: &mut [u64; 2]) {
@@ -262,13 +253,13 @@ impl Drop for Registration {
     fn drop(&mut self) {
         let Registration(connections, connection) = self;
         let mut table = connections.table.lock();
-        table.open.remove(&connection.number);
+        table.open.remove(&connection.id);
         connection.add_traffic_to(table.closed_traffic.entry(connection.protocol).or_default());
     }
 }
 
 /// Updates the client details of the current task's connection. Does nothing outside the task of a connection.
-fn update_client_details(update: impl FnOnce(&mut Notes)) {
+fn update_client_details(update: impl FnOnce(&mut ClientDetails)) {
     _ = CURRENT.try_with(|current| {
         current.as_ref().map(|connection| update(&mut connection.client_details.lock()))
     });
@@ -290,8 +281,7 @@ pub fn close_requested() -> impl Future<Output = ()> + Send + use<> {
 }
 
 /// Records the principal that the current task's connection has logged in as.
-#[deprecated = "RN:pub:4918181:note_user:record_user"]
-pub fn note_user(principal: &Arc<str>) {
+pub fn record_user(principal: &Arc<str>) {
     update_client_details(|details| {
         if details.user.as_ref() == Some(principal) {
             return;
@@ -306,36 +296,31 @@ pub fn note_user(principal: &Arc<str>) {
 }
 
 /// Records the client id of the current task's connection.
-#[deprecated = "RN:pub:2284386:note_client:record_client_id"]
-pub fn note_client(client_id: &str) {
+pub fn record_client_id(client_id: &str) {
     update_client_details(|details| {
-        if details.client.as_deref() != Some(truncate_text(client_id)) {
-            details.client = Some(truncate_text(client_id).into());
+        if details.client_id.as_deref() != Some(truncate_text(client_id)) {
+            details.client_id = Some(truncate_text(client_id).into());
         }
     });
 }
 
 /// Records the virtual host that the current task's connection has opened.
-#[deprecated = "RN:pub:5829092:note_host:record_vhost"]
-pub fn note_host(vhost: &Arc<str>) {
-    update_client_details(|client| client.host = Some(vhost.clone()));
+pub fn record_vhost(vhost: &Arc<str>) {
+    update_client_details(|client| client.vhost = Some(vhost.clone()));
 }
 
 /// Records that the current task's connection reads a topic.
-#[deprecated = "RN:pub:8602993:note_topic:record_topic_read"]
-pub fn note_topic(name: &str) {
+pub fn record_topic_read(name: &str) {
     update_client_details(|client| add_used_name(&mut client.reads, name, NameKind::Topic));
 }
 
 /// Records that the current task's connection subscribes to a filter.
-#[deprecated = "RN:pub:6294473:note_filter:record_subscription"]
-pub fn note_filter(filter: &str) {
+pub fn record_subscription(filter: &str) {
     update_client_details(|client| add_used_name(&mut client.reads, filter, NameKind::Filter));
 }
 
 /// Records that the current task's connection writes to a topic or an exchange.
-#[deprecated = "RN:pub:4502687:note_write:record_topic_write"]
-pub fn note_write(topic: &str) {
+pub fn record_topic_write(topic: &str) {
     update_client_details(|client| add_used_name(&mut client.writes, topic, NameKind::Topic));
 }
 
@@ -349,7 +334,7 @@ enum NameKind {
 fn add_used_name(names: &mut Vec<UsedName>, name: &str, kind: NameKind) {
     let name = truncate_text(name);
     if !names.iter().any(|used| *used.name == *name) {
-        names.drain(..(names.len() + 1).saturating_sub(READS_MAX));
+        names.drain(..(names.len() + 1).saturating_sub(USED_NAMES_MAX));
         names.reserve_exact(1);
         names.push(UsedName { name: name.into(), is_topic: kind == NameKind::Topic });
     }
@@ -357,7 +342,6 @@ fn add_used_name(names: &mut Vec<UsedName>, name: &str, kind: NameKind) {
 
 /// The id of this task's connection.
 #[must_use]
-#[deprecated = "RN:pub:8865797:current_number:current_connection_id"]
-pub fn current_number() -> Option<u64> {
-    CURRENT.try_with(|current| current.as_ref().map(|connection| connection.number)).ok()?
+pub fn current_connection_id() -> Option<u64> {
+    CURRENT.try_with(|current| current.as_ref().map(|connection| connection.id)).ok()?
 }

@@ -19,7 +19,7 @@ pub(crate) const ENTRIES_PER_REASON_MAX: usize = 64;
 /// A new drop is compared with this many of the newest entries to find a repetition.
 const MERGE_CANDIDATES_MAX: usize = 8;
 
-static RECENT_DROPS: Mutex<BTreeMap<[&str; 2], VecDeque<Entry>>> = Mutex::new(BTreeMap::new());
+static RECENT_DROPS: Mutex<BTreeMap<[&str; 2], VecDeque<DropEntry>>> = Mutex::new(BTreeMap::new());
 
 /// What is known about a dropped message or a rejected request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,30 +27,26 @@ pub struct DropDetails<'a> {
     /// The topic. A caller sees the entry only if it may describe this topic.
     pub topic: Option<&'a str>,
     /// The partition and the offset, if the message was stored.
-    #[deprecated = "RN:pub:678980:place:partition_offset"]
-    pub place: Option<(i32, i64)>,
+    pub partition_offset: Option<(i32, i64)>,
     /// Anything else, for a person.
     pub detail: &'a str,
 }
 
 /// One or more drops that are alike.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:6665131:Entry:DropEntry"]
-pub struct Entry {
+pub struct DropEntry {
     /// The protocol. Empty if the node itself has acted.
     pub protocol: &'static str,
     /// The label that the metrics have for it.
     pub reason: &'static str,
     /// When the last one happened.
-    #[deprecated = "RN:pub:4740500:at:last_at"]
-    pub at: Deadline,
+    pub last_at: Deadline,
     /// How many there were.
     pub count: u64,
     /// [`DropDetails::topic`]
     pub topic: Option<Box<str>>,
     /// The partition and the offsets.
-    #[deprecated = "RN:pub:452404:place:partition_offsets"]
-    pub place: Option<(i32, Range<i64>)>,
+    pub partition_offsets: Option<(i32, Range<i64>)>,
     /// [`DropDetails::detail`]
     pub detail: Box<str>,
     /// The address of the connection whose task has recorded it.
@@ -58,8 +54,7 @@ pub struct Entry {
     /// Its principal.
     pub user: Option<Arc<str>>,
     /// Its client id.
-    #[deprecated = "RN:pub:3563940:client:client_id"]
-    pub client: Option<Arc<str>>,
+    pub client_id: Option<Arc<str>>,
 }
 
 impl<'a> DropDetails<'a> {
@@ -74,8 +69,7 @@ impl<'a> DropDetails<'a> {
 ///
 /// Inside the task of a connection, that connection's protocol is used in place of `protocol`.
 #[cold]
-#[deprecated = "RN:pub:2093143:note:record"]
-pub fn note(protocol: &'static str, reason: &'static str, count: u64, details: DropDetails<'_>) {
+pub fn record(protocol: &'static str, reason: &'static str, count: u64, details: DropDetails<'_>) {
     if count == 0 {
         return;
     }
@@ -85,13 +79,13 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, details: D
         connection.as_ref().map(|connection| connection.user_and_client_id()).unwrap_or_default();
     let (protocol, peer) = connection
         .map_or((protocol, None), |connection| (connection.protocol, Some(connection.peer)));
-    let DropDetails { topic, place: partition_offset, .. } = details;
+    let DropDetails { topic, partition_offset, .. } = details;
     let detail = truncate_text(details.detail);
-    let can_merge = |entry: &&mut Entry| {
-        entry.place.as_ref().map(|(partition, offsets)| (*partition, offsets.end))
+    let can_merge = |entry: &&mut DropEntry| {
+        entry.partition_offsets.as_ref().map(|(partition, offsets)| (*partition, offsets.end))
             == partition_offset
             && (entry.topic.as_deref(), &*entry.detail) == (topic, detail)
-            && (entry.peer.map(|address| address.ip()), &entry.user, &entry.client)
+            && (entry.peer.map(|address| address.ip()), &entry.user, &entry.client_id)
                 == (peer.map(|address| address.ip()), &user, &client_id)
     };
 
@@ -99,10 +93,10 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, details: D
     let mut recent_drops = RECENT_DROPS.lock();
     let entries = recent_drops.entry([protocol, reason]).or_default();
     if let Some(entry) = entries.iter_mut().take(MERGE_CANDIDATES_MAX).find(can_merge) {
-        entry.at = now;
+        entry.last_at = now;
         entry.peer = peer;
         entry.count += count;
-        if let Some((_, offsets)) = &mut entry.place {
+        if let Some((_, offsets)) = &mut entry.partition_offsets {
             offsets.end += 1;
         }
         return;
@@ -113,22 +107,22 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, details: D
     let detail = detail.into();
     let partition_offset =
         partition_offset.map(|(partition, offset)| (partition, offset..offset + 1));
-    entries.push_front(Entry {
+    entries.push_front(DropEntry {
         protocol,
         reason,
-        at: now,
+        last_at: now,
         count,
         topic,
-        place: partition_offset,
+        partition_offsets: partition_offset,
         detail,
         peer,
         user,
-        client: client_id,
+        client_id,
     });
 }
 
 /// All retained entries, in no particular order.
 #[must_use]
-pub fn all() -> Vec<Entry> {
+pub fn all() -> Vec<DropEntry> {
     RECENT_DROPS.lock().values().flatten().cloned().collect()
 }

@@ -11,6 +11,7 @@ mod tests;
 mod text;
 
 pub use connections::{
-    Connection, Connections, Notes, READS_MAX, Registration, Totals, UsedName, close_requested,
-    current_number, note_client, note_filter, note_host, note_topic, note_user, note_write,
+    ClientDetails, Connection, ConnectionTotals, Connections, Registration, USED_NAMES_MAX,
+    UsedName, close_requested, current_connection_id, record_client_id, record_subscription,
+    record_topic_read, record_topic_write, record_user, record_vhost,
 };

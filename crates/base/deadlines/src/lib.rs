@@ -23,8 +23,7 @@ impl<T: Copy + Ord, K: Ord> Deadlines<T, K> {
 
 impl<T: Copy + Ord, K: Ord + Clone> Deadlines<T, K> {
     /// Moves the deadline of a key. `None` stands for no deadline.
-    #[deprecated = "RN:pub:5089302:change:reschedule"]
-    pub fn change(&mut self, key: &K, old: Option<T>, new: Option<T>) {
+    pub fn reschedule(&mut self, key: &K, old: Option<T>, new: Option<T>) {
         if let Some(due) = old {
             self.cancel(due, key.clone());
         }
@@ -72,7 +71,7 @@ mod tests {
             all.set(due, key);
         }
 
-        all.change(&"c", Some(3), Some(7));
+        all.reschedule(&"c", Some(3), Some(7));
         all.cancel(6, "d");
         assert_eq!(all.due(4).count(), 0);
         assert_eq!(Vec::from_iter(all.due(6)), [&"a", &"b"]);

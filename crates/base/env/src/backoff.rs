@@ -7,8 +7,7 @@ use crate::machine::Env;
 
 /// The exponential backoff before the next retry: `initial`, doubled once per earlier failure, and at most `max`.
 #[must_use]
-#[deprecated = "RN:pub:3610130:doubled:exponential_backoff"]
-pub fn doubled(initial: Duration, max: Duration, earlier_failures: u32) -> Duration {
+pub fn exponential_backoff(initial: Duration, max: Duration, earlier_failures: u32) -> Duration {
     initial.saturating_mul(2_u32.saturating_pow(earlier_failures)).min(max)
 }
 
@@ -34,8 +33,7 @@ impl<'a> Backoff<'a> {
     }
 
     /// Time left before the deadline.
-    #[deprecated = "RN:pub:8596568:left:time_left"]
-    pub fn left(&self) -> Duration {
+    pub fn time_left(&self) -> Duration {
         self.deadline.saturating_sub(self.env.clock.monotonic())
     }
 
@@ -46,11 +44,11 @@ impl<'a> Backoff<'a> {
         let half = self.next_wait / 2;
         let jitter_ns = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1);
         let wait = half + Duration::from_nanos(self.env.random.next_u64() % jitter_ns);
-        if wait >= self.left() {
+        if wait >= self.time_left() {
             return false;
         }
         clock::sleep(wait).await;
-        self.next_wait = doubled(self.next_wait, self.max_wait, 1);
+        self.next_wait = exponential_backoff(self.next_wait, self.max_wait, 1);
         true
     }
 }

@@ -47,8 +47,7 @@ pub struct DirEntry {
 
 /// The space on a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2486520:Space:DiskSpace"]
-pub struct Space {
+pub struct DiskSpace {
     /// The size of the file system.
     pub total: u64,
     /// The space that this process may still use.
@@ -85,8 +84,7 @@ pub trait Disk: Send + Sync + Debug {
     fn sync_all(&self, path: &Path) -> io::Result<()>;
     /// After this call, [`Disk::sync_all`] with the same path reports every failed write-back, even
     /// one that another caller's sync has already reported.
-    #[deprecated = "RN:pub:2646922:watch:watch_write_errors"]
-    fn watch(&self, _path: &Path) -> io::Result<()> {
+    fn watch_write_errors(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
     /// Renames a file or directory, atomically replacing an existing file.
@@ -112,10 +110,9 @@ pub trait Disk: Send + Sync + Debug {
     /// `ErrorKind::WouldBlock` means that another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Lock>;
     /// The space on the file system that holds `path`.
-    fn space(&self, path: &Path) -> io::Result<Space>;
+    fn space(&self, path: &Path) -> io::Result<DiskSpace>;
     /// The number of files that may be kept open for a long time.
-    #[deprecated = "RN:pub:7578598:handles_max:open_files_max"]
-    fn handles_max(&self) -> usize;
+    fn open_files_max(&self) -> usize;
     /// The useful number of threads for work on many files. A disk for reproducible runs returns 1.
     fn threads_max(&self) -> usize {
         1
@@ -162,8 +159,7 @@ pub trait File: Send + Sync + Debug {
     fn modified_ms(&self) -> io::Result<i64>;
     /// When the file was created, in nanoseconds since 1970, if the file system knows. On Linux, no program can set
     /// this time, so it tells a file from a copy of it.
-    #[deprecated = "RN:pub:5112168:born_ns:created_ns"]
-    fn born_ns(&self) -> Option<i128> {
+    fn created_ns(&self) -> Option<i128> {
         None
     }
     /// Sets the time that [`File::modified_ms`] returns, for a file that replaces an older one.

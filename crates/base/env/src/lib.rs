@@ -23,7 +23,7 @@ mod task;
 pub mod thread;
 pub mod timings;
 
-pub use backoff::{Backoff, doubled};
+pub use backoff::{Backoff, exponential_backoff};
 pub use clock::Clock;
 pub use disk::{Disk, File};
 /// Makes an `async fn` return a boxed future, so that only its own crate compiles its body.

@@ -14,7 +14,7 @@ pub trait Scheduler: Sync {
     /// Yields to other threads until `future` has ended. Only the scheduler's own threads call this.
     fn block_on(&self, future: Pin<&mut dyn Future<Output = ()>>);
 
-    /// Whether this run takes the tiny value of each [`limit`].
+    /// Whether this run takes the tiny value of each [`limit_or_tiny`].
     fn has_tiny_limits(&self) -> bool;
 
     /// See [`accepts_late_requests`].
@@ -33,8 +33,7 @@ pub fn install(scheduler: &'static dyn Scheduler) {
 /// Chooses the value of a limit that has no setting: `usual` in production, and `tiny` in some simulated runs, so that a light load
 /// reaches it.
 #[must_use]
-#[deprecated = "RN:pub:4825330:limit:limit_or_tiny"]
-pub fn limit<T>(usual: T, tiny: T) -> T {
+pub fn limit_or_tiny<T>(usual: T, tiny: T) -> T {
     if installed().is_some_and(Scheduler::has_tiny_limits) { tiny } else { usual }
 }
 

@@ -6,7 +6,7 @@ mod disk;
 pub(crate) mod net;
 
 pub use clock::SimClock;
-pub use disk::{CrashLoss, Lie, SECTOR_BYTES, SimDisk, StallCallback};
+pub use disk::{CrashLoss, SECTOR_BYTES, SimDisk, SkippedSyncs, StallCallback};
 pub use net::{SimListener, SimNet};
 
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Sim {
     pub fn env(&self) -> Env {
         Env {
             clock: self.clock.clone(),
-            disk: Arc::new(self.disk.of_process()),
+            disk: Arc::new(self.disk.for_new_process()),
             net: Net::Simulated(self.net.clone()),
             random: self.random.clone(),
             supervisor: Supervisor::default(),

@@ -161,7 +161,7 @@ impl LongLock {
     /// Waits for the lock.
     pub fn lock(&self) -> MutexGuard<'_, ()> {
         while self.0.is_locked() && scheduler::installed().is_some() {
-            rest(Duration::from_millis(1));
+            pause(Duration::from_millis(1));
         }
         self.0.lock()
     }
@@ -177,8 +177,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// Gives the calling thread the lowest priority, so that it runs only when others are idle. The I/O
 /// scheduler may follow that priority too. If the system refuses, the thread keeps its priority.
-#[deprecated = "RN:pub:4780797:yield_to_others:lower_priority"]
-pub fn yield_to_others() {
+pub fn lower_priority() {
     // A simulation waits for each thread that runs.
     if scheduler::installed().is_none() {
         crate::os::lower_thread_priority();
@@ -191,8 +190,7 @@ pub fn yield_now() {
 }
 
 /// Sleeps, to leave processor and disk to others. For work that nobody waits for.
-#[deprecated = "RN:pub:9564011:rest:pause"]
-pub fn rest(duration: Duration) {
+pub fn pause(duration: Duration) {
     match scheduler::installed() {
         _ if duration.is_zero() => {}
         Some(scheduler) => scheduler.wait_for(sleep(duration)),

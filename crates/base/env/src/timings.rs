@@ -10,8 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 /// The inclusive upper bounds of the buckets, in microseconds.
-#[deprecated = "RN:pub:7126442:BOUNDS_US:BUCKET_BOUNDS_US"]
-pub const BOUNDS_US: [u64; 14] = [
+pub const BUCKET_BOUNDS_US: [u64; 14] = [
     100,
     250,
     500,
@@ -35,8 +34,7 @@ const SAMPLE_INTERVAL_US: u64 = 20_000;
 const STRIDE_MAX: u64 = 61;
 
 /// The file syncs of this process.
-#[deprecated = "RN:pub:6079870:SYNCS:FSYNC_TIMINGS"]
-pub static SYNCS: Timings = Timings::new();
+pub static FSYNC_TIMINGS: Timings = Timings::new();
 
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -49,7 +47,7 @@ pub struct Timings {
     last_timed: AtomicU64,
     last_timed_us: AtomicU64,
     sum_us: AtomicU64,
-    buckets: [AtomicU64; BOUNDS_US.len()],
+    buckets: [AtomicU64; BUCKET_BOUNDS_US.len()],
 }
 
 /// Records a duration when it is dropped.
@@ -62,14 +60,13 @@ pub struct Stopwatch<'a> {
 
 /// The sum of some [`Timings`].
 #[derive(Clone, Debug, Default)]
-#[deprecated = "RN:pub:6526884:Totals:TimingTotals"]
-pub struct Totals {
+pub struct TimingTotals {
     /// The number of events.
     pub count: u64,
     /// The estimated sum of their durations.
     pub sum_us: u64,
-    /// The estimated number of events in each bucket of [`BOUNDS_US`].
-    pub buckets: [u64; BOUNDS_US.len()],
+    /// The estimated number of events in each bucket of [`BUCKET_BOUNDS_US`].
+    pub buckets: [u64; BUCKET_BOUNDS_US.len()],
 }
 
 impl Timings {
@@ -82,7 +79,7 @@ impl Timings {
             last_timed: AtomicU64::new(0),
             last_timed_us: AtomicU64::new(0),
             sum_us: AtomicU64::new(0),
-            buckets: [const { AtomicU64::new(0) }; BOUNDS_US.len()],
+            buckets: [const { AtomicU64::new(0) }; BUCKET_BOUNDS_US.len()],
         }
     }
 
@@ -112,17 +109,16 @@ impl Timings {
 impl Drop for Stopwatch<'_> {
     fn drop(&mut self) {
         let took_us = now_us().saturating_sub(self.began_us);
-        let bucket = BOUNDS_US.partition_point(|bound| *bound < took_us);
+        let bucket = BUCKET_BOUNDS_US.partition_point(|bound| *bound < took_us);
         self.timings.buckets[bucket].fetch_add(self.weight, Relaxed);
         self.timings.sum_us.fetch_add(took_us.saturating_mul(self.weight), Relaxed);
     }
 }
 
-impl Totals {
+impl TimingTotals {
     /// Adds up the counts, durations and buckets of several latency histograms.
-    #[deprecated = "RN:pub:7089276:of:sum"]
-    pub fn of<'a>(histograms: impl IntoIterator<Item = &'a Timings>) -> Totals {
-        let mut totals = Totals::default();
+    pub fn sum<'a>(histograms: impl IntoIterator<Item = &'a Timings>) -> TimingTotals {
+        let mut totals = TimingTotals::default();
         for timings in histograms {
             totals.count += timings.count.load(Relaxed);
             totals.sum_us += timings.sum_us.load(Relaxed);
@@ -146,7 +142,7 @@ mod tests {
     fn timed_events_stand_for_the_others() {
         let timings = Timings::new();
         (0..10_000).for_each(|_| drop(timings.begin()));
-        let totals = Totals::of([&timings]);
+        let totals = TimingTotals::sum([&timings]);
         assert_eq!(totals.count, 10_000);
         assert!((10_000 - STRIDE_MAX..=10_000).contains(&totals.buckets.iter().sum()));
     }

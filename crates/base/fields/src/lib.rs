@@ -10,7 +10,7 @@ mod reader;
 mod table;
 
 pub use properties::Properties;
-pub use reader::{Malformed, Reader, put_long, put_short};
+pub use reader::{Malformed, Reader, put_long_string, put_short_string};
 pub use table::{Array, Table, TableBuilder, Value};
 
 #[cfg(test)]

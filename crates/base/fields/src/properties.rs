@@ -1,6 +1,6 @@
 //! The properties of a message: flags that say which are present, and then those.
 
-use crate::reader::{Malformed, Reader, put_long, put_short};
+use crate::reader::{Malformed, Reader, put_long_string, put_short_string};
 use crate::table::{Table, Value};
 
 /// The properties of a message. A string has at most 255 bytes, and need not be UTF-8.
@@ -43,20 +43,20 @@ impl<'a> Properties<'a> {
         let flags = reader.u16()?;
         let has_flag = |bit: u16| flags & (0x8000 >> bit) != 0;
         let properties = Properties {
-            content_type: has_flag(0).then(|| reader.short()).transpose()?,
-            content_encoding: has_flag(1).then(|| reader.short()).transpose()?,
+            content_type: has_flag(0).then(|| reader.short_string()).transpose()?,
+            content_encoding: has_flag(1).then(|| reader.short_string()).transpose()?,
             headers: has_flag(2).then(|| Table::read(reader)).transpose()?,
             delivery_mode: has_flag(3).then(|| reader.u8()).transpose()?,
             priority: has_flag(4).then(|| reader.u8()).transpose()?,
-            correlation_id: has_flag(5).then(|| reader.short()).transpose()?,
-            reply_to: has_flag(6).then(|| reader.short()).transpose()?,
-            expiration: has_flag(7).then(|| reader.short()).transpose()?,
-            message_id: has_flag(8).then(|| reader.short()).transpose()?,
+            correlation_id: has_flag(5).then(|| reader.short_string()).transpose()?,
+            reply_to: has_flag(6).then(|| reader.short_string()).transpose()?,
+            expiration: has_flag(7).then(|| reader.short_string()).transpose()?,
+            message_id: has_flag(8).then(|| reader.short_string()).transpose()?,
             timestamp: has_flag(9).then(|| reader.u64()).transpose()?,
-            kind: has_flag(10).then(|| reader.short()).transpose()?,
-            user_id: has_flag(11).then(|| reader.short()).transpose()?,
-            app_id: has_flag(12).then(|| reader.short()).transpose()?,
-            cluster_id: has_flag(13).then(|| reader.short()).transpose()?,
+            kind: has_flag(10).then(|| reader.short_string()).transpose()?,
+            user_id: has_flag(11).then(|| reader.short_string()).transpose()?,
+            app_id: has_flag(12).then(|| reader.short_string()).transpose()?,
+            cluster_id: has_flag(13).then(|| reader.short_string()).transpose()?,
         };
 
         // Bits 14 and 15 announce properties that AMQP 0-9-1 does not define.
@@ -104,8 +104,8 @@ impl<'a> Properties<'a> {
         out.extend(flags.to_be_bytes());
         for field in fields.into_iter().flatten() {
             match field {
-                Field::Short(bytes) => put_short(&mut out, bytes),
-                Field::Table(table) => put_long(&mut out, table.encoded()),
+                Field::Short(bytes) => put_short_string(&mut out, bytes),
+                Field::Table(table) => put_long_string(&mut out, table.encoded()),
                 Field::Byte(byte) => out.push(byte),
                 Field::Time(seconds) => out.extend(seconds.to_be_bytes()),
             }

@@ -45,36 +45,32 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a short string: a length of one byte, and that many bytes.
-    #[deprecated = "RN:pub:1376329:short:short_string"]
-    pub fn short(&mut self) -> Result<&'a [u8], Malformed> {
+    pub fn short_string(&mut self) -> Result<&'a [u8], Malformed> {
         let len = self.u8()?;
         self.bytes(len.into())
     }
 
     /// UTF-8 text after a length of one byte.
     pub fn text(&mut self) -> Result<&'a str, Malformed> {
-        str::from_utf8(self.short()?).map_err(|_| Malformed("a name is not UTF-8"))
+        str::from_utf8(self.short_string()?).map_err(|_| Malformed("a name is not UTF-8"))
     }
 
     /// Reads a long string: a length of four bytes, and that many bytes.
-    #[deprecated = "RN:pub:6403455:long:long_string"]
-    pub fn long(&mut self) -> Result<&'a [u8], Malformed> {
+    pub fn long_string(&mut self) -> Result<&'a [u8], Malformed> {
         let len = self.u32()?;
         self.bytes(len.try_into().map_err(|_| ENDS_EARLY)?)
     }
 }
 
 /// Writes a length of one byte, and the first 255 bytes.
-#[deprecated = "RN:pub:1640448:put_short:put_short_string"]
-pub fn put_short(out: &mut Vec<u8>, bytes: &[u8]) {
+pub fn put_short_string(out: &mut Vec<u8>, bytes: &[u8]) {
     let len = u8::try_from(bytes.len()).unwrap_or(u8::MAX);
     out.push(len);
     out.extend_from_slice(bytes.get(..len.into()).unwrap_or(bytes));
 }
 
 /// Writes a length of four bytes, and the bytes.
-#[deprecated = "RN:pub:4594743:put_long:put_long_string"]
-pub fn put_long(out: &mut Vec<u8>, bytes: &[u8]) {
+pub fn put_long_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend(u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
     out.extend_from_slice(bytes);
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::reader::{Malformed, Reader, put_long, put_short};
+use crate::reader::{Malformed, Reader, put_long_string, put_short_string};
 
 /// The deepest nesting of tables and arrays. It is limited because the check recurses.
 const DEPTH_MAX: usize = 32;
@@ -79,8 +79,7 @@ impl<'a> Value<'a> {
 
     /// Converts an AMQP field value to bytes, for a protocol whose headers have no types. Numbers and booleans become text. Returns `None` for an array, a table or void.
     #[must_use]
-    #[deprecated = "RN:pub:4864608:plain:to_untyped_bytes"]
-    pub fn plain(self) -> Option<Cow<'a, [u8]>> {
+    pub fn to_untyped_bytes(self) -> Option<Cow<'a, [u8]>> {
         let text = match self {
             Value::Text(bytes) | Value::Bytes(bytes) => return Some(bytes.into()),
             Value::Void | Value::Array(_) | Value::Table(_) => return None,
@@ -138,10 +137,10 @@ impl<'a> Value<'a> {
             b'd' => Value::Double(f64::from_bits(reader.u64()?)),
             b'D' => Value::Decimal(reader.u8()?, reader.u32()?),
             b'T' => Value::Time(reader.u64()?),
-            b'S' => Value::Text(reader.long()?),
-            b'x' => Value::Bytes(reader.long()?),
-            b'A' => Value::Array(Array(reader.long()?)),
-            b'F' => Value::Table(Table(reader.long()?)),
+            b'S' => Value::Text(reader.long_string()?),
+            b'x' => Value::Bytes(reader.long_string()?),
+            b'A' => Value::Array(Array(reader.long_string()?)),
+            b'F' => Value::Table(Table(reader.long_string()?)),
             _ => return Err(Malformed("a field has an unknown type")),
         })
     }
@@ -157,7 +156,7 @@ impl<'a> Value<'a> {
 
         while !reader.0.is_empty() {
             if has_names {
-                reader.short()?;
+                reader.short_string()?;
             }
             Value::read(&mut reader)?.validate(depth)?;
         }
@@ -170,7 +169,7 @@ impl<'a> Value<'a> {
             out.push(tag);
             match tag {
                 // Strings, byte arrays, arrays and tables have a length prefix.
-                b'S' | b'x' | b'A' | b'F' => put_long(out, bytes),
+                b'S' | b'x' | b'A' | b'F' => put_long_string(out, bytes),
                 _ => out.extend_from_slice(bytes),
             }
         };
@@ -224,7 +223,7 @@ impl<'a> Table<'a> {
 
     /// Reads a table with its length.
     pub fn read(reader: &mut Reader<'a>) -> Result<Table<'a>, Malformed> {
-        Table::parse(reader.long()?)
+        Table::parse(reader.long_string()?)
     }
 
     /// The entries as they are encoded.
@@ -258,7 +257,7 @@ impl<'a> Iterator for Table<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut reader = Reader(self.0);
-        let entry = (reader.short().ok()?, Value::read(&mut reader).ok()?);
+        let entry = (reader.short_string().ok()?, Value::read(&mut reader).ok()?);
         self.0 = reader.0;
         Some(entry)
     }
@@ -278,7 +277,7 @@ impl<'a> Iterator for Array<'a> {
 impl TableBuilder {
     /// Adds an entry of a table. Only 255 bytes of its name count.
     pub fn put(&mut self, name: impl AsRef<[u8]>, value: Value<'_>) -> &mut TableBuilder {
-        put_short(&mut self.0, name.as_ref());
+        put_short_string(&mut self.0, name.as_ref());
         self.push(value)
     }
 

@@ -19,8 +19,7 @@ pub fn compact(json: &str) -> String {
 /// Replaces JSON escapes such as `\u00e9`, `\/`, `\"` and `\\` with their characters, which gives the text that a person would search
 /// for. `None` if there is no backslash.
 #[must_use]
-#[deprecated = "RN:pub:7391137:unescaped:unescape"]
-pub fn unescaped(mut rest: &[u8]) -> Option<Vec<u8>> {
+pub fn unescape(mut rest: &[u8]) -> Option<Vec<u8>> {
     memchr::memchr(b'\\', rest)?;
     let mut output = Vec::with_capacity(rest.len());
     while let Some(position) = memchr::memchr(b'\\', rest) {
@@ -72,8 +71,8 @@ mod tests {
             (r"C:\new \ud83d \u+123 \u12", r"C:\new \ud83d \u+123 \u12"),
             ("end\\", "end\\"),
         ] {
-            assert_eq!(unescaped(escaped.as_bytes()).unwrap(), plain.as_bytes(), "{escaped}");
+            assert_eq!(unescape(escaped.as_bytes()).unwrap(), plain.as_bytes(), "{escaped}");
         }
-        assert_eq!(unescaped(b"plain"), None);
+        assert_eq!(unescape(b"plain"), None);
     }
 }

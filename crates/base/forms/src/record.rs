@@ -18,8 +18,7 @@ use crate::time;
 
 /// A record that is not stored yet.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:706954:Draft:RecordInput"]
-pub struct Draft {
+pub struct RecordInput {
     /// The key.
     pub key: Option<Vec<u8>>,
     /// The value; `None` for a tombstone.
@@ -31,31 +30,29 @@ pub struct Draft {
     /// Milliseconds since 1970.
     pub timestamp: Option<i64>,
     /// Whether a field names the value, if only as null.
-    #[deprecated = "RN:pub:9939973:names_value:has_value_field"]
-    pub names_value: bool,
+    pub has_value_field: bool,
     /// Whether the key was a JSON string, and so has lost its quotes.
     pub is_key_text: bool,
     /// Whether the value was a JSON string, and so has lost its quotes.
     pub is_value_text: bool,
     /// Whether the record has an offset, and so comes from a log.
-    #[deprecated = "RN:pub:2742609:is_copy:has_offset"]
-    pub is_copy: bool,
+    pub has_offset: bool,
 }
 
-impl<'de> Deserialize<'de> for Draft {
-    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Draft, D::Error> {
-        input.deserialize_map(Draft::default())
+impl<'de> Deserialize<'de> for RecordInput {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<RecordInput, D::Error> {
+        input.deserialize_map(RecordInput::default())
     }
 }
 
-impl<'de> Visitor<'de> for Draft {
-    type Value = Draft;
+impl<'de> Visitor<'de> for RecordInput {
+    type Value = RecordInput;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(r#"an object such as {"key": "k", "value": "v"}"#)
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Draft, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<RecordInput, A::Error> {
         while let Some(name) = fields.next_key::<String>()? {
             match name.as_str() {
                 "headers" => self.headers = fields.next_value()?,
@@ -66,7 +63,7 @@ impl<'de> Visitor<'de> for Draft {
     }
 }
 
-impl Draft {
+impl RecordInput {
     /// Applies one field of a record's JSON form. Ignores fields that only describe a stored record, so that exported records can be produced again. Rejects unknown fields.
     fn set_field(&mut self, name: &str, json: &RawValue) -> Result<(), String> {
         self.is_key_text |= name == "key" && json.get().starts_with('"');
@@ -75,7 +72,7 @@ impl Draft {
             "key" | "key_base64" | "key_hex" => decode_bytes_field(&mut self.key, name, json)?,
             "value" | "value_base64" | "value_hex" => {
                 decode_bytes_field(&mut self.value, name, json)?;
-                self.names_value |= name == "value" || self.value.is_some();
+                self.has_value_field |= name == "value" || self.value.is_some();
             }
             "partition" => {
                 self.partition = json_to_text(json)?.as_deref().map(parse_partition).transpose()?;
@@ -83,7 +80,7 @@ impl Draft {
             "timestamp" => {
                 self.timestamp = json_to_text(json)?.as_deref().map(parse_timestamp).transpose()?;
             }
-            "offset" => self.is_copy = true,
+            "offset" => self.has_offset = true,
             "topic" | "size" | "time" => {}
             "key_decoded" | "key_schema_id" | "key_schema_error" => {}
             "value_decoded" | "value_schema_id" | "value_schema_error" => {}
@@ -117,7 +114,7 @@ fn parse_timestamp(text: &str) -> Result<i64, String> {
         None if text.parse::<f64>().is_ok() => {
             Err("timestamp must be a whole number of milliseconds".to_owned())
         }
-        None => time::of_record_date(text),
+        None => time::parse_record_date(text),
     }
 }
 

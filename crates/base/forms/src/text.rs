@@ -5,15 +5,13 @@ use std::fmt::Write as _;
 
 /// Escapes control characters, and those that turn the direction of text.
 #[must_use]
-#[deprecated = "RN:pub:8968043:harmless:escape_controls"]
-pub fn harmless(text: &str) -> Cow<'_, str> {
+pub fn escape_controls(text: &str) -> Cow<'_, str> {
     escape_controls_except(text, &[])
 }
 
 /// Like [`escape_controls`], for text with line ends and tabs of our own. JSON keeps its meaning.
 #[must_use]
-#[deprecated = "RN:pub:7874599:harmless_lines:escape_controls_multiline"]
-pub fn harmless_lines(text: &str) -> Cow<'_, str> {
+pub fn escape_controls_multiline(text: &str) -> Cow<'_, str> {
     escape_controls_except(text, &['\n', '\t'])
 }
 
@@ -50,7 +48,7 @@ mod tests {
     fn json_keeps_its_meaning() {
         let name = "a\u{9b}\u{202e}\u{7f}\u{e4}\\\n";
         let json = serde_json::to_string(name).unwrap();
-        let shown = super::harmless_lines(&json);
+        let shown = super::escape_controls_multiline(&json);
         assert_eq!(shown, "\"a\\u009b\\u202e\\u007f\u{e4}\\\\\\n\"");
         assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), name);
     }

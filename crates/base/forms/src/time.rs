@@ -15,8 +15,7 @@ const MICROSECONDS_FROM: i64 = 100_000_000_000_000;
 
 /// Converts a Unix time in seconds or milliseconds to milliseconds. Its size shows the unit. Returns `None` if neither unit gives a year from 1973 to 5138.
 #[must_use]
-#[deprecated = "RN:pub:4656786:of_either_unit:from_seconds_or_ms"]
-pub fn of_either_unit(number: i64) -> Option<i64> {
+pub fn from_seconds_or_ms(number: i64) -> Option<i64> {
     match number {
         SECONDS_FROM..MILLISECONDS_FROM => Some(number * 1000),
         MILLISECONDS_FROM..MICROSECONDS_FROM => Some(number),
@@ -25,8 +24,7 @@ pub fn of_either_unit(number: i64) -> Option<i64> {
 }
 
 /// Validates a timestamp in milliseconds since 1970. Fails if it is negative, or if its size suggests seconds or a smaller unit than milliseconds.
-#[deprecated = "RN:pub:5219643:plausible:check_plausible_ms"]
-pub fn plausible(ms: i64) -> Result<i64, String> {
+pub fn check_plausible_ms(ms: i64) -> Result<i64, String> {
     match ms {
         SECONDS_FROM..MILLISECONDS_FROM => Err(format!(
             "timestamp {ms} would be in 1970 in milliseconds; if it is in seconds, write {}",
@@ -43,8 +41,7 @@ pub fn plausible(ms: i64) -> Result<i64, String> {
 
 /// Parses a date such as `2026-01-31` or `2026-01-31T12:00:00+01:00` into milliseconds since 1970. Without an offset it is in UTC.
 #[must_use]
-#[deprecated = "RN:pub:9501031:of_date:parse_date"]
-pub fn of_date(text: &str) -> Option<i64> {
+pub fn parse_date(text: &str) -> Option<i64> {
     let text = text.trim();
     if text.as_bytes().get(4) != Some(&b'-') {
         return None;
@@ -56,23 +53,21 @@ pub fn of_date(text: &str) -> Option<i64> {
 }
 
 /// Parses a time to search for, given as milliseconds since 1970 or as a date. A date before 1970 becomes 0.
-#[deprecated = "RN:pub:8047346:of_query:parse_query_time"]
-pub fn of_query(text: &str) -> Result<i64, String> {
+pub fn parse_query_time(text: &str) -> Result<i64, String> {
     if let Ok(ms) = text.trim().parse() {
-        return plausible(ms);
+        return check_plausible_ms(ms);
     }
     // A plus sign that is typed into a URL arrives as a space.
     let with_plus = || text.rsplit_once(' ').map(|(time, offset)| format!("{time}+{offset}"));
-    let date = of_date(text).or_else(|| of_date(&with_plus()?));
+    let date = parse_date(text).or_else(|| parse_date(&with_plus()?));
     date.map(|ms| ms.max(0)).ok_or_else(|| invalid_timestamp_message(text))
 }
 
 /// Parses the date of a record. It must name its zone, because a wrong guess would be stored for good.
-#[deprecated = "RN:pub:204911:of_record_date:parse_record_date"]
-pub fn of_record_date(text: &str) -> Result<i64, String> {
+pub fn parse_record_date(text: &str) -> Result<i64, String> {
     match text.trim().parse::<Timestamp>() {
         Ok(time) => Ok(time.as_millisecond()),
-        Err(_) if of_date(text).is_some() => Err(format!(
+        Err(_) if parse_date(text).is_some() => Err(format!(
             "timestamp '{text}' has no time zone; add Z for UTC, or an offset such as +01:00"
         )),
         Err(_) => Err(invalid_timestamp_message(text)),
@@ -99,9 +94,12 @@ mod tests {
             "2023-11-14 23:13:20+01:00",
             "2023-11-14T23:13:20 01:00",
         ] {
-            assert_eq!(of_query(text), Ok(1_700_000_000_000), "{text}");
+            assert_eq!(parse_query_time(text), Ok(1_700_000_000_000), "{text}");
         }
-        assert_eq!(["5", "1970-01-02", "1900-01-01"].map(of_query), [Ok(5), Ok(86_400_000), Ok(0)]);
+        assert_eq!(
+            ["5", "1970-01-02", "1900-01-01"].map(parse_query_time),
+            [Ok(5), Ok(86_400_000), Ok(0)]
+        );
         for (text, part) in [
             ("1700000000", "write 1700000000000"),
             ("1700000000000000", "convert it to milliseconds"),
@@ -109,7 +107,7 @@ mod tests {
             ("01/02/2024", "is not understood"),
             ("2023-11-14T22:13:20[Asia/Tokyo]", "is not understood"),
         ] {
-            let error = of_query(text).unwrap_err();
+            let error = parse_query_time(text).unwrap_err();
             assert!(error.contains(part), "{text}: {error}");
         }
     }

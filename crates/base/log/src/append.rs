@@ -18,31 +18,27 @@ use crate::log::{Log, LogWriter};
 use crate::names;
 use crate::producers::SequenceCheck;
 use crate::segment::{BatchSummary, Segment, is_valid_timestamp};
-use crate::validate::{self, Intake, Origin, PreparedBatches, parse_end_txn_marker};
+use crate::validate::{self, AppendOptions, AppendOrigin, PreparedBatches, parse_end_txn_marker};
 
 /// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendInfo {
     /// Offset of the first record.
-    #[deprecated = "RN:pub:616710:first:first_offset"]
-    pub first: Offset,
+    pub first_offset: Offset,
     /// Offset of the last record.
-    #[deprecated = "RN:pub:1370625:last:last_offset"]
-    pub last: Offset,
+    pub last_offset: Offset,
     /// The broker's timestamp, if the topic uses log append time.
     pub append_time: Option<Timestamp>,
     /// The log start at the time of the append.
     pub log_start: Offset,
     /// The batch is a duplicate: nothing was written, and the offsets are those of the original.
-    #[deprecated = "RN:pub:5476071:duplicate:is_duplicate"]
-    pub duplicate: bool,
+    pub is_duplicate: bool,
     /// Whether this append added a producer to the leader's producer state.
     pub has_new_producer: bool,
     /// The log end after the append. The records are durable once the log's durable end is above `last_offset`.
     pub log_end: Offset,
     /// The number of records written.
-    #[deprecated = "RN:pub:1097502:records:record_count"]
-    pub records: u64,
+    pub record_count: u64,
     /// The number of bytes written.
     pub bytes: u64,
     /// Whether the next journal commit makes the records durable. If not, the segment has to be
@@ -56,8 +52,7 @@ const WRITE_BUFFERS_MAX: usize = 1024;
 /// Batches that have their offsets, in the form in which they are written.
 pub(crate) struct AppendBlock<'a> {
     pub size: u32,
-    #[deprecated = "RN:pub:9841235:parts:buffers"]
-    pub parts: SmallVec<[IoSlice<'a>; 8]>,
+    pub buffers: SmallVec<[IoSlice<'a>; 8]>,
     pub batches: SmallVec<[BatchSummary; 4]>,
 }
 
@@ -71,9 +66,9 @@ impl Log {
         &self,
         batches: &[u8],
         leader_epoch: LeaderEpoch,
-        origin: Origin,
+        origin: AppendOrigin,
     ) -> Result<AppendInfo, AppendError> {
-        self.append_from_client(batches, leader_epoch, origin, Intake::default())
+        self.append_from_client(batches, leader_epoch, origin, AppendOptions::default())
     }
 
     /// Like [`Log::append_as_leader`], and removes the stamps (record headers that the broker vouches for) that are not true of the client in `options`.
@@ -81,8 +76,8 @@ impl Log {
         &self,
         batches: &[u8],
         leader_epoch: LeaderEpoch,
-        origin: Origin,
-        options: Intake<'_>,
+        origin: AppendOrigin,
+        options: AppendOptions<'_>,
     ) -> Result<AppendInfo, AppendError> {
         self.validate_and_append(batches, leader_epoch, origin, options, 0)
     }
@@ -94,8 +89,8 @@ impl Log {
         &self,
         batches: &[u8],
         leader_epoch: LeaderEpoch,
-        origin: Origin,
-        options: Intake<'_>,
+        origin: AppendOrigin,
+        options: AppendOptions<'_>,
         transaction_version: i8,
     ) -> Result<AppendInfo, AppendError> {
         self.reserve_disk_space(batches.len(), origin)?;
@@ -153,13 +148,16 @@ impl Log {
         }
         let mut next_offset = first_offset;
         for batch in &mut prepared {
-            batch.place(next_offset, leader_epoch);
+            batch.assign_offset(next_offset, leader_epoch);
             next_offset = batch.header.next_offset();
         }
         let block = AppendBlock {
             size,
-            parts: prepared.iter().flat_map(validate::PreparedBatch::parts).collect(),
-            batches: prepared.iter().map(|batch| BatchSummary::of(&batch.header)).collect(),
+            buffers: prepared.iter().flat_map(validate::PreparedBatch::buffers).collect(),
+            batches: prepared
+                .iter()
+                .map(|batch| BatchSummary::from_header(&batch.header))
+                .collect(),
         };
 
         if self.should_roll(&writer, &config, &block) {
@@ -171,36 +169,40 @@ impl Log {
         let producers_before = writer.producers.count();
         for batch in &prepared {
             if let Some(change) = writer.producers.apply_batch(&batch.header, marker, now.0) {
-                self.transactions.note(&writer.active, change);
+                self.transactions.apply(&writer.active_segment, change);
             }
         }
         // Raised last: a reader that sees the new log end must also find the epochs and transactions below it.
         self.log_end.store(next_offset.0, Ordering::Release);
 
         Ok(AppendInfo {
-            first: first_offset,
-            last: next_offset - 1,
+            first_offset,
+            last_offset: next_offset - 1,
             append_time: reported_append_time(&config, now),
             log_start: self.log_start(),
-            duplicate: false,
+            is_duplicate: false,
             has_new_producer: writer.producers.count() > producers_before,
             log_end: next_offset,
-            records: u64::try_from(next_offset - first_offset).unwrap_or(0),
+            record_count: u64::try_from(next_offset - first_offset).unwrap_or(0),
             bytes: u64::from(size),
             is_journaled,
         })
     }
 
     /// Counts `len` bytes against the free space of the disk. Fails if there is too little: clients may not use the disk's reserve, coordinators may use a part of it, and internal writes are never rejected.
-    fn reserve_disk_space(&self, len: usize, origin: Origin) -> Result<(), AppendError> {
+    fn reserve_disk_space(&self, len: usize, origin: AppendOrigin) -> Result<(), AppendError> {
         let Some(free_space) = &self.free_space else { return Ok(()) };
         let bytes = u64::try_from(len).unwrap_or(u64::MAX);
         match origin {
-            Origin::Client | Origin::Transaction(_) => free_space.admit(bytes)?,
-            Origin::Coordinator | Origin::TransactionOffsets(_) | Origin::Delay => {
-                free_space.admit_own(bytes)?;
+            AppendOrigin::Client | AppendOrigin::Transaction(_) => {
+                free_space.admit_client(bytes)?
             }
-            Origin::Internal => free_space.take(bytes),
+            AppendOrigin::Coordinator
+            | AppendOrigin::TransactionOffsets(_)
+            | AppendOrigin::Delay => {
+                free_space.admit_internal(bytes)?;
+            }
+            AppendOrigin::Internal => free_space.count_written(bytes),
         }
         Ok(())
     }
@@ -213,14 +215,14 @@ impl Log {
         append_time: Option<Timestamp>,
     ) -> AppendInfo {
         AppendInfo {
-            first: first_offset,
-            last: last_offset,
+            first_offset,
+            last_offset,
             append_time,
             log_start: self.log_start(),
-            duplicate: true,
+            is_duplicate: true,
             has_new_producer: false,
             log_end: self.log_end(),
-            records: 0,
+            record_count: 0,
             bytes: 0,
             // Not known for a duplicate. The next commit syncs the segment if that is needed.
             is_journaled: true,
@@ -238,38 +240,44 @@ impl Log {
         else {
             return Ok(true);
         };
-        let offsets_rise =
-            self.log_end() <= first_batch.last && first_batch.last <= last_batch.last;
+        let offsets_rise = self.log_end() <= first_batch.last_offset
+            && first_batch.last_offset <= last_batch.last_offset;
         self.env
             .supervisor
             .assert(offsets_rise, || format!("{} would repeat an offset", self.dir().display()));
 
-        let end_offset = last_batch.last.next();
-        let position = writer.active.extent().size;
+        let end_offset = last_batch.last_offset.next();
+        let position = writer.active_segment.end().size;
         self.preallocate(writer, config, position, block.size)?;
         let journal = self.journal_for_append(writer, config);
 
-        writer.active.freshness.record_append(position, &self.env.clock);
+        writer.active_segment.freshness.record_append(position, &self.env.clock);
         self.write_to_segment(writer, position, block)?;
-        writer.unsynced.active = true;
+        writer.unsynced.is_active_segment_dirty = true;
         if position == 0 {
             writer.first_timestamp =
                 Some(first_batch.max_timestamp).filter(|time| is_valid_timestamp(*time));
             writer.opened_ms = self.env.clock.wall_ms();
         }
-        writer.active.publish(&block.batches, config.index_interval_bytes);
+        writer.active_segment.publish(&block.batches, config.index_interval_bytes);
 
-        let is_journaled = journal.is_some_and(|JournalHandle { journal, member: partition }| {
+        let is_journaled = journal.is_some_and(|JournalHandle { journal, partition }| {
             // The journal rejects what is too large for it. The segment has to be synced then.
-            journal.try_append(partition, writer.active.base, position, &block.parts, end_offset)
+            journal.try_append(
+                partition,
+                writer.active_segment.base_offset,
+                position,
+                &block.buffers,
+                end_offset,
+            )
         });
         if is_journaled {
             writer.unsynced.journaled_bytes += u64::from(block.size);
         } else {
             let unjournaled = &mut writer.unsynced.unjournaled;
-            unjournaled.end = end_offset;
+            unjournaled.end_offset = end_offset;
             unjournaled.bytes += u64::from(block.size);
-            unjournaled.unmarked_bytes += u64::from(block.size);
+            unjournaled.unrecorded_bytes += u64::from(block.size);
         }
 
         if config.durability == Durability::Relaxed {
@@ -299,7 +307,7 @@ impl Log {
         block: &AppendBlock<'_>,
     ) -> Result<(), LogError> {
         let mut write_position = u64::from(position);
-        for buffers in block.parts.chunks(WRITE_BUFFERS_MAX) {
+        for buffers in block.buffers.chunks(WRITE_BUFFERS_MAX) {
             let len: usize = buffers.iter().map(|buffer| buffer.len()).sum();
             if let Err(error) = writer.file.write_all_at(buffers, write_position) {
                 return Err(self.undo_failed_write(writer, position, error));
@@ -319,12 +327,12 @@ impl Log {
         position: u32,
         error: std::io::Error,
     ) -> LogError {
-        let path = writer.active.path();
+        let path = writer.active_segment.path();
         let mut error = LogError::from_write(&path, "write", error);
         if error.is_full() {
             // Sync the truncation. The journal may make later records durable before the segment is
             // synced, and recovery must not find the remains of this write among them.
-            writer.reserved = 0;
+            writer.preallocated_end = 0;
             let truncated = writer.file.set_len(u64::from(position));
             match truncated.and_then(|()| writer.file.sync_data()) {
                 Ok(()) => self.report_disk_full(&error),
@@ -338,14 +346,14 @@ impl Log {
     fn journal_for_append(&self, writer: &LogWriter, config: &LogConfig) -> Option<&JournalHandle> {
         let may_use_journal = config.durability == Durability::Fsync
             && config.uses_journal
-            && writer.unsynced.unjournaled.end <= self.durable_end()
-            && !writer.unsynced.unjournaled.is_busy;
+            && writer.unsynced.unjournaled.end_offset <= self.durable_end()
+            && !writer.unsynced.unjournaled.is_high_volume;
         if may_use_journal { self.journal.as_ref() } else { None }
     }
 
     /// Whether the active segment has to be rolled before `block` is appended, because of its size, its relative offsets, its index size or its age. An empty segment accepts any block.
     fn should_roll(&self, writer: &LogWriter, config: &LogConfig, block: &AppendBlock<'_>) -> bool {
-        let segment_end = writer.active.extent();
+        let segment_end = writer.active_segment.end();
         let Some(last_batch) = block.batches.last() else { return false };
         if segment_end.size == 0 {
             return false;
@@ -353,10 +361,11 @@ impl Log {
 
         let max_timestamp = block.batches.iter().map(|batch| batch.max_timestamp).max();
         let is_full = segment_end.size.saturating_add(block.size) > segment_bytes_max(config);
-        let overflows_relative_offset = last_batch.last - writer.active.base > i64::from(i32::MAX);
+        let overflows_relative_offset =
+            last_batch.last_offset - writer.active_segment.base_offset > i64::from(i32::MAX);
         is_full
             || overflows_relative_offset
-            || writer.active.index_is_full(config.segment_index_bytes)
+            || writer.active_segment.index_is_full(config.segment_index_bytes)
             || self.exceeds_segment_ms(writer, config, max_timestamp)
     }
 
@@ -395,43 +404,43 @@ impl Log {
             }
         }
 
-        if writer.reserved > 0 {
+        if writer.preallocated_end > 0 {
             // Frees reserved blocks that were not used.
-            let size = u64::from(writer.active.extent().size);
+            let size = u64::from(writer.active_segment.end().size);
             let trimmed = writer.file.set_len(size);
             self.fence_dir_on_error(
-                trimmed.map_err(|error| LogError::io(&writer.active.path(), "trim", error)),
+                trimmed.map_err(|error| LogError::io(&writer.active_segment.path(), "trim", error)),
             )?;
         }
 
-        let active = Arc::new(Segment::active(path, base_offset, file.clone()));
-        let sealed = writer.active.clone();
+        let active = Arc::new(Segment::new_active(path, base_offset, file.clone()));
+        let sealed = writer.active_segment.clone();
         let sealed_file = writer.file.clone();
-        writer.switch_to(active, file);
+        writer.switch_segment(active, file);
 
         let unsynced = &mut writer.unsynced;
-        if std::mem::take(&mut unsynced.active) {
-            match self.handle_budget.hold(sealed_file, &*self.env.disk) {
+        if std::mem::take(&mut unsynced.is_active_segment_dirty) {
+            match self.handle_budget.try_keep_open(sealed_file, &*self.env.disk) {
                 Some(unsynced_file) => unsynced.files.push(unsynced_file),
                 // Too many files are open. The next sync covers the closed file by syncing the whole file system.
-                None => unsynced.unheld = true,
+                None => unsynced.has_closed_files = true,
             }
         }
 
         self.set_index_checksum(None);
         let index = sealed.seal();
-        if let Some(aborted) = sealed.aborted.complete() {
-            sealed.aborted.set_filed(&aborted);
-            unsynced.pending.push(PendingFile::TxnIndex(sealed.clone(), aborted));
+        if let Some(aborted) = sealed.txn_index.complete_list() {
+            sealed.txn_index.set_in_file(&aborted);
+            unsynced.pending_files.push(PendingFile::TxnIndex(sealed.clone(), aborted));
         }
 
-        unsynced.pending.push(PendingFile::Indexes(sealed, index));
-        unsynced.pending.push(PendingFile::Snapshot(base_offset, writer.producers.encode()));
-        unsynced.names = true;
+        unsynced.pending_files.push(PendingFile::Indexes(sealed, index));
+        unsynced.pending_files.push(PendingFile::Snapshot(base_offset, writer.producers.encode()));
+        unsynced.has_new_names = true;
         writer.opened_ms = self.env.clock.wall_ms();
 
         let mut segments = self.segments.load().as_ref().clone();
-        segments.push(writer.active.clone());
+        segments.push(writer.active_segment.clone());
         self.segments.store(Arc::new(segments));
         Ok(())
     }
@@ -447,16 +456,16 @@ impl Log {
     ) -> Result<(), LogError> {
         let step = u64::from(config.preallocate_bytes);
         let end_position = u64::from(position) + u64::from(size);
-        if step == 0 || end_position < step || end_position <= writer.reserved {
+        if step == 0 || end_position < step || end_position <= writer.preallocated_end {
             return Ok(());
         }
 
         let extra_bytes =
             step.min(u64::from(segment_bytes_max(config)).saturating_sub(end_position));
-        let allocated = writer
-            .file
-            .allocate(u64::from(position), u64::from(size) + extra_bytes)
-            .map_err(|error| LogError::from_write(&writer.active.path(), "allocate", error));
+        let allocated =
+            writer.file.allocate(u64::from(position), u64::from(size) + extra_bytes).map_err(
+                |error| LogError::from_write(&writer.active_segment.path(), "allocate", error),
+            );
         if allocated.as_ref().is_err_and(LogError::is_full) {
             // Preallocation is optional, and there may still be space for the batches themselves.
             return Ok(());
@@ -464,10 +473,10 @@ impl Log {
 
         self.fence_dir_on_error(allocated)?;
         if let Some(free_space) = &self.free_space {
-            free_space.take(extra_bytes);
+            free_space.count_written(extra_bytes);
         }
 
-        writer.reserved = end_position + extra_bytes;
+        writer.preallocated_end = end_position + extra_bytes;
         Ok(())
     }
 }
@@ -480,13 +489,13 @@ pub(crate) fn segment_bytes_max(config: &LogConfig) -> u32 {
 /// The total size of the batches as they are written. Fails if they do not fit into one segment. Delayed records (scheduled for later delivery) are exempt, because the broker has accepted them before.
 fn checked_block_size(
     prepared: &PreparedBatches<'_>,
-    origin: Origin,
+    origin: AppendOrigin,
     config: &LogConfig,
 ) -> Result<u32, AppendError> {
     let size: usize = prepared.iter().map(validate::PreparedBatch::len).sum();
     let max = segment_bytes_max(config);
     match u32::try_from(size) {
-        Ok(size) if size <= max || origin == Origin::Delay => Ok(size),
+        Ok(size) if size <= max || origin == AppendOrigin::Delay => Ok(size),
         Ok(_) | Err(_) => Err(AppendError::LargerThanSegment { size, max }),
     }
 }

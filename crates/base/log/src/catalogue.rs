@@ -19,13 +19,13 @@ use std::fmt;
 use records::{Cursor, LeaderEpoch, Offset, Timestamp};
 use uuid::Uuid;
 
-use crate::epochs::{Epochs, StoredEpochs};
+use crate::epochs::{LeaderEpochCache, StoredEpochs};
 use crate::names;
 
 /// Identifies a partition by topic id and partition index.
 pub(crate) type TopicIdPartition = (Uuid, i32);
 
-/// "WC" and the version of the format. Version 2 adds [`Catalogue::marks_from`] and is written only
+/// "WC" and the version of the format. Version 2 adds [`Catalogue::offsets_replay_start`] and is written only
 /// if that differs from `journal_start`.
 const MAGIC_V1: u32 = 0x5743_0001;
 const MAGIC_V2: u32 = 0x5743_0002;
@@ -59,8 +59,7 @@ pub(crate) struct CheckpointOffsets {
 
 impl CheckpointOffsets {
     /// Takes the higher offset of each field.
-    #[deprecated = "RN:pub:4531013:highest:max_per_field"]
-    pub fn highest(self, other: CheckpointOffsets) -> CheckpointOffsets {
+    pub fn max_per_field(self, other: CheckpointOffsets) -> CheckpointOffsets {
         CheckpointOffsets {
             log_start: self.log_start.max(other.log_start),
             recovery_point: self.recovery_point.max(other.recovery_point),
@@ -73,16 +72,12 @@ impl CheckpointOffsets {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CleanClose {
     /// Base offset and size of the last segment.
-    #[deprecated = "RN:pub:278902:last_base:last_base_offset"]
-    pub last_base: Offset,
-    #[deprecated = "RN:pub:7096355:last_size:last_segment_size"]
-    pub last_size: u32,
+    pub last_base_offset: Offset,
+    pub last_segment_size: u32,
     /// The size of all segments in bytes.
-    #[deprecated = "RN:pub:1503134:bytes:total_bytes"]
-    pub bytes: u64,
+    pub total_bytes: u64,
     /// The time from which retention counts the age of the first segment.
-    #[deprecated = "RN:pub:5130235:oldest:retention_timestamp"]
-    pub oldest: Option<Timestamp>,
+    pub retention_timestamp: Option<Timestamp>,
     /// Whether a transaction is open, so that the last stable offset is not the log end.
     pub has_open_transaction: bool,
 }
@@ -90,36 +85,31 @@ pub(crate) struct CleanClose {
 /// The catalogue's entry for a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CatalogueEntry {
-    #[deprecated = "RN:pub:9299461:marks:offsets"]
-    pub marks: CheckpointOffsets,
+    pub offsets: CheckpointOffsets,
     /// `None` while the log is in use, and after a crash.
-    #[deprecated = "RN:pub:3473524:rest:clean_close"]
-    pub rest: Option<CleanClose>,
+    pub clean_close: Option<CleanClose>,
     /// The checksum of the index files that were last written and synced while their segment was
     /// active ([`crate::index::catalogue_checksum_of`]). Index files with another checksum may be torn.
-    #[deprecated = "RN:pub:2352087:index:index_checksum"]
-    pub index: Option<u32>,
+    pub index_checksum: Option<u32>,
     /// The start offset of each leader epoch before `epochs_valid_end`. `None` if an older version wrote the catalogue and Kafka's file has the epochs.
     pub epochs: Option<StoredEpochs>,
     /// The recovery point when `epochs` was written. The journal may have raised the recovery point
     /// since. Epochs that began in between are not in the list.
-    #[deprecated = "RN:pub:7913590:epochs_to:epochs_valid_end"]
-    pub epochs_to: Offset,
+    pub epochs_valid_end: Offset,
     /// The log has quarantined ranges, so the file that lists them must exist.
     pub is_damaged: bool,
 }
 
 impl CatalogueEntry {
     /// Copies the leader epochs from `old_entry`, the entry of this log before a truncation. Leaves out the epochs that start at or after the new end. An empty log gets none.
-    #[deprecated = "RN:pub:3742622:keep_epochs:inherit_epochs"]
-    pub fn keep_epochs(&mut self, old_entry: &CatalogueEntry) {
-        let CheckpointOffsets { log_start, durable_end: end, .. } = self.marks;
+    pub fn inherit_epochs(&mut self, old_entry: &CatalogueEntry) {
+        let CheckpointOffsets { log_start, durable_end: end, .. } = self.offsets;
         let survives = |(_, start): &(LeaderEpoch, Offset)| *start < end && log_start < end;
         let surviving = |epochs: &StoredEpochs| -> StoredEpochs {
             epochs.iter().copied().take_while(survives).collect()
         };
         self.epochs = old_entry.epochs.as_ref().map(surviving);
-        self.epochs_to = old_entry.epochs_to.min(end);
+        self.epochs_valid_end = old_entry.epochs_valid_end.min(end);
     }
 }
 
@@ -135,8 +125,7 @@ pub(crate) struct Catalogue {
     /// The first journal entry that is still needed.
     pub journal_start: u64,
     /// The first journal entry whose checkpoint offsets are not covered by the catalogue. Never before `journal_start`.
-    #[deprecated = "RN:pub:1687676:marks_from:offsets_replay_start"]
-    pub marks_from: u64,
+    pub offsets_replay_start: u64,
     pub topics: BTreeMap<Uuid, TopicEntry>,
 }
 
@@ -186,14 +175,14 @@ impl Catalogue {
     /// Encodes the catalogue file, which has the state of every partition in the log directory. Uses format version 2 only if replay has to skip the checkpoint offsets in some journal entries whose records it still needs.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let is_v2 = self.marks_from > self.journal_start;
+        let is_v2 = self.offsets_replay_start > self.journal_start;
         let magic = if is_v2 { MAGIC_V2 } else { MAGIC_V1 };
         bytes.extend(magic.to_be_bytes());
         // The checksum is filled in at the end.
         bytes.extend([0; 4]);
         bytes.extend(self.journal_start.to_be_bytes());
         if is_v2 {
-            bytes.extend(self.marks_from.to_be_bytes());
+            bytes.extend(self.offsets_replay_start.to_be_bytes());
         }
 
         bytes.extend(u32::try_from(self.topics.len()).unwrap_or(u32::MAX).to_be_bytes());
@@ -237,30 +226,30 @@ impl Catalogue {
 
 /// Appends a partition's catalogue entry to `bytes`: flags, checkpoint offsets, and the optional parts that the flags announce.
 fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
-    let CheckpointOffsets { log_start, recovery_point, durable_end } = entry.marks;
+    let CheckpointOffsets { log_start, recovery_point, durable_end } = entry.offsets;
     bytes.extend(partition.to_be_bytes());
-    let clean_close_flag = if entry.rest.is_some() { FLAG_CLEAN_CLOSE } else { 0 };
-    let index_flag = if entry.index.is_some() { FLAG_INDEX_CHECKSUM } else { 0 };
+    let clean_close_flag = if entry.clean_close.is_some() { FLAG_CLEAN_CLOSE } else { 0 };
+    let index_flag = if entry.index_checksum.is_some() { FLAG_INDEX_CHECKSUM } else { 0 };
     let epochs_flag = if entry.epochs.is_some() { FLAG_EPOCHS } else { 0 };
     let has_open_transaction =
-        entry.rest.is_some_and(|clean_close| clean_close.has_open_transaction);
+        entry.clean_close.is_some_and(|clean_close| clean_close.has_open_transaction);
     let damaged_flag = if entry.is_damaged { FLAG_DAMAGED } else { 0 };
     let transaction_flag = if has_open_transaction { FLAG_OPEN_TRANSACTION } else { 0 };
     bytes.push(clean_close_flag | index_flag | epochs_flag | damaged_flag | transaction_flag);
 
     // Recovery trusts the list of epochs up to the stored recovery point, so that must not be beyond what the list covers.
-    let recovery_point = recovery_point.min(entry.epochs_to.max(log_start));
+    let recovery_point = recovery_point.min(entry.epochs_valid_end.max(log_start));
     for offset in [log_start, recovery_point, durable_end] {
         bytes.extend(offset.0.to_be_bytes());
     }
 
     if let Some(CleanClose {
-        last_base: last_base_offset,
-        last_size: last_segment_size,
-        bytes: total_bytes,
-        oldest: retention_timestamp,
+        last_base_offset,
+        last_segment_size,
+        total_bytes,
+        retention_timestamp,
         ..
-    }) = entry.rest
+    }) = entry.clean_close
     {
         bytes.extend(last_base_offset.0.to_be_bytes());
         bytes.extend(last_segment_size.to_be_bytes());
@@ -268,7 +257,7 @@ fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
         bytes.extend(retention_timestamp.unwrap_or(Timestamp::NONE).0.to_be_bytes());
     }
 
-    if let Some(checksum) = entry.index {
+    if let Some(checksum) = entry.index_checksum {
         bytes.extend(checksum.to_be_bytes());
     }
 
@@ -290,7 +279,7 @@ fn decode_topic_name(cursor: &mut Cursor<'_>) -> Option<String> {
 #[derive(Clone, Copy)]
 enum FormatVersion {
     V1,
-    /// Adds [`Catalogue::marks_from`].
+    /// Adds [`Catalogue::offsets_replay_start`].
     V2,
 }
 
@@ -301,7 +290,7 @@ fn decode_body(
     version: FormatVersion,
 ) -> Option<()> {
     catalogue.journal_start = cursor.u64()?;
-    catalogue.marks_from = match version {
+    catalogue.offsets_replay_start = match version {
         FormatVersion::V1 => catalogue.journal_start,
         // Version 2 is written only if the two differ.
         FormatVersion::V2 => cursor.u64().filter(|sequence| *sequence > catalogue.journal_start)?,
@@ -330,10 +319,10 @@ fn decode_entry(cursor: &mut Cursor<'_>) -> Option<CatalogueEntry> {
         None
     } else {
         Some(CleanClose {
-            last_base: cursor.i64().map(Offset)?,
-            last_size: cursor.u32()?,
-            bytes: cursor.u64()?,
-            oldest: cursor.i64().map(Timestamp).filter(|time| time.is_some()),
+            last_base_offset: cursor.i64().map(Offset)?,
+            last_segment_size: cursor.u32()?,
+            total_bytes: cursor.u64()?,
+            retention_timestamp: cursor.i64().map(Timestamp).filter(|time| time.is_some()),
             has_open_transaction: flags & FLAG_OPEN_TRANSACTION != 0,
         })
     };
@@ -343,11 +332,11 @@ fn decode_entry(cursor: &mut Cursor<'_>) -> Option<CatalogueEntry> {
     let offsets = CheckpointOffsets { log_start, recovery_point, durable_end };
     let is_damaged = flags & FLAG_DAMAGED != 0;
     Some(CatalogueEntry {
-        marks: offsets,
-        rest: clean_close,
-        index: index_checksum,
+        offsets,
+        clean_close,
+        index_checksum,
         epochs,
-        epochs_to: recovery_point,
+        epochs_valid_end: recovery_point,
         is_damaged,
     })
 }
@@ -359,22 +348,22 @@ fn decode_epochs(cursor: &mut Cursor<'_>) -> Option<StoredEpochs> {
         let epoch = cursor.i32()?;
         entries.push((LeaderEpoch(epoch), cursor.i64().map(Offset)?));
     }
-    Epochs::from_stored(&entries).map(|_| entries.into())
+    LeaderEpochCache::from_stored(&entries).map(|_| entries.into())
 }
 
 impl fmt::Display for CatalogueEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CheckpointOffsets { log_start, recovery_point, durable_end } = self.marks;
+        let CheckpointOffsets { log_start, recovery_point, durable_end } = self.offsets;
         write!(
             f,
             "logStart: {log_start} recoveryPoint: {recovery_point} durableEnd: {durable_end}"
         )?;
-        match &self.rest {
+        match &self.clean_close {
             None => f.write_str(" in use"),
             Some(CleanClose {
-                last_base: last_base_offset,
-                last_size: last_segment_size,
-                bytes: total_bytes,
+                last_base_offset,
+                last_segment_size,
+                total_bytes,
                 has_open_transaction,
                 ..
             }) => {
@@ -398,7 +387,7 @@ impl fmt::Display for CatalogueEntry {
 pub(crate) fn describe(catalogue: &Catalogue) -> impl Iterator<Item = String> {
     let heading = format!("journal: from entry {} on", catalogue.journal_start);
     let partition_lines = catalogue.iter().map(|((id, partition), topic, entry)| {
-        format!("topic: {topic} partition: {partition} topicId: {} {entry}", names::id_text(id))
+        format!("topic: {topic} partition: {partition} topicId: {} {entry}", names::format_id(id))
     });
     std::iter::once(heading).chain(partition_lines)
 }
@@ -416,11 +405,11 @@ mod tests {
         let epochs = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
         let epochs_to = marks.recovery_point;
         CatalogueEntry {
-            marks,
-            rest,
-            index,
+            offsets: marks,
+            clean_close: rest,
+            index_checksum: index,
             epochs: Some(epochs.collect()),
-            epochs_to,
+            epochs_valid_end: epochs_to,
             is_damaged: rest.is_none(),
         }
     }
@@ -431,23 +420,28 @@ mod tests {
             recovery_point: Offset(recovery_point),
             durable_end: Offset(durable_end),
         };
-        let mut catalogue = Catalogue { journal_start: 77, marks_from: 77, ..Catalogue::default() };
+        let mut catalogue =
+            Catalogue { journal_start: 77, offsets_replay_start: 77, ..Catalogue::default() };
         let a = Uuid::from_u128(1);
         let b = Uuid::from_u128(2);
         *catalogue.entry((a, 0), "größe") =
             listed(marks(1, 5, 9), None, Some(6), &[(3, 1), (5, 2)]);
 
         let rest = CleanClose {
-            last_base: Offset(3),
-            last_size: 88,
-            bytes: 1 << 40,
-            oldest: None,
+            last_base_offset: Offset(3),
+            last_segment_size: 88,
+            total_bytes: 1 << 40,
+            retention_timestamp: None,
             has_open_transaction: false,
         };
 
         *catalogue.entry((a, 7), "größe") =
             CatalogueEntry { epochs: None, ..listed(marks(0, 4, 4), Some(rest), None, &[]) };
-        let rest = CleanClose { oldest: Some(Timestamp(12)), has_open_transaction: true, ..rest };
+        let rest = CleanClose {
+            retention_timestamp: Some(Timestamp(12)),
+            has_open_transaction: true,
+            ..rest
+        };
         *catalogue.entry((b, -1), "") = listed(marks(0, 0, 0), Some(rest), Some(0), &[]);
         catalogue
     }
@@ -458,7 +452,7 @@ mod tests {
         assert_eq!(Catalogue::decode(&file), Ok(sample()));
         assert_eq!(Catalogue::decode(&Catalogue::default().encode()), Ok(Catalogue::default()));
 
-        let behind = Catalogue { marks_from: 79, ..sample() };
+        let behind = Catalogue { offsets_replay_start: 79, ..sample() };
         assert_eq!(Catalogue::decode(&behind.encode()), Ok(behind));
         for bit in 0..file.len() * 8 {
             let mut flipped = file.clone();
@@ -476,7 +470,7 @@ mod tests {
         let mut catalogue = sample();
         for epochs in [[(3, 1), (3, 2)], [(3, 1), (4, 1)], [(3, 1), (2, 2)]] {
             let entry = catalogue.entry((Uuid::from_u128(1), 0), "größe");
-            *entry = listed(entry.marks, None, None, &epochs);
+            *entry = listed(entry.offsets, None, None, &epochs);
             assert!(Catalogue::decode(&catalogue.encode()).is_err(), "{epochs:?}");
         }
     }

@@ -15,7 +15,7 @@ use crate::log::Log;
 use crate::page_cache::{is_cached, read_uncached};
 use crate::region::Region;
 use crate::segment::{Segment, SegmentEnd};
-use crate::slice::{Slice, Wait};
+use crate::slice::{DiskWait, LogSlice};
 use crate::walk::{WalkError, check_offset_order, damage_at, to_usize};
 
 /// A thread that must not wait verifies at most this much. It takes about as long as passing the
@@ -28,9 +28,8 @@ pub(crate) struct SegmentView<'a> {
     pub segment: &'a Segment,
     /// Does not wait for the disk unless `wait` allows it.
     pub file: &'a dyn File,
-    #[deprecated = "RN:pub:6822208:extent:segment_end"]
-    pub extent: SegmentEnd,
-    pub wait: Wait,
+    pub segment_end: SegmentEnd,
+    pub wait: DiskWait,
 }
 
 /// The batch that a search has found. Its header is not verified yet.
@@ -57,24 +56,26 @@ impl Log {
         view: SegmentView<'_>,
         first_batch: &LocatedBatch,
         end_position: u32,
-    ) -> Result<Slice, LogError> {
+    ) -> Result<LogSlice, LogError> {
         let start_offset = first_batch.header.base_offset;
         let position = u64::from(first_batch.position);
         let len = to_usize(end_position - first_batch.position);
         let is_small = len <= SMALL_READ_BYTES_MAX;
-        if view.wait == Wait::Never && !is_small {
+        if view.wait == DiskWait::Never && !is_small {
             // Verifying this much would hold up a thread that must not block.
             return Err(LogError::NotInMemory);
         }
 
-        let misses_page_cache = view.wait == Wait::ForDisk && !is_cached(view.file, position, len);
+        let misses_page_cache =
+            view.wait == DiskWait::Allowed && !is_cached(view.file, position, len);
         let read_result = if misses_page_cache && !is_small {
             // A large read of old data would evict pages that other consumers need.
             read_uncached(view.file, position, len)
         } else {
             read_buffered(view.file, position, len)
         };
-        let bytes = read_result.map_err(|error| view.segment.fault(error.into(), start_offset))?;
+        let bytes =
+            read_result.map_err(|error| view.segment.to_log_error(error.into(), start_offset))?;
 
         let mut verified = VerifiedPrefix { len: 0, next_offset: start_offset };
         match self.verify_batches(view, first_batch.position, &bytes, &mut verified) {
@@ -85,10 +86,10 @@ impl Log {
             Err(error) => return Err(error),
         }
 
-        Ok(Slice {
-            start: start_offset,
-            next: verified.next_offset,
-            regions: vec![Region::of(bytes.slice(..verified.len))],
+        Ok(LogSlice {
+            start_offset,
+            next_offset: verified.next_offset,
+            regions: vec![Region::from_bytes(bytes.slice(..verified.len))],
             disk_bytes: if misses_page_cache { len } else { 0 },
         })
     }
@@ -105,7 +106,7 @@ impl Log {
             let position =
                 start_position.saturating_add(u32::try_from(verified.len).unwrap_or(u32::MAX));
             let expected_offset = verified.next_offset;
-            let to_error = |error| view.segment.fault(error, expected_offset);
+            let to_error = |error| view.segment.to_log_error(error, expected_offset);
             let batch = batch.map_err(|error| to_error(damage_at(position, &error)))?;
             batch.check_crc().map_err(|error| to_error(damage_at(position, &error)))?;
 
@@ -142,7 +143,7 @@ impl Log {
         header: &BatchHeader,
     ) -> Result<(), LogError> {
         let conflicting_epoch = |header: &BatchHeader| {
-            self.epoch_of(header.base_offset)
+            self.epoch_for_offset(header.base_offset)
                 .filter(|cached_epoch| *cached_epoch != header.leader_epoch)
         };
         let Some(cached_epoch) = conflicting_epoch(header) else { return Ok(()) };
@@ -156,7 +157,7 @@ impl Log {
         }
 
         let what = format!("the leader epoch is {}, expected {cached_epoch}", header.leader_epoch);
-        Err(view.segment.fault(WalkError::Damaged { position, what }, header.base_offset))
+        Err(view.segment.to_log_error(WalkError::Damaged { position, what }, header.base_offset))
     }
 
     /// The header of the batch before the one at `position`, which has `header`. `None` if that batch is the first of its segment.
@@ -168,13 +169,13 @@ impl Log {
     ) -> Result<Option<BatchHeader>, LogError> {
         let SegmentView { segment, file, wait, .. } = view;
         let previous_relative_offset =
-            to_relative_offset(segment.base, header.base_offset).saturating_sub(1);
+            to_relative_offset(segment.base_offset, header.base_offset).saturating_sub(1);
         let hint =
-            self.with_index(segment, wait, |index| index.entry_at(previous_relative_offset))?;
+            self.with_index(segment, wait, |index| index.floor_entry(previous_relative_offset))?;
         let mut walk = segment.headers_hinted(file, hint, 0, position);
         let mut previous_header = None;
         while let Some((_, visited_header)) =
-            walk.next().map_err(|error| segment.fault(error, header.base_offset))?
+            walk.next().map_err(|error| segment.to_log_error(error, header.base_offset))?
         {
             previous_header = Some(visited_header);
         }
@@ -189,18 +190,17 @@ impl Log {
 
 impl SegmentView<'_> {
     /// Checks the base offset of `batch`, which a search for the offset `from` has found. The checksum does not cover that field, so a gap before the batch is either the work of compaction, or damage in a header on one side of the gap.
-    #[deprecated = "RN:pub:1419300:confirm:check_first_batch"]
-    pub fn confirm(self, batch: &LocatedBatch, from: Offset) -> Result<(), LogError> {
+    pub fn check_first_batch(self, batch: &LocatedBatch, from: Offset) -> Result<(), LogError> {
         let LocatedBatch { position, header, previous_position, previous_end } = batch;
         if header.base_offset == *previous_end {
             return Ok(());
         }
 
-        let to_error = |error| self.segment.fault(error, from);
+        let to_error = |error| self.segment.to_log_error(error, from);
         check_offset_order(*position, *previous_end, header.base_offset).map_err(to_error)?;
         if let Some(previous) = previous_position.filter(|_| header.base_offset > from) {
             // The reader is about to skip offsets because of the previous batch's header, so that batch must pass its checksum.
-            let mut walk = self.segment.batches(self.file, previous, *position).in_steps_of(0);
+            let mut walk = self.segment.batches(self.file, previous, *position).with_read_size(0);
             walk.next().map_err(to_error)?;
         }
         self.check_no_overlap(*position, header, self.header_after(*position, header)?.as_ref())
@@ -214,8 +214,9 @@ impl SegmentView<'_> {
         header: &BatchHeader,
         next_header: Option<&BatchHeader>,
     ) -> Result<(), WalkError> {
-        let offset_limit = next_header
-            .map_or(self.extent.next, |next_header| next_header.base_offset.min(self.extent.next));
+        let offset_limit = next_header.map_or(self.segment_end.next_offset, |next_header| {
+            next_header.base_offset.min(self.segment_end.next_offset)
+        });
         check_offset_order(position, header.next_offset(), offset_limit)
     }
 
@@ -227,11 +228,11 @@ impl SegmentView<'_> {
     ) -> Result<Option<BatchHeader>, LogError> {
         let size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
         let mut walk =
-            self.segment.headers(self.file, position.saturating_add(size), self.extent.size);
+            self.segment.headers(self.file, position.saturating_add(size), self.segment_end.size);
         match walk.next() {
             Ok(next_header) => Ok(next_header.map(|(_, next_header)| next_header)),
             Err(WalkError::Damaged { .. }) => Ok(None),
-            Err(error) => Err(self.segment.fault(error, header.next_offset())),
+            Err(error) => Err(self.segment.to_log_error(error, header.next_offset())),
         }
     }
 }

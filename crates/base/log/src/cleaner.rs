@@ -26,13 +26,13 @@ use records::Offset;
 use self::failures::{CompactionFailure, CompactionFailures};
 use self::quiet::QuietLogSchedule;
 use crate::checkpoint::{self, TopicPartition};
-use crate::compact::plan::Cleanable;
-use crate::compact::{Compacted, CompactionConfig, CompactionTrigger};
+use crate::compact::plan::CleanableRange;
+use crate::compact::{CompactionConfig, CompactionStats, CompactionTrigger};
 use crate::error::{CompactionError, LogError};
 use crate::files;
 use crate::log::Log;
 use crate::log_dir::LogDir;
-use crate::throttle::Pace;
+use crate::throttle::IoThrottle;
 
 const CHECKPOINT_FILE: &str = "cleaner-offset-checkpoint";
 /// Largest checkpoint that is read. That is enough for a million partitions with long names.
@@ -40,8 +40,7 @@ const CHECKPOINT_BYTES_MAX: u64 = 256 << 20;
 
 /// A log that may be compacted.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:2081600:Candidate:CleanerCandidate"]
-pub struct Candidate {
+pub struct CleanerCandidate {
     /// The name of its topic.
     pub topic: Arc<str>,
     /// The partition number.
@@ -49,22 +48,20 @@ pub struct Candidate {
     /// The log.
     pub log: Arc<Log>,
     /// The high watermark. Records from this offset on are not compacted.
-    #[deprecated = "RN:pub:7465884:limit:high_watermark"]
-    pub limit: Offset,
+    pub high_watermark: Offset,
     /// Whether the active segment is rolled as soon as most of the log is dirty, and not only when it is full. If the disk is short of space, this applies to all logs. Only a log with this flag is also compacted when it is *quiet*, which means that it has too few new records for a regular run.
-    #[deprecated = "RN:pub:337536:is_sealed_early:rolls_early"]
-    pub is_sealed_early: bool,
+    pub rolls_early: bool,
 }
 
-impl Candidate {
+impl CleanerCandidate {
     /// Returns the part of the log that can be compacted. Only sealed segments can, so this first rolls the active segment if early rolls are allowed and that makes the log due for compaction.
-    fn roll_and_find_cleanable(&self) -> Result<Cleanable, LogError> {
-        let cleanable = self.log.cleanable(self.limit)?;
-        let may_roll = self.is_sealed_early || self.log.is_low_on_disk_space();
+    fn roll_and_find_cleanable(&self) -> Result<CleanableRange, LogError> {
+        let cleanable = self.log.cleanable_range(self.high_watermark)?;
+        let may_roll = self.rolls_early || self.log.is_low_on_disk_space();
         if may_roll && !cleanable.is_due(self.log.dirty_ratio_min()) {
             let has_rolled = self.log.roll_if_dirty(&cleanable)?;
             if has_rolled {
-                return self.log.cleanable(self.limit);
+                return self.log.cleanable_range(self.high_watermark);
             }
         }
         Ok(cleanable)
@@ -75,25 +72,24 @@ impl Candidate {
         &self,
         trigger: CompactionTrigger,
         config: &CompactionConfig,
-        throttle: &dyn Pace,
-    ) -> Result<Option<Compacted>, CompactionError> {
+        throttle: &dyn IoThrottle,
+    ) -> Result<Option<CompactionStats>, CompactionError> {
         if trigger == CompactionTrigger::QuietLog {
-            self.log.roll_if_cleanable(&self.log.cleanable(self.limit)?)?;
+            self.log.roll_if_cleanable(&self.log.cleanable_range(self.high_watermark)?)?;
         }
-        self.log.compact_with_trigger(trigger, self.limit, config, throttle)
+        self.log.compact_with_trigger(trigger, self.high_watermark, config, throttle)
     }
 }
 
-/// The result of [`Cleaner::round`], which compacts at most one log.
+/// The result of [`Cleaner::compact_next`], which compacts at most one log.
 #[derive(Clone, Debug)]
 pub enum CleanerOutcome {
     /// No log is due for compaction.
-    #[deprecated = "RN:pub:2937907:Nothing:NothingDue"]
-    Nothing,
+    NothingDue,
     /// A log was compacted.
-    Done(Candidate, Compacted),
+    Done(CleanerCandidate, CompactionStats),
     /// The compaction of a log failed.
-    Failed(Candidate, CompactionError),
+    Failed(CleanerCandidate, CompactionError),
 }
 
 #[derive(Debug, Default)]
@@ -108,7 +104,7 @@ struct CleanerState {
 /// A log that is due for compaction, and why.
 struct DueLog {
     key: TopicPartition,
-    candidate: Candidate,
+    candidate: CleanerCandidate,
     trigger: CompactionTrigger,
     dirty_ratio: f64,
 }
@@ -162,16 +158,15 @@ impl Cleaner {
     }
 
     /// Compacts the due log with the highest dirty ratio, and saves how far it got. After a failure that may persist, the log is skipped for a growing backoff.
-    #[deprecated = "RN:pub:5892180:round:compact_next"]
-    pub fn round(
+    pub fn compact_next(
         &self,
-        candidates: Vec<Candidate>,
+        candidates: Vec<CleanerCandidate>,
         config: &CompactionConfig,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
     ) -> CleanerOutcome {
         let Some(DueLog { key, candidate, trigger, .. }) = self.choose_dirtiest_log(candidates)
         else {
-            return CleanerOutcome::Nothing;
+            return CleanerOutcome::NothingDue;
         };
         let result = candidate.compact(trigger, config, throttle);
         let is_damage_quarantined =
@@ -205,8 +200,9 @@ impl Cleaner {
                 }
                 drop(state);
                 self.save_checkpoint();
-                stats
-                    .map_or(CleanerOutcome::Nothing, |stats| CleanerOutcome::Done(candidate, stats))
+                stats.map_or(CleanerOutcome::NothingDue, |stats| {
+                    CleanerOutcome::Done(candidate, stats)
+                })
             }
             Err(error) => {
                 if is_log_open && is_persistent_failure(&error) && !is_damage_quarantined {
@@ -224,8 +220,7 @@ impl Cleaner {
     }
 
     /// Removes all partitions of a deleted topic from the cleaner's checkpoint.
-    #[deprecated = "RN:pub:673696:forget:forget_topic"]
-    pub fn forget(&self, topic: &str) {
+    pub fn forget_topic(&self, topic: &str) {
         let mut state = self.state.lock();
         let count_before = state.cleaned_ends.len();
         state.cleaned_ends.retain(|(name, _), _| name != topic);
@@ -246,7 +241,7 @@ impl Cleaner {
     }
 
     /// Chooses the log with the highest dirty ratio among those that are due for compaction, and marks it as in progress. An internal log that gets too few records to become due (a quiet log) is due on a schedule instead.
-    fn choose_dirtiest_log(&self, candidates: Vec<Candidate>) -> Option<DueLog> {
+    fn choose_dirtiest_log(&self, candidates: Vec<CleanerCandidate>) -> Option<DueLog> {
         let mut dirtiest: Option<DueLog> = None;
         for candidate in candidates {
             let key = (candidate.topic.to_string(), candidate.partition);
@@ -266,7 +261,7 @@ impl Cleaner {
             };
 
             let is_quiet_run_due =
-                candidate.is_sealed_early && self.is_quiet_run_due(&key, &candidate.log);
+                candidate.rolls_early && self.is_quiet_run_due(&key, &candidate.log);
             let trigger = if cleanable.is_due(candidate.log.dirty_ratio_min()) {
                 CompactionTrigger::NewRecords
             } else if is_quiet_run_due {
@@ -302,7 +297,7 @@ impl Cleaner {
     fn prepare_if_eligible(&self, key: &TopicPartition, log: &Log) -> bool {
         let mut state = self.state.lock();
         let now = self.env.clock.monotonic();
-        if state.in_progress.contains(key) || state.failures.is_pausing(key, now) {
+        if state.in_progress.contains(key) || state.failures.is_backing_off(key, now) {
             return false;
         }
 
@@ -333,19 +328,21 @@ impl Cleaner {
 }
 
 /// If damaged records stopped a compaction, verifies their whole segment and quarantines what is damaged. Returns whether that quarantined a new range, so that the next run skips the segment. Returns false for any other error.
-fn quarantine_damage(log: &Log, error: &CompactionError, throttle: &dyn Pace) -> bool {
+fn quarantine_damage(log: &Log, error: &CompactionError, throttle: &dyn IoThrottle) -> bool {
     match error {
         CompactionError::Storage(LogError::Damaged { path, .. }) => {
-            log.scrub_file(path, throttle).is_ok_and(|report| report.found > 0)
+            log.scrub_file(path, throttle).is_ok_and(|report| report.new_damaged_ranges > 0)
         }
-        CompactionError::Storage(_) | CompactionError::Stopped | CompactionError::Changed => false,
+        CompactionError::Storage(_)
+        | CompactionError::Stopped
+        | CompactionError::SegmentsChanged => false,
     }
 }
 
 /// Whether a compaction error may recur, so that the log should back off and be reported. A stop, a concurrent change and a closed log are no failures. A full disk and a failed (fenced) log directory are reported elsewhere.
 fn is_persistent_failure(error: &CompactionError) -> bool {
     match error {
-        CompactionError::Stopped | CompactionError::Changed => false,
+        CompactionError::Stopped | CompactionError::SegmentsChanged => false,
         CompactionError::Storage(
             LogError::Closed | LogError::Fenced { .. } | LogError::Full { .. },
         ) => false,

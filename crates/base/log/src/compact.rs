@@ -14,7 +14,7 @@
 //! - A record is removed only if there is a later one with the same key, if it is a tombstone or
 //!   marker past its delete horizon, or if its transaction was aborted. Segments are replaced in
 //!   order, so at any moment the log is a history that a consumer may have seen.
-//! - Tombstones and markers stay from [`Log::keep_marks_from`] on, and while a segment is damaged.
+//! - Tombstones and markers stay from [`Log::retain_tombstones_from`] on, and while a segment is damaged.
 //!
 //! A run stops when it finds damaged data, before it replaces the affected segments.
 //!
@@ -42,15 +42,15 @@ use self::filter::{BatchFilter, RecordSelection};
 use self::hash::HashSecret;
 use self::key_map::{KeyMap, KeyMapLimits, LOOKUP_GROUP_SIZE};
 use self::meter::IoMeter;
-pub use self::plan::Cleanable;
+pub use self::plan::CleanableRange;
 use self::rewrite::check_base_offset;
 use self::transactions::{TransactionScan, TransactionTracker};
 use crate::error::{CompactionError, LogError, codec_error_message};
 use crate::log::Log;
 use crate::section::UncompressedRecords;
 use crate::segment::{Segment, SegmentCache};
-use crate::slice::Wait;
-use crate::throttle::Pace;
+use crate::slice::DiskWait;
+use crate::throttle::IoThrottle;
 use crate::transactions::aborted::TxnIndexEntry;
 
 /// The size of the key map.
@@ -78,17 +78,13 @@ pub(crate) enum CompactionTrigger {
 
 /// The result of one compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:6255672:Compacted:CompactionStats"]
-pub struct Compacted {
+pub struct CompactionStats {
     /// The offset where the dirty part began.
-    #[deprecated = "RN:pub:8413245:from:start_offset"]
-    pub from: Offset,
+    pub start_offset: Offset,
     /// Everything before this offset is compacted now.
-    #[deprecated = "RN:pub:5062175:end:end_offset"]
-    pub end: Offset,
+    pub end_offset: Offset,
     /// The number of keys in the dirty part.
-    #[deprecated = "RN:pub:7938838:keys:key_count"]
-    pub keys: usize,
+    pub key_count: usize,
     /// The number of bytes read, for the map and for rewriting together.
     pub bytes_read: u64,
     /// The size of the replaced segments in bytes.
@@ -101,11 +97,11 @@ pub struct Compacted {
     pub segments_after: usize,
 }
 
-impl Compacted {
+impl CompactionStats {
     /// Counts a group of segments, and the one that replaces it.
     fn add_group(&mut self, group: &[Arc<Segment>], cleaned: &rewrite::CleanedSegment) {
-        self.bytes_before += group.iter().map(|old| u64::from(old.extent().size)).sum::<u64>();
-        self.bytes_after += u64::from(cleaned.extent.size);
+        self.bytes_before += group.iter().map(|old| u64::from(old.end().size)).sum::<u64>();
+        self.bytes_after += u64::from(cleaned.segment_end.size);
         self.segments_before += group.len();
         self.segments_after += 1;
     }
@@ -125,8 +121,7 @@ impl Log {
     }
 
     /// Makes compaction retain tombstones and transaction markers from `offset` on, even past their delete horizon, because another replica may still need them. The batch headers next to a change of the leader epoch stay too. Also applies to a compaction that is in progress.
-    #[deprecated = "RN:pub:5970354:keep_marks_from:retain_tombstones_from"]
-    pub fn keep_marks_from(&self, offset: Offset) {
+    pub fn retain_tombstones_from(&self, offset: Offset) {
         self.compaction.tombstones_retained_from.store(offset.0, Ordering::Release);
     }
 
@@ -145,8 +140,8 @@ impl Log {
         &self,
         limit: Offset,
         config: &CompactionConfig,
-        throttle: &dyn Pace,
-    ) -> Result<Option<Compacted>, CompactionError> {
+        throttle: &dyn IoThrottle,
+    ) -> Result<Option<CompactionStats>, CompactionError> {
         self.compact_with_trigger(CompactionTrigger::NewRecords, limit, config, throttle)
     }
 
@@ -156,8 +151,8 @@ impl Log {
         trigger: CompactionTrigger,
         limit: Offset,
         config: &CompactionConfig,
-        throttle: &dyn Pace,
-    ) -> Result<Option<Compacted>, CompactionError> {
+        throttle: &dyn IoThrottle,
+    ) -> Result<Option<CompactionStats>, CompactionError> {
         let _guard = self.compaction.run_lock.lock();
         self.ensure_writable()?;
         let result = self.compact_locked(trigger, limit, config, throttle);
@@ -172,10 +167,10 @@ impl Log {
         trigger: CompactionTrigger,
         limit: Offset,
         config: &CompactionConfig,
-        throttle: &dyn Pace,
-    ) -> Result<Option<Compacted>, CompactionError> {
+        throttle: &dyn IoThrottle,
+    ) -> Result<Option<CompactionStats>, CompactionError> {
         let limit = limit.min(self.durable_end());
-        let mut cleanable = self.cleanable(limit)?;
+        let mut cleanable = self.cleanable_range(limit)?;
         let first_dirty = cleanable.first_dirty;
         let has_nothing_to_do = |end: Offset| match trigger {
             CompactionTrigger::NewRecords => end <= first_dirty,
@@ -188,9 +183,9 @@ impl Log {
         let all_segments = self.segments.load_full();
         let log_start = self.log_start();
         // Leave segments before the log start to retention.
-        let begin = all_segments.partition_point(|segment| segment.extent().next <= log_start);
+        let begin = all_segments.partition_point(|segment| segment.end().next_offset <= log_start);
         let end = all_segments
-            .partition_point(|segment| segment.extent().next <= cleanable.first_uncleanable);
+            .partition_point(|segment| segment.end().next_offset <= cleanable.first_uncleanable);
         // Exclude the active segment. While it is empty it also ends there, but it may get records
         // at any moment.
         let end = end.min(all_segments.len().saturating_sub(1));
@@ -201,13 +196,14 @@ impl Log {
         };
         let scanned =
             self.scan_transactions(segments, later_segments, limit).map_err(CompactionError::from);
-        let TransactionScan { aborted, settled: decided_end } =
+        let TransactionScan { aborted, decided_end } =
             scanned.map_err(|error| self.explain_by_segment_change(&all_segments, error))?;
         // Stop before transactions whose markers may still be truncated.
-        let end = segments.partition_point(|segment| segment.extent().next <= decided_end);
+        let end = segments.partition_point(|segment| segment.end().next_offset <= decided_end);
         let segments = segments.get(..end).unwrap_or_default();
         let Some(last_segment) = segments.last() else { return Ok(None) };
-        cleanable.first_uncleanable = cleanable.first_uncleanable.min(last_segment.extent().next);
+        cleanable.first_uncleanable =
+            cleanable.first_uncleanable.min(last_segment.end().next_offset);
         if has_nothing_to_do(cleanable.first_uncleanable) {
             return Ok(None);
         }
@@ -216,12 +212,12 @@ impl Log {
             return Ok(None);
         }
         // The map lacks the keys in a quarantined range, even if a repair ends during the run.
-        let had_damage = segments.iter().any(|segment| segment.has_holes());
+        let had_damage = segments.iter().any(|segment| segment.has_damage());
         let mut meter = IoMeter { throttle, unreported_bytes: 0, bytes_read: 0 };
         let key_map = self
             .build_key_map(segments, &cleanable, config, &aborted, &mut meter)
             .map_err(|error| self.explain_by_segment_change(segments, error))?;
-        if has_nothing_to_do(key_map.end()) {
+        if has_nothing_to_do(key_map.end_offset()) {
             return Ok(None);
         }
 
@@ -237,10 +233,13 @@ impl Log {
             limit,
             tombstones_retained_from,
         );
-        let mut stats =
-            Compacted { from: cleanable.first_dirty, keys: key_map.len(), ..Compacted::default() };
-        for group in plan::group_segments_by_size(segments, key_map.end(), &log_config) {
-            if group.iter().any(|segment| segment.has_holes()) {
+        let mut stats = CompactionStats {
+            start_offset: cleanable.first_dirty,
+            key_count: key_map.len(),
+            ..CompactionStats::default()
+        };
+        for group in plan::group_segments_by_size(segments, key_map.end_offset(), &log_config) {
+            if group.iter().any(|segment| segment.has_damage()) {
                 // Leave damaged segments alone, so that somebody can still try to recover records
                 // from them.
                 has_skipped_damage = true;
@@ -249,7 +248,7 @@ impl Log {
 
             if has_skipped_damage {
                 // Without its tombstone, a value in a skipped segment would come back.
-                filter.marks_kept_from = &retain_all_tombstones;
+                filter.tombstones_retained_from = &retain_all_tombstones;
             }
 
             let cleaned = self
@@ -258,14 +257,14 @@ impl Log {
             stats.add_group(group, &cleaned);
             self.replace_segments(group, &cleaned, &log_config)?;
         }
-        stats.end = key_map.end();
+        stats.end_offset = key_map.end_offset();
         stats.bytes_read = meter.bytes_read;
-        self.set_cleaned_end(stats.end);
+        self.set_cleaned_end(stats.end_offset);
         self.compaction.has_skipped_damage.store(has_skipped_damage, Ordering::Release);
         Ok(Some(stats))
     }
 
-    /// Replaces a storage error with [`CompactionError::Changed`] if retention or truncation has removed one of `segments_read` in the meantime, because that explains the error.
+    /// Replaces a storage error with [`CompactionError::SegmentsChanged`] if retention or truncation has removed one of `segments_read` in the meantime, because that explains the error.
     fn explain_by_segment_change(
         &self,
         segments_read: &[Arc<Segment>],
@@ -277,7 +276,7 @@ impl Log {
         };
         match error {
             CompactionError::Storage(_) if !segments_read.iter().all(is_in_log) => {
-                CompactionError::Changed
+                CompactionError::SegmentsChanged
             }
             error => error,
         }
@@ -286,7 +285,7 @@ impl Log {
     fn is_free_of_transactions(&self, segments: &[Arc<Segment>]) -> bool {
         let transaction_free_end =
             Offset(self.compaction.transaction_free_end.load(Ordering::Acquire));
-        segments.last().is_none_or(|last| transaction_free_end >= last.extent().next)
+        segments.last().is_none_or(|last| transaction_free_end >= last.end().next_offset)
     }
 
     /// Finds the aborted transactions in `segments`. Their markers may be in `later_segments`, and count only below the offset `limit`. Remembers up to which offset the log has no transactional batches, so that the next scan starts there.
@@ -314,38 +313,38 @@ impl Log {
     fn build_key_map(
         &self,
         segments: &[Arc<Segment>],
-        cleanable: &Cleanable,
+        cleanable: &CleanableRange,
         config: &CompactionConfig,
         aborted: &[TxnIndexEntry],
         meter: &mut IoMeter<'_>,
     ) -> Result<KeyMap, CompactionError> {
         let disk = &*self.env.disk;
         let cache = Mutex::new(SegmentCache::default());
-        let secret = HashSecret::of(self.env.random.id());
+        let secret = HashSecret::from_bytes(self.env.random.id());
         let size =
             KeyMapLimits { bytes_max: config.map_bytes_max, load_factor: config.load_factor };
         let first_dirty = cleanable.first_dirty;
         let mut map = KeyMap::new(size, secret, first_dirty, cleanable.first_uncleanable);
-        let mut transactions = TransactionTracker::from(aborted, first_dirty);
+        let mut transactions = TransactionTracker::starting_at(aborted, first_dirty);
         let mut hashed_keys = Vec::with_capacity(LOOKUP_GROUP_SIZE);
         let decompressed_bytes_max = self.config.load().decompressed_bytes_max;
 
-        for segment in segments.iter().filter(|segment| segment.extent().next > first_dirty) {
+        for segment in segments.iter().filter(|segment| segment.end().next_offset > first_dirty) {
             let path = segment.path();
-            let segment_end = segment.extent();
+            let segment_end = segment.end();
             let file = segment.file(disk, &cache)?;
-            let start_position = if segment.base < first_dirty {
-                self.find_batch(segment, &*file, segment_end, first_dirty, Wait::ForDisk)?
+            let start_position = if segment.base_offset < first_dirty {
+                self.find_batch(segment, &*file, segment_end, first_dirty, DiskWait::Allowed)?
                     .map(|(position, _)| position)
             } else {
                 Some(0)
             };
 
             let Some(start_position) = start_position else { continue };
-            let mut previous_end = segment.base;
+            let mut previous_end = segment.base_offset;
             let mut walk = segment.batches(&*file, start_position, segment_end.size);
             while let Some((position, batch)) =
-                walk.next().map_err(|error| error.in_file(&path, map.end()))?
+                walk.next().map_err(|error| error.into_log_error(&path, map.end_offset()))?
             {
                 let header = batch.header;
                 meter.count_read(header.size_in_bytes())?;
@@ -353,19 +352,19 @@ impl Log {
                 previous_end = header.next_offset();
 
                 let is_skipped = if header.attributes.is_control() {
-                    transactions.control(&batch);
+                    transactions.on_control_batch(&batch);
                     true
                 } else {
                     // True for a batch of an aborted transaction.
-                    transactions.data(&header)
+                    transactions.on_data_batch(&header)
                 };
 
                 let record_count = usize::try_from(header.record_count).unwrap_or(0);
                 if is_skipped || record_count == 0 {
-                    map.entered(header.next_offset());
+                    map.advance_end_offset(header.next_offset());
                     continue;
                 }
-                let fits = map.make_room(record_count, header.last_offset());
+                let fits = map.try_reserve(record_count, header.last_offset());
                 if !fits {
                     return Ok(map);
                 }
@@ -377,7 +376,7 @@ impl Log {
                     what,
                 };
 
-                let section = UncompressedRecords::of(&batch, decompressed_bytes_max)
+                let section = UncompressedRecords::from_batch(&batch, decompressed_bytes_max)
                     .map_err(|error| damage_error(codec_error_message(&error)))?;
                 let mut records = batch.records(&section).peekable();
                 while records.peek().is_some() {
@@ -386,16 +385,16 @@ impl Log {
                         let record = record.map_err(|error| damage_error(error.to_string()))?;
                         let offset = header.base_offset.plus(i64::from(record.offset_delta));
                         let key = if offset >= first_dirty { record.key } else { None };
-                        hashed_keys.extend(key.map(|key| (map.hashed(key), offset)));
+                        hashed_keys.extend(key.map(|key| (map.hash_key(key), offset)));
                     }
-                    map.fetch(hashed_keys.iter().map(|(key, _)| *key));
+                    map.prefetch_slots(hashed_keys.iter().map(|(key, _)| *key));
                     for (key, offset) in &hashed_keys {
                         map.put(*key, *offset);
                     }
                 }
-                map.entered(header.next_offset());
+                map.advance_end_offset(header.next_offset());
             }
-            map.entered(segment_end.next);
+            map.advance_end_offset(segment_end.next_offset);
         }
         Ok(map)
     }

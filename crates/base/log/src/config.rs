@@ -7,8 +7,7 @@ use records::{Codec, TimestampType};
 
 /// How old records are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:6976006:Cleanup:CleanupPolicy"]
-pub struct Cleanup {
+pub struct CleanupPolicy {
     /// Delete old segments by age and size.
     pub delete: bool,
     /// Keep only the last record of each key. Every record then needs a key.
@@ -37,11 +36,9 @@ pub enum Durability {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tiering {
     /// Replaces [`LogConfig::retention_ms`] for the segments on the local disk.
-    #[deprecated = "RN:pub:8952687:local_ms:local_retention_ms"]
-    pub local_ms: Option<u64>,
+    pub local_retention_ms: Option<u64>,
     /// Replaces [`LogConfig::retention_bytes`] for the segments on the local disk.
-    #[deprecated = "RN:pub:4889722:local_bytes:local_retention_bytes"]
-    pub local_bytes: Option<u64>,
+    pub local_retention_bytes: Option<u64>,
     /// Whether new records are uploaded.
     pub is_uploading: bool,
 }
@@ -64,7 +61,7 @@ pub struct LogConfig {
     /// Set if old records move to tiered storage. Retention then covers both tiers.
     pub tiering: Option<Tiering>,
     /// Whether records are deleted, compacted, both or neither.
-    pub cleanup: Cleanup,
+    pub cleanup: CleanupPolicy,
     /// Records younger than this are not compacted.
     pub min_compaction_lag_ms: u64,
     /// Once a record that is not compacted yet is older than this, compaction is due regardless of
@@ -128,7 +125,7 @@ impl LogConfig {
     pub fn local_retention(&self) -> (Option<u64>, Option<u64>) {
         match self.tiering {
             _ if !self.cleanup.delete => (None, None),
-            Some(tiering) => (tiering.local_ms, tiering.local_bytes),
+            Some(tiering) => (tiering.local_retention_ms, tiering.local_retention_bytes),
             None => (self.retention_ms, self.retention_bytes),
         }
     }
@@ -144,7 +141,7 @@ impl Default for LogConfig {
             retention_ms: Some(7 * 24 * 3_600_000),
             retention_bytes: None,
             tiering: None,
-            cleanup: Cleanup { delete: true, compact: false },
+            cleanup: CleanupPolicy { delete: true, compact: false },
             min_compaction_lag_ms: 0,
             max_compaction_lag_ms: i64::MAX.unsigned_abs(),
             min_cleanable_dirty_ratio: 0.5,

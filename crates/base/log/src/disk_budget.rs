@@ -49,8 +49,7 @@ struct SecondCounters {
 
 impl DiskBudget {
     /// Sets the percentage of the time that background work gets in any case. Until this is called, background work never pauses.
-    #[deprecated = "RN:pub:8563359:set_percent_min:set_min_time_percent"]
-    pub fn set_percent_min(&self, percent: u8) {
+    pub fn set_min_time_percent(&self, percent: u8) {
         self.pause_ratio_max
             .store(100 * RATIO_SCALE / u64::from(percent.clamp(1, 100)) - RATIO_SCALE, Relaxed);
     }
@@ -163,7 +162,7 @@ mod tests {
 
     fn limited(percent: u8) -> DiskBudget {
         let budget = DiskBudget::default();
-        budget.set_percent_min(percent);
+        budget.set_min_time_percent(percent);
         budget
     }
 
@@ -195,7 +194,7 @@ mod tests {
         });
         bench.append_times(35, &"a".repeat(100_000));
         let now = bench.sim.env().clock.monotonic();
-        assert_eq!(bench.dir.budget().recent_max(now, |second| &second.bytes), 3 << 20);
+        assert_eq!(bench.dir.disk_budget().recent_max(now, |second| &second.bytes), 3 << 20);
     }
 
     #[test]

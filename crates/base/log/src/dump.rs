@@ -17,13 +17,13 @@ use thiserror::Error;
 
 use crate::catalogue::{self, Catalogue};
 use crate::checkpoint;
-use crate::epochs::Epochs;
+use crate::epochs::LeaderEpochCache;
 use crate::index::{self, OFFSET_ENTRY_LEN, TIME_ENTRY_LEN};
 use crate::journal::chain;
 use crate::keys::file::{RunHeader, RunTable};
 use crate::names;
 use crate::names::CATALOGUE;
-use crate::producers::{ProducedBatch, ProducerEntry, Producers};
+use crate::producers::{ProducedBatch, ProducerEntry, ProducerStates};
 use crate::quarantine::Quarantine;
 use crate::transactions::aborted::{AbortedTransaction, TxnIndexFile};
 use crate::walk::{HeaderWalk, WalkError};
@@ -76,8 +76,7 @@ pub struct SnapshotEntry {
 
 /// An entry of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:3210990:Entry:DumpEntry"]
-pub enum Entry {
+pub enum DumpEntry {
     /// A batch of a `.log` file.
     Batch(BatchEntry),
     /// An entry of an `.index` file.
@@ -125,44 +124,50 @@ pub enum Entry {
     },
 }
 
-impl Entry {
+impl DumpEntry {
     /// Whether this entry reports damage.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
-            Entry::Damage { .. } => true,
-            Entry::Batch(batch) => !batch.crc_is_valid,
-            Entry::Offset { .. }
-            | Entry::Time { .. }
-            | Entry::Aborted(_)
-            | Entry::Producer(_)
-            | Entry::Epoch { .. }
-            | Entry::Partition { .. }
-            | Entry::Line(_) => false,
+            DumpEntry::Damage { .. } => true,
+            DumpEntry::Batch(batch) => !batch.crc_is_valid,
+            DumpEntry::Offset { .. }
+            | DumpEntry::Time { .. }
+            | DumpEntry::Aborted(_)
+            | DumpEntry::Producer(_)
+            | DumpEntry::Epoch { .. }
+            | DumpEntry::Partition { .. }
+            | DumpEntry::Line(_) => false,
         }
     }
 }
 
-impl fmt::Display for Entry {
+impl fmt::Display for DumpEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Entry::Batch(batch) => write!(f, "{batch}"),
-            Entry::Offset { offset, position } => {
+            DumpEntry::Batch(batch) => write!(f, "{batch}"),
+            DumpEntry::Offset { offset, position } => {
                 write!(f, "offset: {offset} position: {position}")
             }
-            Entry::Time { timestamp, offset } => {
+            DumpEntry::Time { timestamp, offset } => {
                 write!(f, "timestamp: {timestamp} offset: {offset}")
             }
-            Entry::Aborted(AbortedTransaction { producer_id, first, last }) => {
+            DumpEntry::Aborted(AbortedTransaction {
+                producer_id,
+                first_offset: first,
+                marker_offset: last,
+            }) => {
                 write!(f, "producerId: {producer_id} firstOffset: {first} marker: {last}")
             }
-            Entry::Producer(entry) => write!(f, "{entry}"),
-            Entry::Epoch { epoch, start } => write!(f, "epoch: {epoch} startOffset: {start}"),
-            Entry::Partition { topic, partition, offset } => {
+            DumpEntry::Producer(entry) => write!(f, "{entry}"),
+            DumpEntry::Epoch { epoch, start } => write!(f, "epoch: {epoch} startOffset: {start}"),
+            DumpEntry::Partition { topic, partition, offset } => {
                 write!(f, "topic: {topic} partition: {partition} offset: {offset}")
             }
-            Entry::Line(line) => f.write_str(line),
-            Entry::Damage { position, what } => write!(f, "DAMAGED at position {position}: {what}"),
+            DumpEntry::Line(line) => f.write_str(line),
+            DumpEntry::Damage { position, what } => {
+                write!(f, "DAMAGED at position {position}: {what}")
+            }
         }
     }
 }
@@ -245,13 +250,13 @@ pub struct Dump(DumpSource);
 #[derive(Debug)]
 enum DumpSource {
     Segment(SegmentDump),
-    Loaded(std::vec::IntoIter<Entry>),
+    Loaded(std::vec::IntoIter<DumpEntry>),
 }
 
 impl Iterator for Dump {
-    type Item = Entry;
+    type Item = DumpEntry;
 
-    fn next(&mut self) -> Option<Entry> {
+    fn next(&mut self) -> Option<DumpEntry> {
         match &mut self.0 {
             DumpSource::Segment(segment) => segment.next_entry(),
             DumpSource::Loaded(entries) => entries.next(),
@@ -312,13 +317,13 @@ struct SegmentDump {
 
 impl SegmentDump {
     /// Reads the next batch of the segment and verifies its checksum. Returns `None` at the end of the file. After an unreadable header, returns the damage and then ends.
-    fn next_entry(&mut self) -> Option<Entry> {
+    fn next_entry(&mut self) -> Option<DumpEntry> {
         if self.position >= self.len {
             return None;
         }
 
         let position = self.position;
-        let damage = |what: String| Some(Entry::Damage { position, what });
+        let damage = |what: String| Some(DumpEntry::Damage { position, what });
         let (Ok(start_position), Ok(end_position)) =
             (u32::try_from(self.position), u32::try_from(self.len))
         else {
@@ -356,15 +361,15 @@ impl SegmentDump {
 
         let crc_is_valid =
             records::Batch::parse(&bytes).is_ok_and(|batch| batch.check_crc().is_ok());
-        Some(Entry::Batch(BatchEntry { position, header, crc_is_valid }))
+        Some(DumpEntry::Batch(BatchEntry { position, header, crc_is_valid }))
     }
 }
 
 /// Returns how many of `bytes` belong to complete index entries of `entry_len` bytes. Adds any bytes left over at the end to `entries` as damage.
-fn complete_len(bytes: &[u8], entry_len: usize, entries: &mut Vec<Entry>) -> usize {
+fn complete_len(bytes: &[u8], entry_len: usize, entries: &mut Vec<DumpEntry>) -> usize {
     let complete_bytes = bytes.len() - bytes.len() % entry_len;
     if complete_bytes != bytes.len() {
-        entries.push(Entry::Damage {
+        entries.push(DumpEntry::Damage {
             position: to_position(complete_bytes),
             what: format!("{} bytes are not a whole entry", bytes.len() - complete_bytes),
         });
@@ -377,7 +382,7 @@ fn to_position(index: usize) -> u64 {
 }
 
 /// Lists the entries of an `.index` file, and reports those that do not increase as damage.
-fn dump_offset_index(base_offset: Offset, bytes: &[u8]) -> Vec<Entry> {
+fn dump_offset_index(base_offset: Offset, bytes: &[u8]) -> Vec<DumpEntry> {
     let mut trailing_damage = Vec::new();
     let complete_bytes = complete_len(bytes, OFFSET_ENTRY_LEN, &mut trailing_damage);
     let mut entries = Vec::new();
@@ -386,13 +391,13 @@ fn dump_offset_index(base_offset: Offset, bytes: &[u8]) -> Vec<Entry> {
 
     for (entry_index, entry) in index_entries.into_iter().flatten().enumerate() {
         let increases = previous.is_none_or(|previous| {
-            entry.relative > previous.relative && entry.position > previous.position
+            entry.relative_offset > previous.relative_offset && entry.position > previous.position
         });
-        let offset = base_offset.plus(i64::from(entry.relative));
-        entries.push(Entry::Offset { offset, position: entry.position });
+        let offset = base_offset.plus(i64::from(entry.relative_offset));
+        entries.push(DumpEntry::Offset { offset, position: entry.position });
         if !increases {
             let position = to_position(entry_index * OFFSET_ENTRY_LEN);
-            entries.push(Entry::Damage { position, what: "the entries go back".to_owned() });
+            entries.push(DumpEntry::Damage { position, what: "the entries go back".to_owned() });
         }
         previous = Some(entry);
     }
@@ -402,7 +407,7 @@ fn dump_offset_index(base_offset: Offset, bytes: &[u8]) -> Vec<Entry> {
 }
 
 /// Lists the entries of a `.timeindex` file, and reports those that do not increase as damage.
-fn dump_time_index(base_offset: Offset, bytes: &[u8]) -> Vec<Entry> {
+fn dump_time_index(base_offset: Offset, bytes: &[u8]) -> Vec<DumpEntry> {
     let mut trailing_damage = Vec::new();
     let complete_bytes = complete_len(bytes, TIME_ENTRY_LEN, &mut trailing_damage);
     let mut entries = Vec::new();
@@ -411,13 +416,14 @@ fn dump_time_index(base_offset: Offset, bytes: &[u8]) -> Vec<Entry> {
 
     for (entry_index, entry) in index_entries.into_iter().flatten().enumerate() {
         let increases = previous.is_none_or(|previous| {
-            entry.timestamp > previous.timestamp && entry.relative >= previous.relative
+            entry.timestamp > previous.timestamp
+                && entry.relative_offset >= previous.relative_offset
         });
-        let offset = base_offset.plus(i64::from(entry.relative));
-        entries.push(Entry::Time { timestamp: entry.timestamp, offset });
+        let offset = base_offset.plus(i64::from(entry.relative_offset));
+        entries.push(DumpEntry::Time { timestamp: entry.timestamp, offset });
         if !increases {
             let position = to_position(entry_index * TIME_ENTRY_LEN);
-            entries.push(Entry::Damage { position, what: "the entries go back".to_owned() });
+            entries.push(DumpEntry::Damage { position, what: "the entries go back".to_owned() });
         }
         previous = Some(entry);
     }
@@ -427,39 +433,39 @@ fn dump_time_index(base_offset: Offset, bytes: &[u8]) -> Vec<Entry> {
 }
 
 /// Lists the aborted transactions in a `.txnindex` file, or one entry of damage if it cannot be decoded.
-fn dump_txn_index(bytes: &[u8]) -> Vec<Entry> {
+fn dump_txn_index(bytes: &[u8]) -> Vec<DumpEntry> {
     match TxnIndexFile::decode(bytes) {
         Ok(file) => {
-            file.entries.into_iter().map(|entry| Entry::Aborted(entry.transaction)).collect()
+            file.entries.into_iter().map(|entry| DumpEntry::Aborted(entry.transaction)).collect()
         }
-        Err(what) => vec![Entry::Damage { position: 0, what: what.to_owned() }],
+        Err(what) => vec![DumpEntry::Damage { position: 0, what: what.to_owned() }],
     }
 }
 
 /// Lists the producers in a `.snapshot` file, or one entry of damage if it cannot be decoded.
-fn dump_producer_snapshot(bytes: &[u8]) -> Vec<Entry> {
+fn dump_producer_snapshot(bytes: &[u8]) -> Vec<DumpEntry> {
     // The time only matters for the expiry of producers.
-    match Producers::decode(bytes, 0) {
+    match ProducerStates::decode(bytes, 0) {
         Ok(producers) => {
             let to_entry = |producer: ProducerEntry| {
                 let batches = producers.batches_of(producer.producer_id).collect();
-                Entry::Producer(SnapshotEntry { producer, batches })
+                DumpEntry::Producer(SnapshotEntry { producer, batches })
             };
             producers.entries().into_iter().map(to_entry).collect()
         }
-        Err(error) => vec![Entry::Damage { position: 0, what: error.to_string() }],
+        Err(error) => vec![DumpEntry::Damage { position: 0, what: error.to_string() }],
     }
 }
 
 /// Lists the entries of a leader epoch file, or one entry of damage if it cannot be decoded.
-fn dump_leader_epochs(bytes: &[u8]) -> Vec<Entry> {
-    match Epochs::decode(bytes) {
+fn dump_leader_epochs(bytes: &[u8]) -> Vec<DumpEntry> {
+    match LeaderEpochCache::decode(bytes) {
         Some(epochs) => epochs
             .entries()
             .iter()
-            .map(|(epoch, start)| Entry::Epoch { epoch: *epoch, start: *start })
+            .map(|(epoch, start)| DumpEntry::Epoch { epoch: *epoch, start: *start })
             .collect(),
-        None => vec![Entry::Damage {
+        None => vec![DumpEntry::Damage {
             position: 0,
             what: "not a list of rising epochs and offsets".to_owned(),
         }],
@@ -467,15 +473,19 @@ fn dump_leader_epochs(bytes: &[u8]) -> Vec<Entry> {
 }
 
 /// Lists the lines of a checkpoint file with one offset per partition. Reports an invalid line or a wrong checksum as damage.
-fn dump_offset_checkpoint(bytes: &[u8]) -> Vec<Entry> {
+fn dump_offset_checkpoint(bytes: &[u8]) -> Vec<DumpEntry> {
     match checkpoint::decode(bytes) {
         Ok(mut entries) => {
             let what = "its checksum does not match its content".to_owned();
             let has_wrong_checksum = checkpoint::take_checksum(&mut entries) == Some(false);
             entries
                 .into_iter()
-                .map(|((topic, partition), offset)| Entry::Partition { topic, partition, offset })
-                .chain(has_wrong_checksum.then_some(Entry::Damage { position: 0, what }))
+                .map(|((topic, partition), offset)| DumpEntry::Partition {
+                    topic,
+                    partition,
+                    offset,
+                })
+                .chain(has_wrong_checksum.then_some(DumpEntry::Damage { position: 0, what }))
                 .collect()
         }
         Err(line_number) => {
@@ -485,13 +495,13 @@ fn dump_offset_checkpoint(bytes: &[u8]) -> Vec<Entry> {
                 .map(str::len)
                 .sum::<usize>();
             let what = format!("line {line_number} is not what was written");
-            vec![Entry::Damage { position: to_position(line_start), what }]
+            vec![DumpEntry::Damage { position: to_position(line_start), what }]
         }
     }
 }
 
 /// Lists the entries of a file of the write-ahead journal, each followed by its records, and the damage between them.
-fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpError> {
+fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<DumpEntry>, DumpError> {
     let to_error = |source| DumpError::Io { path: path.to_owned(), source };
     let file = disk.open(path, OpenMode::Read).map_err(to_error)?;
     let items = chain::describe(path, file).map_err(|error| to_error(io::Error::other(error)))?;
@@ -499,47 +509,49 @@ fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpErr
     for (position, item) in items {
         match item {
             chain::JournalItem::Entry(header, records) => {
-                entries.push(Entry::Line(format!("{header} position: {position}")));
-                entries
-                    .extend(records.into_iter().map(|record| Entry::Line(format!("  {record}"))));
+                entries.push(DumpEntry::Line(format!("{header} position: {position}")));
+                entries.extend(
+                    records.into_iter().map(|record| DumpEntry::Line(format!("  {record}"))),
+                );
             }
-            chain::JournalItem::Damage(what) => entries.push(Entry::Damage { position, what }),
+            chain::JournalItem::Damage(what) => entries.push(DumpEntry::Damage { position, what }),
         }
     }
     Ok(entries)
 }
 
 /// Lists the ranges in a partition's `quarantine` file, which names the damaged records that are no longer served. Each is reported as damage.
-fn dump_quarantine(bytes: &[u8]) -> Vec<Entry> {
+fn dump_quarantine(bytes: &[u8]) -> Vec<DumpEntry> {
     let Some(quarantine) = Quarantine::decode(bytes) else {
-        return vec![Entry::Damage { position: 0, what: "not what was written".to_owned() }];
+        return vec![DumpEntry::Damage { position: 0, what: "not what was written".to_owned() }];
     };
     let ranges = quarantine.ranges().iter();
     ranges
-        .map(|range| Entry::Damage { position: range.position.into(), what: range.to_string() })
+        .map(|range| DumpEntry::Damage { position: range.position.into(), what: range.to_string() })
         .collect()
 }
 
 /// Verifies a whole file of the key index, which maps hashes of record keys to offsets, and returns a one-line summary. The hashes in it would tell a person nothing.
-fn dump_key_index(file: &dyn File) -> Vec<Entry> {
-    match RunTable::read(file).and_then(|table| table.entries(file).map(|_| table.head)) {
-        Ok(RunHeader { offsets, entries, .. }) => vec![Entry::Line(format!(
+fn dump_key_index(file: &dyn File) -> Vec<DumpEntry> {
+    match RunTable::read(file).and_then(|table| table.read_all_entries(file).map(|_| table.header))
+    {
+        Ok(RunHeader { offsets, entry_count: entries, .. }) => vec![DumpEntry::Line(format!(
             "{entries} keys of the records from offset {} to before {}",
             offsets.start, offsets.end
         ))],
-        Err(error) => vec![Entry::Damage { position: 0, what: error.to_string() }],
+        Err(error) => vec![DumpEntry::Damage { position: 0, what: error.to_string() }],
     }
 }
 
-fn dump_catalogue(bytes: &[u8]) -> Vec<Entry> {
+fn dump_catalogue(bytes: &[u8]) -> Vec<DumpEntry> {
     match Catalogue::decode(bytes) {
-        Ok(catalogue) => catalogue::describe(&catalogue).map(Entry::Line).collect(),
-        Err(what) => vec![Entry::Damage { position: 0, what: what.to_owned() }],
+        Ok(catalogue) => catalogue::describe(&catalogue).map(DumpEntry::Line).collect(),
+        Err(what) => vec![DumpEntry::Damage { position: 0, what: what.to_owned() }],
     }
 }
 
-fn dump_text(bytes: &[u8]) -> Vec<Entry> {
-    String::from_utf8_lossy(bytes).lines().map(|line| Entry::Line(line.to_owned())).collect()
+fn dump_text(bytes: &[u8]) -> Vec<DumpEntry> {
+    String::from_utf8_lossy(bytes).lines().map(|line| DumpEntry::Line(line.to_owned())).collect()
 }
 
 #[cfg(test)]

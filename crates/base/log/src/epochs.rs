@@ -17,31 +17,30 @@ pub(crate) type StoredEpochs = Arc<[(LeaderEpoch, Offset)]>;
 
 /// The leader epochs of one log, each with its start offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:4341244:Epochs:LeaderEpochCache"]
-pub struct Epochs {
+pub struct LeaderEpochCache {
     entries: Vec<(LeaderEpoch, Offset)>,
 }
 
-impl Epochs {
+impl LeaderEpochCache {
     /// The epochs that start before `end`, for the catalogue.
     pub(crate) fn to_stored(&self, end: Offset) -> StoredEpochs {
         self.entries.iter().copied().take_while(|(_, start)| *start < end).collect()
     }
 
     /// Converts the list in the catalogue. Returns `None` if epochs or offsets do not increase.
-    pub(crate) fn from_stored(entries: &[(LeaderEpoch, Offset)]) -> Option<Epochs> {
-        let mut epochs = Epochs::default();
+    pub(crate) fn from_stored(entries: &[(LeaderEpoch, Offset)]) -> Option<LeaderEpochCache> {
+        let mut epochs = LeaderEpochCache::default();
         entries.iter().all(|&(epoch, start)| epochs.try_push(epoch, start)).then_some(epochs)
     }
 
     /// Removes the epochs that start at or after `end`.
-    pub(crate) fn truncated_from_end(mut self, end: Offset) -> Epochs {
+    pub(crate) fn truncated_from_end(mut self, end: Offset) -> LeaderEpochCache {
         self.truncate_from_end(end);
         self
     }
 
     /// Adds the newer epochs from `later`.
-    pub(crate) fn extended_with(mut self, later: &Epochs) -> Epochs {
+    pub(crate) fn extended_with(mut self, later: &LeaderEpochCache) -> LeaderEpochCache {
         for (epoch, start) in &later.entries {
             self.assign(*epoch, *start);
         }
@@ -99,16 +98,18 @@ impl Epochs {
 
     /// The epoch of the record at `offset`.
     #[must_use]
-    #[deprecated = "RN:pub:9505696:of:epoch_for_offset"]
-    pub fn of(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub fn epoch_for_offset(&self, offset: Offset) -> Option<LeaderEpoch> {
         let count = self.entries.partition_point(|(_, start)| *start <= offset);
         self.get(count.checked_sub(1)?).map(|(epoch, _)| epoch)
     }
 
     /// The greatest epoch that is not above `epoch`, and its end offset, as in OffsetForLeaderEpoch. Followers use this to find the offset where their log diverges from this one. `None` if `epoch` is newer than all known ones.
     #[must_use]
-    #[deprecated = "RN:pub:1130108:end_of:end_offset_for"]
-    pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<(LeaderEpoch, Offset)> {
+    pub fn end_offset_for(
+        &self,
+        epoch: LeaderEpoch,
+        log_end: Offset,
+    ) -> Option<(LeaderEpoch, Offset)> {
         if self.latest()? == epoch {
             return Some((epoch, log_end));
         }
@@ -161,7 +162,7 @@ impl Epochs {
 
     /// Parses Kafka's `leader-epoch-checkpoint` file: the version 0, a count, and a line `epoch offset` for each epoch. Returns `None` if it is malformed or cut off, or if epochs or offsets do not increase.
     #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Epochs> {
+    pub fn decode(bytes: &[u8]) -> Option<LeaderEpochCache> {
         let text = std::str::from_utf8(bytes).ok()?;
         let mut lines = text.lines();
         if lines.next()? != "0" {
@@ -169,7 +170,7 @@ impl Epochs {
         }
 
         let count: usize = lines.next()?.parse().ok()?;
-        let mut epochs = Epochs::default();
+        let mut epochs = LeaderEpochCache::default();
         for line in lines.by_ref().take(count) {
             let (epoch, start) = line.split_once(' ')?;
             let epoch = LeaderEpoch(epoch.parse().ok()?);
@@ -192,35 +193,33 @@ impl Epochs {
 pub(crate) struct SharedEpochCache {
     /// The newest epoch, or -1 if there is none. Changed under the lock of the list.
     latest: AtomicI32,
-    cache: RwLock<Epochs>,
+    cache: RwLock<LeaderEpochCache>,
 }
 
 impl SharedEpochCache {
-    pub fn new(epochs: Epochs) -> SharedEpochCache {
+    pub fn new(epochs: LeaderEpochCache) -> SharedEpochCache {
         SharedEpochCache {
             latest: AtomicI32::new(latest_or_sentinel(&epochs)),
             cache: RwLock::new(epochs),
         }
     }
 
-    pub fn read(&self) -> RwLockReadGuard<'_, Epochs> {
+    pub fn read(&self) -> RwLockReadGuard<'_, LeaderEpochCache> {
         self.cache.read()
     }
 
-    #[deprecated = "RN:pub:8884791:newest:latest"]
-    pub fn newest(&self) -> Option<LeaderEpoch> {
+    pub fn latest(&self) -> Option<LeaderEpoch> {
         let latest = LeaderEpoch(self.latest.load(Ordering::Acquire));
         (latest >= LeaderEpoch::ZERO).then_some(latest)
     }
 
-    /// Like [`Epochs::assign`], but fast if the epoch is already the newest, as in almost all
+    /// Like [`LeaderEpochCache::assign`], but fast if the epoch is already the newest, as in almost all
     /// appends.
     pub fn assign(&self, epoch: LeaderEpoch, start: Offset) -> bool {
-        self.newest() != Some(epoch) && self.change(|epochs| epochs.assign(epoch, start))
+        self.latest() != Some(epoch) && self.update(|epochs| epochs.assign(epoch, start))
     }
 
-    #[deprecated = "RN:pub:1689444:change:update"]
-    pub fn change<T>(&self, change: impl FnOnce(&mut Epochs) -> T) -> T {
+    pub fn update<T>(&self, change: impl FnOnce(&mut LeaderEpochCache) -> T) -> T {
         let mut cache = self.cache.write();
         let result = change(&mut cache);
         self.latest.store(latest_or_sentinel(&cache), Ordering::Release);
@@ -228,7 +227,7 @@ impl SharedEpochCache {
     }
 }
 
-fn latest_or_sentinel(epochs: &Epochs) -> i32 {
+fn latest_or_sentinel(epochs: &LeaderEpochCache) -> i32 {
     epochs.latest().map_or(-1, |epoch| epoch.0)
 }
 

@@ -9,7 +9,7 @@ use records::{BatchError, CodecError, LeaderEpoch, Offset, ProducerEpoch, Produc
 use thiserror::Error;
 use uuid::Uuid;
 
-use crate::damage::Damage;
+use crate::damage::DamagedRange;
 
 /// Fails if an earlier write or sync error has fenced the log directory. It then takes no more writes, because the state of its disk is unknown.
 pub(crate) fn ensure_not_fenced(fatal_error: &OnceLock<LogError>) -> Result<(), LogError> {
@@ -144,8 +144,7 @@ impl LogError {
 
 /// Why a record was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:740592:RecordFault:RejectedRecord"]
-pub struct RecordFault {
+pub struct RejectedRecord {
     /// Index of the record in its batch, from 0.
     pub index: i32,
     /// The reason.
@@ -176,7 +175,7 @@ pub enum AppendError {
         /// What is wrong with the batch.
         message: String,
         /// The records that caused the error, if known.
-        records: Vec<RecordFault>,
+        records: Vec<RejectedRecord>,
     },
     /// Timestamps are out of range, or the producer set the timestamp type of the broker.
     #[error("{message}")]
@@ -184,7 +183,7 @@ pub enum AppendError {
         /// What is wrong with the batch.
         message: String,
         /// The records that caused the error.
-        records: Vec<RecordFault>,
+        records: Vec<RejectedRecord>,
     },
     /// The batch is larger than the topic allows.
     #[error("the batch has {size} bytes, but the topic allows at most {max}")]
@@ -363,7 +362,7 @@ pub enum ReadError {
         /// The partition directory.
         path: PathBuf,
         /// The damaged range.
-        damage: Box<Damage>,
+        damage: Box<DamagedRange>,
     },
     /// The log could not be read.
     #[error(transparent)]
@@ -386,13 +385,12 @@ pub(crate) fn codec_error_message(error: &CodecError) -> String {
 /// Why a compaction ended early. Segments that it has already replaced stay replaced.
 #[derive(Clone, Debug, Error)]
 pub enum CompactionError {
-    /// [`Pace::spent`](crate::IoThrottle::continue_after) returned false.
+    /// [`IoThrottle::continue_after`](crate::IoThrottle::continue_after) returned false.
     #[error("compaction was stopped")]
     Stopped,
     /// Segments were deleted or truncated during the run.
     #[error("segments were deleted or truncated during the compaction")]
-    #[deprecated = "RN:pub:2310562:Changed:SegmentsChanged"]
-    Changed,
+    SegmentsChanged,
     /// The log cannot be read or written.
     #[error(transparent)]
     Storage(#[from] LogError),

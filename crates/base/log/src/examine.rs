@@ -38,22 +38,18 @@ const SEARCH_CANDIDATES_MAX: u32 = 10_000;
 pub(crate) struct SegmentToCheck<'a> {
     pub file: &'a dyn File,
     /// Base offset of the segment.
-    #[deprecated = "RN:pub:4968272:base:base_offset"]
-    pub base: Offset,
+    pub base_offset: Offset,
     /// Size of the segment in bytes.
     pub size: u32,
     /// The offset at which the segment ends.
-    #[deprecated = "RN:pub:6920328:end:end_offset"]
-    pub end: Offset,
+    pub end_offset: Offset,
     /// Whether the segment must end exactly at `end_offset`. Otherwise it may end before.
-    #[deprecated = "RN:pub:2012589:is_exact:is_end_exact"]
-    pub is_exact: bool,
+    pub is_end_exact: bool,
     /// Offsets have no gaps from here on. Below this offset, a gap is followed by a batch that ends
     /// at or before it.
     pub contiguous_from: Offset,
     /// Returns the leader epoch at an offset, if known.
-    #[deprecated = "RN:pub:8693901:epoch_of:epoch_for_offset"]
-    pub epoch_of: &'a dyn Fn(Offset) -> Option<LeaderEpoch>,
+    pub epoch_for_offset: &'a dyn Fn(Offset) -> Option<LeaderEpoch>,
 }
 
 /// A damaged part of a segment.
@@ -61,10 +57,8 @@ pub(crate) struct SegmentToCheck<'a> {
 pub(crate) struct DamagedPart {
     pub position: u32,
     pub end_position: u32,
-    #[deprecated = "RN:pub:8509186:first:start_offset"]
-    pub first: Offset,
-    #[deprecated = "RN:pub:5203152:end:end_offset"]
-    pub end: Offset,
+    pub start_offset: Offset,
+    pub end_offset: Offset,
     pub what: String,
 }
 
@@ -194,8 +188,8 @@ impl SegmentWindow<'_, '_> {
         position: u32,
     ) -> Result<Result<ValidBatch, InvalidBatch>, ExamineError> {
         let size = self.segment.size;
-        let base_offset = self.segment.base;
-        let end_offset = self.segment.end;
+        let base_offset = self.segment.base_offset;
+        let end_offset = self.segment.end_offset;
         let invalid = |what: String, header, end_position| {
             Ok(Err(InvalidBatch { what, header, end_position }))
         };
@@ -255,7 +249,8 @@ impl SegmentWindow<'_, '_> {
         batch: ValidBatch,
         previous_header: Option<BatchHeader>,
     ) -> Result<Result<ValidBatch, InvalidBatch>, ExamineError> {
-        let cached_epoch = |header: &BatchHeader| (self.segment.epoch_of)(header.base_offset);
+        let cached_epoch =
+            |header: &BatchHeader| (self.segment.epoch_for_offset)(header.base_offset);
         let agrees = |header: &BatchHeader| {
             cached_epoch(header).is_none_or(|epoch| epoch == header.leader_epoch)
         };
@@ -267,7 +262,7 @@ impl SegmentWindow<'_, '_> {
         let previous_agrees = previous_header.map(|header| agrees(&header));
         let next_agrees = match self.check_batch_at(batch.end_position)? {
             Ok(next_batch) => {
-                let next_epoch = (self.segment.epoch_of)(next_batch.base_offset);
+                let next_epoch = (self.segment.epoch_for_offset)(next_batch.base_offset);
                 Some(next_epoch.is_none_or(|epoch| epoch == next_batch.header.leader_epoch))
             }
             Err(_) => None,
@@ -306,7 +301,7 @@ impl SegmentWindow<'_, '_> {
         candidates_left: &mut u32,
     ) -> Result<Option<u32>, ExamineError> {
         let size = self.segment.size;
-        let end_offset = self.segment.end;
+        let end_offset = self.segment.end_offset;
         let header_len = u32::try_from(HEADER_LEN).unwrap_or(u32::MAX);
         while *candidates_left > 0 && position.saturating_add(header_len) <= size {
             let bytes = self.bytes_at(position, HEADER_LEN)?;
@@ -366,7 +361,7 @@ impl<'a> DamageTracker<'a> {
     /// Starts to collect damaged ranges at the beginning of `segment`.
     fn new(segment: &'a SegmentToCheck<'a>) -> DamageTracker<'a> {
         let damaged_parts = Vec::new();
-        let end_offset = segment.base;
+        let end_offset = segment.base_offset;
         DamageTracker {
             segment,
             damaged_parts,
@@ -498,8 +493,8 @@ impl<'a> DamageTracker<'a> {
             self.damaged_parts.push(DamagedPart {
                 position: open_damage.position,
                 end_position: batch.position,
-                first: open_damage.start_offset,
-                end: if ends_at_limit {
+                start_offset: open_damage.start_offset,
+                end_offset: if ends_at_limit {
                     batch.base_offset.min(contiguous_from)
                 } else {
                     batch.base_offset
@@ -513,7 +508,7 @@ impl<'a> DamageTracker<'a> {
 
     /// Ends the check of a segment, and returns all damaged parts. Decides about the last batch if its base offset is still unconfirmed, reports offsets that are missing at the end, and extends damage that is still open to the end of the segment.
     fn finish(mut self) -> Vec<DamagedPart> {
-        let SegmentToCheck { size, end: end_offset, is_exact: is_end_exact, .. } = *self.segment;
+        let SegmentToCheck { size, end_offset, is_end_exact, .. } = *self.segment;
         if let Some(last_batch) = self.unconfirmed.take() {
             let is_disputed = self
                 .open_damage
@@ -542,8 +537,8 @@ impl<'a> DamageTracker<'a> {
             self.damaged_parts.push(DamagedPart {
                 position,
                 end_position: size,
-                first: start_offset,
-                end: end_offset,
+                start_offset,
+                end_offset,
                 what,
             });
         }

@@ -92,7 +92,7 @@ pub(crate) fn shrink_while(env: &Env, path: &Path, should_continue: impl Fn() ->
         if file.set_len(len).is_err() {
             return;
         }
-        env::thread::rest(env.clock.monotonic().saturating_sub(started_at));
+        env::thread::pause(env.clock.monotonic().saturating_sub(started_at));
     }
 }
 
@@ -119,13 +119,13 @@ mod tests {
         let path = Path::new("/large");
         write(disk, path, &[7; 120]).unwrap();
 
-        let before = sim.disk.changes();
+        let before = sim.disk.change_count();
         shrink(&env, path);
         assert_eq!(disk.read(path, 1000).unwrap(), [7; 20]);
-        assert_eq!(sim.disk.changes() - before, 2);
+        assert_eq!(sim.disk.change_count() - before, 2);
 
         shrink(&env, path);
-        assert_eq!(sim.disk.changes() - before, 2, "the file is already small");
+        assert_eq!(sim.disk.change_count() - before, 2, "the file is already small");
         shrink(&env, Path::new("/missing"));
     }
 }

@@ -37,7 +37,7 @@ impl Log {
     pub fn append_as_follower(&self, bytes: &[u8]) -> Result<AppendInfo, AppendError> {
         if let Some(free_space) = &self.free_space {
             // The leader has already accepted the records, so they may use a part of the disk's reserve.
-            free_space.admit_own(u64::try_from(bytes.len()).unwrap_or(u64::MAX))?;
+            free_space.admit_internal(u64::try_from(bytes.len()).unwrap_or(u64::MAX))?;
         }
 
         let batches = validate_replicated_batches(bytes)?;
@@ -50,8 +50,8 @@ impl Log {
         if log_start == log_end && batches.first().is_some_and(straddles_log_end) {
             // Move the empty log back to where the batch begins, and raise the log start again afterwards. That would forget the producer state, so it is carried over.
             let first_offset = batches.first().map_or(log_end, |batch| batch.header.base_offset);
-            let producer_state = self.producers_below(first_offset).unwrap_or_default();
-            self.restart_at(first_offset)?;
+            let producer_state = self.encode_producers_below(first_offset).unwrap_or_default();
+            self.truncate_fully_and_start_at(first_offset)?;
             self.inherit_producers(&producer_state)?;
             let info = self.append_replicated_batches(bytes, &batches)?;
             self.advance_log_start(log_start)?;
@@ -74,14 +74,14 @@ impl Log {
         let config = self.config.load();
         let now_ms = self.env.clock.wall_ms();
         let mut info = AppendInfo {
-            first: first.base_offset,
-            last: last.last_offset(),
+            first_offset: first.base_offset,
+            last_offset: last.last_offset(),
             append_time: None,
             log_start: self.log_start(),
-            duplicate: false,
+            is_duplicate: false,
             has_new_producer: false,
             log_end: last.next_offset(),
-            records: batches
+            record_count: batches
                 .iter()
                 .map(|batch| u64::from(batch.header.record_count.unsigned_abs()))
                 .sum(),
@@ -100,8 +100,11 @@ impl Log {
             let (fitting_bytes, later_bytes) = bytes.split_at(size);
             let block = AppendBlock {
                 size: u32::try_from(size).unwrap_or(u32::MAX),
-                parts: std::iter::once(IoSlice::new(fitting_bytes)).collect(),
-                batches: fitting.iter().map(|batch| BatchSummary::of(&batch.header)).collect(),
+                buffers: std::iter::once(IoSlice::new(fitting_bytes)).collect(),
+                batches: fitting
+                    .iter()
+                    .map(|batch| BatchSummary::from_header(&batch.header))
+                    .collect(),
             };
             info.is_journaled = self.write_block(&mut writer, &config, &block)?;
 
@@ -111,11 +114,12 @@ impl Log {
                 let is_control = header.attributes.is_control();
                 let marker = if is_control { parse_end_txn_marker(batch) } else { None };
                 if let Some(change) = writer.producers.apply_batch(header, marker, now_ms) {
-                    self.transactions.note(&writer.active, change);
+                    self.transactions.apply(&writer.active_segment, change);
                 }
             }
 
-            let end_offset = block.batches.last().map_or(info.log_end, |last| last.last.next());
+            let end_offset =
+                block.batches.last().map_or(info.log_end, |last| last.last_offset.next());
             self.log_end.store(end_offset.0, Ordering::Release);
             remaining = later_batches;
             bytes = later_bytes;
@@ -136,7 +140,7 @@ impl Log {
         let newer_local_epoch = || self.latest_epoch().filter(|latest| epoch < *latest);
         if newer_local_epoch().is_some() {
             // This replica may have begun an epoch as the leader without appending a record.
-            self.epochs.change(|epochs| epochs.truncate_from_end(log_end));
+            self.epochs.update(|epochs| epochs.truncate_from_end(log_end));
         }
 
         match newer_local_epoch() {
@@ -153,7 +157,7 @@ impl Log {
         batches: &[Batch<'_>],
     ) -> Result<usize, LogError> {
         let count = self.count_fitting_batches(writer, config, batches);
-        if count > 0 || writer.active.extent().size == 0 {
+        if count > 0 || writer.active_segment.end().size == 0 {
             // A single batch may be larger than a segment should be.
             return Ok(count.max(1));
         }
@@ -168,13 +172,13 @@ impl Log {
         config: &LogConfig,
         batches: &[Batch<'_>],
     ) -> usize {
-        if writer.active.index_is_full(config.segment_index_bytes) {
+        if writer.active_segment.index_is_full(config.segment_index_bytes) {
             return 0;
         }
 
-        let segment_end = writer.active.extent();
+        let segment_end = writer.active_segment.end();
         let mut position = u64::from(segment_end.size);
-        let mut previous_end = segment_end.next;
+        let mut previous_end = segment_end.next_offset;
         let fits = |batch: &&Batch<'_>| {
             let header = &batch.header;
             let is_safe_position =
@@ -183,7 +187,7 @@ impl Log {
             previous_end = header.next_offset();
             is_safe_position
                 && position <= u64::from(segment_bytes_max(config))
-                && header.last_offset() - writer.active.base <= i64::from(i32::MAX)
+                && header.last_offset() - writer.active_segment.base_offset <= i64::from(i32::MAX)
                 && !self.exceeds_segment_ms(writer, config, Some(header.max_timestamp))
         };
         batches.iter().take_while(fits).count()

@@ -1,6 +1,6 @@
 //! Free space on the disk of a log directory, and the reserve that producers may not use.
 //!
-//! Deletions, committed offsets and metadata changes have to write something before they free anything. So records of clients are rejected while less than the reserve is free ([`FreeSpace::admit`]). The broker's own records, such as committed offsets, may use a part of the reserve ([`FreeSpace::admit_own`]), and so may records copied from a leader. The rest is for what frees space: compaction writes a new segment before it removes the old one.
+//! Deletions, committed offsets and metadata changes have to write something before they free anything. So records of clients are rejected while less than the reserve is free ([`FreeSpace::admit_client`]). The broker's own records, such as committed offsets, may use a part of the reserve ([`FreeSpace::admit_internal`]), and so may records copied from a leader. The rest is for what frees space: compaction writes a new segment before it removes the old one.
 //!
 //! The caller measures the free space regularly ([`FreeSpace::measure`]). In between, everything that is
 //! appended is counted, so that a burst cannot use up the reserve. The count is too high rather
@@ -64,7 +64,7 @@ impl FreeSpace {
     pub fn new(env: &Env, path: PathBuf) -> FreeSpace {
         let free_space = FreeSpace {
             env: env.clone(),
-            ballast: Ballast::of(&*env.disk, &path),
+            ballast: Ballast::new(&*env.disk, &path),
             path,
             configured_reserve: AtomicU64::new(DEFAULT_RESERVE),
             bytes_counted: AtomicU64::new(0),
@@ -92,14 +92,12 @@ impl FreeSpace {
     }
 
     /// Counts bytes that are written however little space is free.
-    #[deprecated = "RN:pub:9791316:take:count_written"]
-    pub fn take(&self, bytes: u64) {
+    pub fn count_written(&self, bytes: u64) {
         self.bytes_counted.fetch_add(bytes, Ordering::AcqRel);
     }
 
     /// Counts bytes that a client wants to append. Fails if they would use the reserve, the free space that is kept for the broker itself. The running count is too high rather than too low, so the disk is measured again before a rejection.
-    #[deprecated = "RN:pub:2320029:admit:admit_client"]
-    pub fn admit(&self, bytes: u64) -> Result<(), LogError> {
+    pub fn admit_client(&self, bytes: u64) -> Result<(), LogError> {
         if self.is_full() {
             return Err(self.disk_full_error());
         }
@@ -111,8 +109,7 @@ impl FreeSpace {
     }
 
     /// Whether the disk has space for `bytes` of the broker's own records, which may use a part of the reserve. Measures the free space again before it says no.
-    #[deprecated = "RN:pub:7957236:has_own_room:has_internal_space"]
-    pub fn has_own_room(&self, bytes: u64) -> bool {
+    pub fn has_internal_space(&self, bytes: u64) -> bool {
         let fits = || {
             self.bytes_counted.load(Ordering::Acquire).saturating_add(bytes)
                 <= self.internal_limit.load(Ordering::Acquire)
@@ -125,8 +122,7 @@ impl FreeSpace {
     }
 
     /// Counts bytes that the broker itself wants to append, or that a follower copies. These may use a part of the disk's reserve. Fails if they would use the rest, which is kept for work that frees space, such as compaction.
-    #[deprecated = "RN:pub:5492787:admit_own:admit_internal"]
-    pub fn admit_own(&self, bytes: u64) -> Result<(), LogError> {
+    pub fn admit_internal(&self, bytes: u64) -> Result<(), LogError> {
         let is_within_limit = |total| total <= self.internal_limit.load(Ordering::Acquire);
         let total = self.bytes_counted.fetch_add(bytes, Ordering::AcqRel).saturating_add(bytes);
         if is_within_limit(total) {
@@ -148,44 +144,40 @@ impl FreeSpace {
         self.measure_for(0);
     }
 
-    /// Whether [`FreeSpace::keep_ballast`] has something to do.
+    /// Whether [`FreeSpace::maintain_ballast`] has something to do.
     pub fn is_ballast_due(&self) -> bool {
         self.ballast_action().is_some()
     }
 
     /// Removes the [`ballast`], a placeholder file of a few megabytes, when the disk is full, so that deletions can still be recorded. Creates it when there is space again.
-    #[deprecated = "RN:pub:8435131:keep_ballast:maintain_ballast"]
-    pub fn keep_ballast(&self) {
+    pub fn maintain_ballast(&self) {
         match self.ballast_action() {
-            Some(BallastAction::Release) => self.ballast.give_up(&*self.env.disk),
-            Some(BallastAction::Create { size }) => self.ballast.make(&*self.env.disk, size),
+            Some(BallastAction::Release) => self.ballast.release(&*self.env.disk),
+            Some(BallastAction::Create { size }) => self.ballast.create(&*self.env.disk, size),
             None => {}
         }
     }
 
     /// Removes the ballast if the disk is full.
-    #[deprecated = "RN:pub:25511:give_up_ballast:release_ballast_if_full"]
-    pub fn give_up_ballast(&self) {
+    pub fn release_ballast_if_full(&self) {
         if self.ballast_action() == Some(BallastAction::Release) {
-            self.ballast.give_up(&*self.env.disk);
+            self.ballast.release(&*self.env.disk);
         }
     }
 
     /// Whether the disk has almost no space left.
-    #[deprecated = "RN:pub:791286:is_used_up:is_exhausted"]
-    pub fn is_used_up(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         let space = self.env.disk.space(&self.path);
         space.is_ok_and(ballast::is_exhausted)
     }
 
     fn ballast_action(&self) -> Option<BallastAction> {
         let space = self.env.disk.space(&self.path).ok()?;
-        self.ballast.due(space, self.reserve_on(space.total))
+        self.ballast.next_action(space, self.reserve_for_disk(space.total))
     }
 
     /// Records that a write failed because the disk itself is full, so that producers are rejected until a measurement finds space again. Logs only the first such failure.
-    #[deprecated = "RN:pub:9602918:note_exhausted:record_disk_full"]
-    pub fn note_exhausted(&self, error: &LogError) {
+    pub fn record_disk_full(&self, error: &LogError) {
         let was_full = self.is_full.swap(true, Ordering::AcqRel);
         if !was_full {
             tracing::error!(
@@ -211,7 +203,7 @@ impl FreeSpace {
             }
         };
 
-        let reserve = self.reserve_on(space.total);
+        let reserve = self.reserve_for_disk(space.total);
         // Slightly more than the reserve, so that producers are not rejected and accepted in quick succession.
         let resume_threshold = reserve.saturating_add((reserve / 8).max(space.total / 1024));
         if self.is_full() {
@@ -243,8 +235,7 @@ impl FreeSpace {
     }
 
     /// The reserve on a disk of this size.
-    #[deprecated = "RN:pub:7387448:reserve_on:reserve_for_disk"]
-    pub fn reserve_on(&self, disk_bytes: u64) -> u64 {
+    pub fn reserve_for_disk(&self, disk_bytes: u64) -> u64 {
         match self.configured_reserve.load(Ordering::Acquire) {
             DEFAULT_RESERVE => default_reserve(disk_bytes),
             configured => configured,

@@ -62,14 +62,12 @@ impl Freshness {
     }
 
     /// Whether everything from `position` on is fresh.
-    #[deprecated = "RN:pub:4185689:covers:is_fresh_from"]
-    pub fn covers(&self, position: u64) -> bool {
-        self.start().is_some_and(|start| start <= position)
+    pub fn is_fresh_from(&self, position: u64) -> bool {
+        self.start_position().is_some_and(|start| start <= position)
     }
 
     /// The position from which the segment's bytes are fresh: written so recently that they are still in the page cache and need no verification. `None` if no byte is.
-    #[deprecated = "RN:pub:2519450:start:start_position"]
-    pub fn start(&self) -> Option<u64> {
+    pub fn start_position(&self) -> Option<u64> {
         let generations = self.0.lock();
         let Generations { older, newer, clock } = generations.as_ref()?;
         let now = clock.monotonic();
@@ -82,7 +80,7 @@ impl Freshness {
     /// Records that a read which ends at `end` missed the page cache. The kernel loads whole pages.
     fn record_cache_miss(&self, end: u64) {
         let loaded_end = end.next_multiple_of(PAGE_BYTES as u64);
-        if self.start().is_some_and(|start| start < loaded_end) {
+        if self.start_position().is_some_and(|start| start < loaded_end) {
             self.revoke();
         }
     }

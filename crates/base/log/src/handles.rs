@@ -41,35 +41,30 @@ impl From<Arc<dyn File>> for UnsyncedFile {
 
 impl FileHandleBudget {
     /// Counts one more opened log.
-    #[deprecated = "RN:pub:6773822:count_opening:record_log_opened"]
-    pub fn count_opening(&self) {
+    pub fn record_log_opened(&self) {
         self.open_counter.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The current time on the log directory's clock, for finding the least recently used logs.
-    #[deprecated = "RN:pub:6151160:now:lru_clock"]
-    pub fn now(&self) -> u64 {
+    pub fn lru_clock(&self) -> u64 {
         self.open_counter.load(Ordering::Relaxed)
     }
 
     /// Sets the number of log directories in this process. They share the limit on open files.
-    #[deprecated = "RN:pub:381403:share:set_log_dir_count"]
-    pub fn share(&self, log_dirs: usize) {
+    pub fn set_log_dir_count(&self, log_dirs: usize) {
         self.other_log_dirs.store(log_dirs.saturating_sub(1), Ordering::Relaxed);
     }
 
     /// The maximum number of open logs.
-    #[deprecated = "RN:pub:1858997:open_max:open_logs_max"]
-    pub fn open_max(&self, disk: &dyn Disk) -> usize {
-        disk.handles_max() / (self.other_log_dirs.load(Ordering::Relaxed) + 1)
+    pub fn open_logs_max(&self, disk: &dyn Disk) -> usize {
+        disk.open_files_max() / (self.other_log_dirs.load(Ordering::Relaxed) + 1)
     }
 
     /// Keeps a sealed file open until it is synced. Returns `None` if too many are open.
-    #[deprecated = "RN:pub:6943260:hold:try_keep_open"]
-    pub fn hold(&self, file: Arc<dyn File>, disk: &dyn Disk) -> Option<UnsyncedFile> {
+    pub fn try_keep_open(&self, file: Arc<dyn File>, disk: &dyn Disk) -> Option<UnsyncedFile> {
         let counter = self.sealed_file_counter.clone();
         // Two references are not other files: the field itself and this clone.
-        (Arc::strong_count(&counter) <= 2 + self.open_max(disk) / SEALED_FILES_DIVISOR)
+        (Arc::strong_count(&counter) <= 2 + self.open_logs_max(disk) / SEALED_FILES_DIVISOR)
             .then(|| UnsyncedFile { file, _permit: Some(counter) })
     }
 }

@@ -18,8 +18,7 @@ pub(crate) const TIME_ENTRY_LEN: usize = 12;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OffsetEntry {
     /// Last offset of the batch, relative to the base offset of the segment.
-    #[deprecated = "RN:pub:621384:relative:relative_offset"]
-    pub relative: u32,
+    pub relative_offset: u32,
     /// Where the batch begins.
     pub position: u32,
 }
@@ -30,8 +29,7 @@ pub(crate) struct TimeEntry {
     /// The highest timestamp of the segment so far.
     pub timestamp: Timestamp,
     /// Last offset of the batch with that timestamp, relative to the base offset of the segment.
-    #[deprecated = "RN:pub:1752390:relative:relative_offset"]
-    pub relative: u32,
+    pub relative_offset: u32,
 }
 
 /// Both indexes of a segment.
@@ -47,36 +45,35 @@ impl SegmentIndex {
     /// Adds an offset index entry for a batch. Ignores one that does not come after the last entry, because entries must strictly increase.
     pub fn push_offset(&mut self, relative_offset: u32, position: u32) {
         let last_entry = self.offsets.last();
-        if last_entry.is_none_or(|last| relative_offset > last.relative && position > last.position)
+        if last_entry
+            .is_none_or(|last| relative_offset > last.relative_offset && position > last.position)
         {
-            self.offsets.push(OffsetEntry { relative: relative_offset, position });
+            self.offsets.push(OffsetEntry { relative_offset, position });
         }
     }
 
     /// Adds a time index entry if its timestamp is greater than that of the last entry.
     pub fn push_time(&mut self, timestamp: Timestamp, relative_offset: u32) {
         let last_entry = self.times.last();
-        if last_entry
-            .is_none_or(|last| timestamp > last.timestamp && relative_offset >= last.relative)
-        {
-            self.times.push(TimeEntry { timestamp, relative: relative_offset });
+        if last_entry.is_none_or(|last| {
+            timestamp > last.timestamp && relative_offset >= last.relative_offset
+        }) {
+            self.times.push(TimeEntry { timestamp, relative_offset });
         }
     }
 
     /// The last entry at or before `relative_offset`. A walk that starts there finds the batch with that offset.
     #[must_use]
-    #[deprecated = "RN:pub:2659132:entry_at:floor_entry"]
-    pub fn entry_at(&self, relative_offset: u32) -> Option<OffsetEntry> {
-        let count = self.offsets.partition_point(|entry| entry.relative <= relative_offset);
+    pub fn floor_entry(&self, relative_offset: u32) -> Option<OffsetEntry> {
+        let count = self.offsets.partition_point(|entry| entry.relative_offset <= relative_offset);
         self.last_of_first(count)
     }
 
     /// The last entry whose batch ends before `relative_offset` and begins at or before `position`.
     #[must_use]
-    #[deprecated = "RN:pub:6726335:last_within:last_entry_before"]
-    pub fn last_within(&self, relative_offset: u32, position: u32) -> Option<OffsetEntry> {
+    pub fn last_entry_before(&self, relative_offset: u32, position: u32) -> Option<OffsetEntry> {
         let count = self.offsets.partition_point(|entry| {
-            entry.relative < relative_offset && entry.position <= position
+            entry.relative_offset < relative_offset && entry.position <= position
         });
         self.last_of_first(count)
     }
@@ -87,8 +84,7 @@ impl SegmentIndex {
 
     /// The last entry with a lower timestamp. No batch up to the one that it names reaches `timestamp`.
     #[must_use]
-    #[deprecated = "RN:pub:9534243:time_before:time_entry_before"]
-    pub fn time_before(&self, timestamp: Timestamp) -> Option<TimeEntry> {
+    pub fn time_entry_before(&self, timestamp: Timestamp) -> Option<TimeEntry> {
         let count = self.times.partition_point(|entry| entry.timestamp < timestamp);
         count.checked_sub(1).and_then(|last| self.times.get(last)).copied()
     }
@@ -98,14 +94,14 @@ impl SegmentIndex {
     pub fn encode(&self) -> (Vec<u8>, Vec<u8>) {
         let mut offsets = Vec::with_capacity(self.offsets.len() * OFFSET_ENTRY_LEN);
         for entry in &self.offsets {
-            offsets.extend_from_slice(&entry.relative.to_be_bytes());
+            offsets.extend_from_slice(&entry.relative_offset.to_be_bytes());
             offsets.extend_from_slice(&entry.position.to_be_bytes());
         }
 
         let mut times = Vec::with_capacity(self.times.len() * TIME_ENTRY_LEN);
         for entry in &self.times {
             times.extend_from_slice(&entry.timestamp.0.to_be_bytes());
-            times.extend_from_slice(&entry.relative.to_be_bytes());
+            times.extend_from_slice(&entry.relative_offset.to_be_bytes());
         }
         (offsets, times)
     }
@@ -116,7 +112,7 @@ impl SegmentIndex {
         let mut index = SegmentIndex::default();
         for entry in offset_entries(offsets)? {
             let increases = index.offsets.last().is_none_or(|last| {
-                entry.relative > last.relative && entry.position > last.position
+                entry.relative_offset > last.relative_offset && entry.position > last.position
             });
             if !increases || entry.position >= segment_size {
                 return None;
@@ -126,7 +122,7 @@ impl SegmentIndex {
 
         for entry in time_entries(times)? {
             let increases = index.times.last().is_none_or(|last| {
-                entry.timestamp > last.timestamp && entry.relative >= last.relative
+                entry.timestamp > last.timestamp && entry.relative_offset >= last.relative_offset
             });
             if !increases {
                 return None;
@@ -150,7 +146,7 @@ pub(crate) fn offset_entries(bytes: &[u8]) -> Option<impl Iterator<Item = Offset
     let (entries, rest) = bytes.as_chunks::<OFFSET_ENTRY_LEN>();
     rest.is_empty().then(|| {
         entries.iter().map(|&[a, b, c, d, e, f, g, h]| OffsetEntry {
-            relative: u32::from_be_bytes([a, b, c, d]),
+            relative_offset: u32::from_be_bytes([a, b, c, d]),
             position: u32::from_be_bytes([e, f, g, h]),
         })
     })
@@ -162,7 +158,7 @@ pub(crate) fn time_entries(bytes: &[u8]) -> Option<impl Iterator<Item = TimeEntr
     rest.is_empty().then(|| {
         entries.iter().map(|&[a, b, c, d, e, f, g, h, i, j, k, l]| TimeEntry {
             timestamp: Timestamp(i64::from_be_bytes([a, b, c, d, e, f, g, h])),
-            relative: u32::from_be_bytes([i, j, k, l]),
+            relative_offset: u32::from_be_bytes([i, j, k, l]),
         })
     })
 }

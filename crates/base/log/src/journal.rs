@@ -91,16 +91,15 @@ pub struct JournalConfig {
     pub partition_bytes_max: usize,
     /// After this many bytes of a partition were synced without the journal, the journal records
     /// how far the partition is durable.
-    #[deprecated = "RN:pub:1204486:unmarked_bytes_max:unrecorded_bytes_max"]
-    pub unmarked_bytes_max: u64,
+    pub unrecorded_bytes_max: u64,
 }
 
 impl Default for JournalConfig {
     fn default() -> JournalConfig {
         JournalConfig {
-            file_bytes: env::scheduler::limit(16 << 20, 256 << 10),
+            file_bytes: env::scheduler::limit_or_tiny(16 << 20, 256 << 10),
             partition_bytes_max: PARTITION_BYTES_MAX,
-            unmarked_bytes_max: 16 << 20,
+            unrecorded_bytes_max: 16 << 20,
         }
     }
 }
@@ -121,7 +120,7 @@ struct JournalWriter {
     ring: FileRing,
     /// Sequence number of the next entry.
     next_sequence: u64,
-    /// See [`JournalUsage::written`].
+    /// See [`JournalUsage::bytes_written`].
     bytes_written: u64,
     /// The journal file that `defined_log_ids` is about, identified by the ring's count of begun files.
     definitions_file_generation: u64,
@@ -150,14 +149,11 @@ struct JournalWriter {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JournalUsage {
     /// Bytes that a restart would have to read.
-    #[deprecated = "RN:pub:3759675:held:retained_bytes"]
-    pub held: u64,
+    pub retained_bytes: u64,
     /// Bytes of the records in all entries since the start.
-    #[deprecated = "RN:pub:2584941:written:bytes_written"]
-    pub written: u64,
+    pub bytes_written: u64,
     /// Too little of the journal's files is filled with zeros ahead of the entries, so another step of filling is due.
-    #[deprecated = "RN:pub:3537225:is_short:needs_zero_fill"]
-    pub is_short: bool,
+    pub needs_zero_fill: bool,
 }
 
 /// The journal of a log directory.
@@ -205,34 +201,35 @@ impl Journal {
 
         let started_at = env.clock.monotonic();
         let durable_ends = DurableEndsFile::read(&env.disk, dir, directory_id);
-        let durable_entries = catalogue.journal_start..durable_ends.next_entry();
+        let durable_entries = catalogue.journal_start..durable_ends.next_sequence();
         let entries = EntryChain::read(disk, &journal_dir, directory_id, durable_entries)?;
         let read_at = env.clock.monotonic();
-        entries.keep_torn_end(disk, &journal_dir, directory_id)?;
-        entries.sync(disk)?;
-        durable_ends.resume_at(entries.next);
+        entries.save_torn_tail(disk, &journal_dir, directory_id)?;
+        entries.sync_last_file(disk)?;
+        durable_ends.resume_at(entries.next_sequence);
         let synced_at = env.clock.monotonic();
 
-        if free_space.is_used_up() {
+        if free_space.is_exhausted() {
             // On a full disk, the replay needs the space of entries that are no longer needed.
             entries.shrink_files(disk, &journal_dir)?;
         }
         let mut report = replay::replay(disk, dir, &entries, catalogue)?;
         let replayed_at = env.clock.monotonic();
-        report.took = ReplayTimes {
+        report.times = ReplayTimes {
             read: read_at - started_at,
             sync: synced_at - read_at,
             write: replayed_at - synced_at,
         };
 
         let recorded_ends = durable_ends.partitions().into_iter();
-        let valid_ends = recorded_ends
-            .filter(|durable_end| entries.is_unchanged_since(durable_end.key, durable_end.entry));
+        let valid_ends = recorded_ends.filter(|durable_end| {
+            entries.is_unchanged_since(durable_end.key, durable_end.sequence)
+        });
         report.durable_ends =
-            valid_ends.map(|durable_end| (durable_end.key, durable_end.end)).collect();
+            valid_ends.map(|durable_end| (durable_end.key, durable_end.end_offset)).collect();
 
-        if !report.unsynced {
-            catalogue.journal_start = entries.next;
+        if !report.needs_sync {
+            catalogue.journal_start = entries.next_sequence;
         }
 
         let first_needed = catalogue.journal_start;
@@ -242,9 +239,9 @@ impl Journal {
                 &journal_dir,
                 config.file_bytes,
                 first_needed,
-                &entries.last_entries(),
+                &entries.last_sequence_by_file(),
             )?,
-            next_sequence: entries.next,
+            next_sequence: entries.next_sequence,
             bytes_written: 0,
             definitions_file_generation: 0,
             defined_log_ids: BTreeSet::new(),
@@ -305,7 +302,7 @@ impl Journal {
         let disk = &*self.env.disk;
         // Commits go on, so the newest entries may be read half written. They are about other
         // partitions.
-        let durable_entries = catalogue.journal_start..self.durable_ends.next_entry();
+        let durable_entries = catalogue.journal_start..self.durable_ends.next_sequence();
         let entries =
             EntryChain::read(disk, &self.journal_dir, self.directory_id, durable_entries)?;
         replay::replay_unwritten(disk, dir, &entries, catalogue, unwritten)
@@ -344,7 +341,7 @@ impl Journal {
         partition.bytes_in_group.fetch_add(len, Ordering::Relaxed);
         pending.needs_proof = true;
 
-        let body = pending.body.records();
+        let body = pending.body.body_mut();
         entry::encode_write_header(body, partition.log_id, base_offset, position, len);
         for buffer in buffers {
             body.extend_from_slice(buffer);
@@ -365,7 +362,8 @@ impl Journal {
             self.commit_failed_groups()?;
             let mut pending = self.pending.lock();
             for &(topic_id, partition) in chunk {
-                JournalRecord::Forget { topic_id, partition, below }.put(pending.body.records());
+                JournalRecord::Forget { topic_id, partition, below }
+                    .encode_into(pending.body.body_mut());
             }
             pending.needs_proof = true;
             drop(pending);
@@ -379,7 +377,8 @@ impl Journal {
         let mut pending = self.pending.lock();
         for &(topic_id, partition) in partitions {
             let below = Offset::MAX;
-            JournalRecord::Forget { topic_id, partition, below }.put(pending.body.records());
+            JournalRecord::Forget { topic_id, partition, below }
+                .encode_into(pending.body.body_mut());
         }
         pending.needs_proof = true;
     }
@@ -401,11 +400,12 @@ impl Journal {
             let partition_index = partition.index;
             let below = Offset::MAX;
             JournalRecord::Forget { topic_id, partition: partition_index, below }
-                .put(pending.body.records());
+                .encode_into(pending.body.body_mut());
             // Replay must not apply the forget record without the offsets. With the partition's definition in the same entry, they can be read even if earlier entries are damaged.
-            partition.definition().put(pending.body.records());
+            partition.definition().encode_into(pending.body.body_mut());
         }
-        JournalRecord::Marks { log_id: partition.log_id, offsets }.put(pending.body.records());
+        JournalRecord::Marks { log_id: partition.log_id, offsets }
+            .encode_into(pending.body.body_mut());
     }
 
     /// The most bytes of batches and definitions in one entry.
@@ -426,21 +426,21 @@ impl Journal {
     ) -> Result<(), LogError> {
         // If another thread is already doing this, there is nothing to add.
         let Some(mut state) = self.proofs.state.try_lock() else { return Ok(()) };
-        if state.ended || self.fatal_error.get().is_some() {
+        if state.is_stopped || self.fatal_error.get().is_some() {
             return Ok(());
         }
 
-        let Some(covered_syncs) = self.proofs.due(&mut state) else { return Ok(()) };
-        let partitions = self.proofs.take_unmarked();
+        let Some(covered_syncs) = self.proofs.check_due(&mut state) else { return Ok(()) };
+        let partitions = self.proofs.take_unproven_partitions();
         if let Err(error) = self.commit_proof_entries(&partitions, queue_offsets) {
             // The next call tries these partitions again.
             for partition in &partitions {
-                self.proofs.add_member(partition);
+                self.proofs.add_partition(partition);
             }
             return Err(error);
         }
 
-        self.proofs.is_done(&mut state, covered_syncs);
+        self.proofs.record_proof(&mut state, covered_syncs);
         drop(state);
         self.free_buffers();
         Ok(())
@@ -475,7 +475,7 @@ impl Journal {
 
     /// Stops writing proof entries, because the log directory is about to be synced and closed.
     pub(crate) fn stop_proofs(&self) {
-        self.proofs.state.lock().ended = true;
+        self.proofs.state.lock().is_stopped = true;
     }
 
     /// Passes `result` through. If it is an error, fences the log directory, which then takes no more writes.
@@ -515,18 +515,18 @@ impl Journal {
 
     /// Records that the catalogue needs no entry before the sequence number `start`, so that their files can be reused.
     pub(crate) fn release_before(&self, start: u64) {
-        self.writer.lock().ring.release(start);
-        self.durable_ends.release(start);
+        self.writer.lock().ring.release_before(start);
+        self.durable_ends.release_before(start);
     }
 
     /// Reports how full the write-ahead journal is, and whether its files should be filled with zeros ahead of the next entries. The syncer calls this after each commit to schedule background work.
     pub(crate) fn usage(&self) -> JournalUsage {
         let writer = self.writer.lock();
         JournalUsage {
-            held: writer.ring.held_bytes(),
-            written: writer.bytes_written,
-            is_short: !writer.is_zero_filling
-                && writer.ring.is_short()
+            retained_bytes: writer.ring.retained_bytes(),
+            bytes_written: writer.bytes_written,
+            needs_zero_fill: !writer.is_zero_filling
+                && writer.ring.needs_zero_fill()
                 && !self.free_space.is_full(),
         }
     }
@@ -536,10 +536,11 @@ impl Journal {
 #[cfg(feature = "test-support")]
 pub(crate) fn build_entry(directory_id: Uuid, sequence: u64, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(HEADER_LEN + body.len()).unwrap_or(u32::MAX);
-    let header = entry::EntryHeader { sequence, life: 1, len, behind: 0, directory: directory_id };
+    let header =
+        entry::EntryHeader { sequence, process_nonce: 1, len, in_flight_before: 0, directory_id };
     let mut entry = header.encode(&[body]).to_vec();
     entry.extend(body);
-    entry.resize(usize::try_from(header.footprint()).unwrap_or(0), 0);
+    entry.resize(usize::try_from(header.padded_len()).unwrap_or(0), 0);
     entry
 }
 

@@ -45,7 +45,7 @@ const RUN_ENTRIES_MAX: usize = if cfg!(test) { 60 } else { 2 << 20 };
 
 /// The segment that has `offset`, if it is not before the first.
 fn segment_for_offset(segments: &[Arc<Segment>], offset: Offset) -> Option<&Arc<Segment>> {
-    segments.get(segments.partition_point(|segment| segment.base <= offset).checked_sub(1)?)
+    segments.get(segments.partition_point(|segment| segment.base_offset <= offset).checked_sub(1)?)
 }
 
 /// The parts of `offsets` outside of the ranges in `covered`, which are sorted by their starts.
@@ -76,7 +76,7 @@ impl Log {
     }
 
     fn hash_search_term(&self, term: &[u8]) -> u32 {
-        let (bits, _) = hash(HashSecret::of(self.topic_id.into_bytes()), term);
+        let (bits, _) = hash(HashSecret::from_bytes(self.topic_id.into_bytes()), term);
         u32::try_from(bits >> 32).unwrap_or_default()
     }
 
@@ -90,7 +90,7 @@ impl Log {
     fn open_run(&self, offsets: &Range<Offset>) -> io::Result<(Arc<dyn File>, RunTable)> {
         let file = self.env.disk.open(&self.dir.join(names::keys_file(offsets)), OpenMode::Read)?;
         let table = RunTable::read(&*file)?;
-        if table.head.offsets == *offsets {
+        if table.header.offsets == *offsets {
             Ok((file, table))
         } else {
             Err(file::invalid_data("its name has other offsets"))
@@ -134,14 +134,14 @@ impl Log {
     ) -> Option<IndexRun> {
         let segment = segment_for_offset(segments, offsets.start)?;
         let (_, table) = self.open_run(offsets).ok()?;
-        let run_header = table.head;
-        let segment_end = segment.extent();
+        let run_header = table.header;
+        let segment_end = segment.end();
         let mut last_batch_header = [0; HEADER_LEN];
         let file = segment.file(&*self.env.disk, &self.segment_cache).ok()?;
-        file.read_exact_at(&mut last_batch_header, run_header.last_position.into()).ok()?;
+        file.read_exact_at(&mut last_batch_header, run_header.last_batch_position.into()).ok()?;
 
-        let matches_log = run_header.last_position < segment_end.size
-            && offsets.end <= segment_end.next
+        let matches_log = run_header.last_batch_position < segment_end.size
+            && offsets.end <= segment_end.next_offset
             && self.fingerprint(headers, &last_batch_header) == run_header.fingerprint
             && BatchHeader::parse(&last_batch_header)
                 .is_ok_and(|batch| batch.next_offset() == offsets.end);
@@ -152,8 +152,7 @@ impl Log {
 impl LogDir {
     /// Whether a closed partition has to be opened, to build its index of record keys or, if it should have none (`is_indexed`), to remove it. Looks only at the names of its files, which give the covered offsets. Ignores gaps so small that a scan is as fast.
     #[must_use]
-    #[deprecated = "RN:pub:5244107:are_keys_due:needs_key_indexing"]
-    pub fn are_keys_due(
+    pub fn needs_key_indexing(
         &self,
         topic: &str,
         topic_id: Uuid,
@@ -161,8 +160,9 @@ impl LogDir {
         is_indexed: bool,
     ) -> bool {
         let bytes_min = u64::from(INDEXED_TAIL_BYTES_MIN);
-        let Some(closed_log) =
-            self.resting(topic_id, partition).filter(|closed_log| closed_log.bytes >= bytes_min)
+        let Some(closed_log) = self
+            .closed_log_state(topic_id, partition)
+            .filter(|closed_log| closed_log.size_bytes >= bytes_min)
         else {
             return false;
         };
@@ -183,7 +183,7 @@ impl LogDir {
                 .sum();
         // Estimates the unindexed bytes from the share of unindexed offsets, without a division.
         unindexed_offsets > 0
-            && unindexed_offsets * u128::from(closed_log.bytes)
+            && unindexed_offsets * u128::from(closed_log.size_bytes)
                 >= u128::from(bytes_min) * offset_count(&log_offsets)
     }
 }

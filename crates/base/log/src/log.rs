@@ -53,7 +53,7 @@ use crate::handles::FileHandleBudget;
 use crate::journal::handle::JournalHandle;
 use crate::keys::runs::KeyIndex;
 use crate::names;
-use crate::producers::{ProducerEntry, Producers};
+use crate::producers::{ProducerEntry, ProducerStates};
 use crate::quarantine::Quarantine;
 use crate::segment::{Segment, SegmentCache};
 use crate::transactions::state::TransactionState;
@@ -61,25 +61,20 @@ use crate::transactions::state::TransactionState;
 /// The state that the append lock protects.
 #[derive(Debug)]
 pub(crate) struct LogWriter {
-    #[deprecated = "RN:pub:5301660:active:active_segment"]
-    pub active: Arc<Segment>,
+    pub active_segment: Arc<Segment>,
     pub file: Arc<dyn File>,
-    pub producers: Producers,
+    pub producers: ProducerStates,
     /// Everything that is not durable yet.
     pub unsynced: UnsyncedState,
     /// The active segment has index files and a producer snapshot up to this position.
-    #[deprecated = "RN:pub:4770232:indexed:indexed_position"]
-    pub indexed: u32,
+    pub indexed_position: u32,
     /// The log end when index files and a snapshot were last written for the whole log, or when
     /// writing them was not worth it.
-    #[deprecated = "RN:pub:3776326:settled:indexed_log_end"]
-    pub settled: Option<Offset>,
+    pub indexed_log_end: Option<Offset>,
     /// The offset of a producer snapshot that does not belong to the base offset of any segment.
-    #[deprecated = "RN:pub:5227041:extra_snapshot:extra_snapshot_offset"]
-    pub extra_snapshot: Option<Offset>,
+    pub extra_snapshot_offset: Option<Offset>,
     /// The position up to which blocks of the active file are preallocated.
-    #[deprecated = "RN:pub:9757105:reserved:preallocated_end"]
-    pub reserved: u64,
+    pub preallocated_end: u64,
     /// The timestamp of the first batch in the active segment, and the wall-clock time at which the
     /// segment was created.
     pub first_timestamp: Option<records::Timestamp>,
@@ -89,8 +84,7 @@ pub(crate) struct LogWriter {
 /// Deleted segments whose files are removed after a delay.
 #[derive(Debug)]
 pub(crate) struct DeletedSegments {
-    #[deprecated = "RN:pub:2143789:due:delete_at"]
-    pub due: std::time::Duration,
+    pub delete_at: std::time::Duration,
     pub segments: Vec<(Arc<Segment>, Vec<PathBuf>)>,
 }
 
@@ -131,7 +125,7 @@ pub struct Log {
     pub(crate) free_space: Option<Arc<FreeSpace>>,
     pub(crate) is_closed: AtomicBool,
     pub(crate) is_deleted: AtomicBool,
-    /// When the log was last used, in the log directory's time ([`FileHandleBudget::now`]). 0 if nobody has
+    /// When the log was last used, in the log directory's time ([`FileHandleBudget::lru_clock`]). 0 if nobody has
     /// used it since [`Log::check_and_reset_in_use`] was last called.
     pub(crate) last_used: AtomicU64,
     pub(crate) handle_budget: Arc<FileHandleBudget>,
@@ -152,13 +146,12 @@ pub struct Log {
 
 impl LogWriter {
     /// Makes `active_segment` the one that takes appends: another segment, or the same one with different content. Resets what was known about the previous one.
-    #[deprecated = "RN:pub:6944641:switch_to:switch_segment"]
-    pub fn switch_to(&mut self, active_segment: Arc<Segment>, file: Arc<dyn File>) {
-        self.active = active_segment;
+    pub fn switch_segment(&mut self, active_segment: Arc<Segment>, file: Arc<dyn File>) {
+        self.active_segment = active_segment;
         self.file = file;
-        self.reserved = 0;
-        self.indexed = 0;
-        self.settled = None;
+        self.preallocated_end = 0;
+        self.indexed_position = 0;
+        self.indexed_log_end = None;
         self.first_timestamp = None;
     }
 }
@@ -211,8 +204,7 @@ impl Log {
 
     /// Whether the last append must be synced before it is acknowledged. This is always true with `durability=fsync`. It is true for a relaxed log if one of its limits on unsynced records is reached, so a loss of power never takes `flush.messages` acknowledged records from it.
     #[must_use]
-    #[deprecated = "RN:pub:1043346:acknowledges_synced:requires_sync_before_ack"]
-    pub fn acknowledges_synced(&self) -> bool {
+    pub fn requires_sync_before_ack(&self) -> bool {
         let config = self.config.load();
         let unsynced_records = || u64::try_from(self.log_end() - self.durable_end()).unwrap_or(0);
         match config.durability {
@@ -226,7 +218,7 @@ impl Log {
     /// The size of all segments in bytes, without those that wait for deletion.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.segments.load().iter().map(|segment| u64::from(segment.extent().size)).sum()
+        self.segments.load().iter().map(|segment| u64::from(segment.end().size)).sum()
     }
 
     /// The size in bytes of the segments whose base offsets are in `base_offsets`.
@@ -235,8 +227,8 @@ impl Log {
         let segments = self.segments.load();
         segments
             .iter()
-            .filter(|segment| base_offsets.contains(&segment.base))
-            .map(|segment| u64::from(segment.extent().size))
+            .filter(|segment| base_offsets.contains(&segment.base_offset))
+            .map(|segment| u64::from(segment.end().size))
             .sum()
     }
 
@@ -247,21 +239,20 @@ impl Log {
             .segments
             .load()
             .iter()
-            .map(|segment| segment.base)
+            .map(|segment| segment.base_offset)
             .rfind(|base_offset| *base_offset <= start);
         self.size_of_segments(Offset::ZERO..first_retained.unwrap_or_default())
     }
 
     /// The highest base offset from which the segments have at least `bytes` together. Retention by size would keep those. Zero if the whole log is smaller.
     #[must_use]
-    #[deprecated = "RN:pub:9484598:start_of_last:start_offset_retaining"]
-    pub fn start_of_last(&self, bytes: u64) -> Offset {
+    pub fn start_offset_retaining(&self, bytes: u64) -> Offset {
         let mut size = 0;
         let segments = self.segments.load();
         for segment in segments.iter().rev() {
-            size += u64::from(segment.extent().size);
+            size += u64::from(segment.end().size);
             if size >= bytes {
-                return segment.base;
+                return segment.base_offset;
             }
         }
         Offset::ZERO
@@ -269,15 +260,15 @@ impl Log {
 
     /// The base offset of the active segment.
     #[must_use]
-    #[deprecated = "RN:pub:1871783:active_segment:active_base_offset"]
-    pub fn active_segment(&self) -> Offset {
-        self.segments.load().last().map_or(Offset::ZERO, |segment| segment.base)
+    pub fn active_base_offset(&self) -> Offset {
+        self.segments.load().last().map_or(Offset::ZERO, |segment| segment.base_offset)
     }
 
     /// Whether a segment is still part of the log.
     pub(crate) fn has_segment(&self, segment: &Arc<Segment>) -> bool {
         let segments = self.segments.load();
-        let candidate = segments.get(segments.partition_point(|other| other.base < segment.base));
+        let candidate =
+            segments.get(segments.partition_point(|other| other.base_offset < segment.base_offset));
         candidate.is_some_and(|candidate| Arc::ptr_eq(candidate, segment))
     }
 
@@ -294,8 +285,7 @@ impl Log {
 
     /// The failure that fenced the log, if there was one. Nothing has been written since.
     #[must_use]
-    #[deprecated = "RN:pub:1722827:fenced:fatal_error"]
-    pub fn fenced(&self) -> Option<&LogError> {
+    pub fn fatal_error(&self) -> Option<&LogError> {
         self.fatal_error.get()
     }
 
@@ -349,22 +339,20 @@ impl Log {
     /// The newest leader epoch.
     #[must_use]
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
-        self.epochs.newest()
+        self.epochs.latest()
     }
 
     /// The leader epoch of the record at `offset`.
     #[must_use]
-    #[deprecated = "RN:pub:9124610:epoch_of:epoch_for_offset"]
-    pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.epochs.read().of(offset)
+    pub fn epoch_for_offset(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.epochs.read().epoch_for_offset(offset)
     }
 
     /// The greatest epoch that is not above `epoch`, and its end offset. Returns `None` if `epoch`
     /// is newer than all known epochs, or if there are none.
     #[must_use]
-    #[deprecated = "RN:pub:9612292:end_of_epoch:end_offset_for_epoch"]
-    pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.epochs.read().end_of(epoch, self.log_end())
+    pub fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        self.epochs.read().end_offset_for(epoch, self.log_end())
     }
 
     /// Starts a leader epoch at the log end. The new leader calls this even if it never appends a
@@ -398,11 +386,11 @@ impl Log {
         let epochs = Some(self.epochs.read().to_stored(epochs_valid_end));
         let is_damaged = self.quarantine.load().is_some();
         CatalogueEntry {
-            marks: offsets,
-            rest: clean_close,
-            index: index_checksum,
+            offsets,
+            clean_close,
+            index_checksum,
             epochs,
-            epochs_to: epochs_valid_end,
+            epochs_valid_end,
             is_damaged,
         }
     }
@@ -432,7 +420,7 @@ impl Log {
 
     /// Marks the log as used, so that it is not closed as idle.
     pub fn touch(&self) {
-        let now = self.handle_budget.now();
+        let now = self.handle_budget.lru_clock();
         if self.last_used.load(Ordering::Relaxed) != now {
             self.last_used.store(now, Ordering::Relaxed);
         }
@@ -444,7 +432,7 @@ impl Log {
         self.close_for_deletion();
         // First, so that a replay of the write-ahead journal after a crash does not bring the partition back.
         if let Some(journal_handle) = &self.journal {
-            journal_handle.forget(Offset::MAX)?;
+            journal_handle.forget_segments_below(Offset::MAX)?;
         }
 
         let renamed_dir = rename_for_deletion(&self.env, &self.dir)?;
@@ -469,11 +457,11 @@ impl Log {
     /// remaining reader could open a file of a new topic that has the old name.
     pub(crate) fn update_dir_path(&self, dir: &Path) {
         for segment in self.segments.load().iter() {
-            segment.note_moved_to(dir);
+            segment.update_dir_path(dir);
         }
         let pending_deletions = self.pending_deletions.lock();
         for (segment, _) in pending_deletions.iter().flat_map(|deleted| &deleted.segments) {
-            segment.note_moved_to(dir);
+            segment.update_dir_path(dir);
         }
     }
 
@@ -485,7 +473,7 @@ impl Log {
     pub(crate) fn notify_idle_close(&self) {
         let listener = self.listener.lock().as_ref().and_then(Weak::upgrade);
         if let Some(listener) = listener {
-            listener.rested(self);
+            listener.on_idle_close(self);
         }
     }
 
@@ -533,26 +521,25 @@ impl Log {
 
     /// Whether the disk has space for `bytes` from a coordinator. What a coordinator writes on behalf of a client (`for_client`) may not use the reserve, the last free space that is kept for the broker itself.
     #[must_use]
-    #[deprecated = "RN:pub:4090028:has_room:has_disk_space"]
-    pub fn has_room(&self, bytes: u64, for_client: bool) -> bool {
+    pub fn has_disk_space(&self, bytes: u64, for_client: bool) -> bool {
         self.free_space.as_ref().is_none_or(|free_space| {
-            !(for_client && free_space.is_full()) && free_space.has_own_room(bytes)
+            !(for_client && free_space.is_full()) && free_space.has_internal_space(bytes)
         })
     }
 
     /// Reports that a write failed because the disk was full.
     pub(crate) fn report_disk_full(&self, error: &LogError) {
         if let Some(free_space) = &self.free_space {
-            free_space.note_exhausted(error);
+            free_space.record_disk_full(error);
         }
     }
 
     /// Makes the log start, the recovery point and the durable end durable, by committing them to the write-ahead journal.
     pub(crate) fn persist_checkpoint_offsets(&self) -> Result<(), LogError> {
         match &self.journal {
-            Some(journal_handle) => {
-                self.fence_dir_unless_transient(journal_handle.mark(self.checkpoint_offsets()))
-            }
+            Some(journal_handle) => self.fence_dir_unless_transient(
+                journal_handle.commit_offsets(self.checkpoint_offsets()),
+            ),
             None => Ok(()),
         }
     }
@@ -563,7 +550,7 @@ pub(crate) fn rename_for_deletion(env: &Env, dir: &Path) -> Result<PathBuf, LogE
     let name = dir.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
     let unique = Uuid::from_bytes(env.random.id()).simple();
     let unique = unique.to_string();
-    let renamed_dir = dir.with_file_name(names::moved_dir(&name, &unique, names::DELETED_DIR));
+    let renamed_dir = dir.with_file_name(names::renamed_dir(&name, &unique, names::DELETED_DIR));
     env.disk.rename(dir, &renamed_dir).map_err(|error| LogError::io(dir, "rename", error))?;
     Ok(renamed_dir)
 }
@@ -571,14 +558,11 @@ pub(crate) fn rename_for_deletion(env: &Env, dir: &Path) -> Result<PathBuf, LogE
 /// Is notified of how far a log is durable.
 pub trait DurableListener: Send + Sync {
     /// Everything before `end` is durable.
-    #[deprecated = "RN:pub:8391635:durable:on_durable"]
-    fn durable(&self, end: Offset);
+    fn on_durable(&self, end: Offset);
     /// The log could not be synced and is fenced. Nothing more will become durable.
-    #[deprecated = "RN:pub:4471791:failed:on_sync_failed"]
-    fn failed(&self, error: &LogError);
+    fn on_sync_failed(&self, error: &LogError);
     /// The log was closed because nobody used it for a while. Its offsets are final.
-    #[deprecated = "RN:pub:2552557:rested:on_idle_close"]
-    fn rested(&self, _log: &Log) {}
+    fn on_idle_close(&self, _log: &Log) {}
 }
 
 #[cfg(test)]

@@ -40,8 +40,8 @@ use records::Offset;
 use uuid::Uuid;
 
 use self::deleted::DeletedPartitions;
-use self::identity::Identity;
-use self::watermarks::{WATERMARKS_FILE, Watermarks};
+use self::identity::LogDirIdentity;
+use self::watermarks::{HighWatermarks, WATERMARKS_FILE};
 use crate::catalogue::{Catalogue, CatalogueEntry, CleanClose, TopicIdPartition};
 use crate::config::LogConfig;
 use crate::error::{self, LogError};
@@ -78,7 +78,7 @@ struct LogTable {
 pub struct LogDir {
     env: Env,
     path: PathBuf,
-    identity: Identity,
+    identity: LogDirIdentity,
     was_clean: bool,
     journal: Arc<Journal>,
     fatal_error: Arc<OnceLock<LogError>>,
@@ -92,7 +92,7 @@ pub struct LogDir {
     /// The size of that catalogue.
     catalogue_len: AtomicUsize,
     /// The content of the file with the high watermarks. `watermarks_write_lock` is locked before it, and is held while the file is written.
-    watermarks: Mutex<Watermarks>,
+    watermarks: Mutex<HighWatermarks>,
     watermarks_write_lock: Mutex<()>,
     free_space: Arc<FreeSpace>,
     /// Segments that need to be examined for damage.
@@ -123,7 +123,7 @@ impl LogDir {
 
     /// The identity of the log directory.
     #[must_use]
-    pub fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &LogDirIdentity {
         &self.identity
     }
 
@@ -147,8 +147,7 @@ impl LogDir {
 
     /// The failure that fenced the log directory, if there was one. Nothing has been written since.
     #[must_use]
-    #[deprecated = "RN:pub:7008786:fenced:fatal_error"]
-    pub fn fenced(&self) -> Option<&LogError> {
+    pub fn fatal_error(&self) -> Option<&LogError> {
         self.fatal_error.get()
     }
 
@@ -216,7 +215,7 @@ impl LogDir {
 
     /// Whether more logs are open than the limit on open files allows.
     fn has_too_many_open(&self, logs: &LogTable) -> bool {
-        logs.open.len() > self.handle_budget.open_max(&*self.env.disk)
+        logs.open.len() > self.handle_budget.open_logs_max(&*self.env.disk)
     }
 
     /// Opens a partition's log with its `entry` from the catalogue, the stored state of all partitions. A new partition has none. If the directory belongs to another topic whose log is not open, moves it aside and starts an empty log.
@@ -230,23 +229,23 @@ impl LogDir {
         let (topic_id, partition) = key;
         let dir = self.path.join(names::partition_dir(topic, partition));
         let entry = entry.unwrap_or_default();
-        self.handle_budget.count_opening();
+        self.handle_budget.record_log_opened();
         let open_state = || OpenState {
-            clean: entry.rest.is_some(),
-            rest: entry.rest,
-            marks: entry.marks,
-            index: entry.index,
+            is_clean: entry.clean_close.is_some(),
+            clean_close: entry.clean_close,
+            offsets: entry.offsets,
+            index_checksum: entry.index_checksum,
             epochs: entry.epochs.clone(),
-            epochs_to: entry.epochs_to,
+            epochs_valid_end: entry.epochs_valid_end,
             is_damaged: entry.is_damaged,
             journal: Some(JournalHandle {
                 journal: self.journal.clone(),
-                member: self.journal.register_partition(topic, partition, topic_id),
+                partition: self.journal.register_partition(topic, partition, topic_id),
             }),
-            fence: self.fatal_error.clone(),
-            room: Some(self.free_space.clone()),
-            suspects: Some(self.suspect_segments.clone()),
-            handles: self.handle_budget.clone(),
+            fatal_error: self.fatal_error.clone(),
+            free_space: Some(self.free_space.clone()),
+            suspect_segments: Some(self.suspect_segments.clone()),
+            handle_budget: self.handle_budget.clone(),
         };
 
         let opened = Log::open_with(&self.env, &dir, topic_id, config.clone(), open_state());
@@ -257,7 +256,7 @@ impl LogDir {
             {
                 let stray_dir = self.rename_as_stray(&dir, (other_topic_id, partition))?;
                 tracing::error!(
-                    topic, partition, of = names::id_text(other_topic_id),
+                    topic, partition, of = names::format_id(other_topic_id),
                     moved_to = %stray_dir.display(),
                     "the partition directory belonged to another topic and was moved aside, so the \
                      partition is empty now; if no topic of this name was deleted, its \
@@ -303,8 +302,8 @@ impl LogDir {
     fn rename_as_stray(&self, dir: &Path, key: TopicIdPartition) -> Result<PathBuf, LogError> {
         let disk = &*self.env.disk;
         let name = dir.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
-        let unique = names::id_text(Uuid::from_bytes(self.env.random.id()));
-        let stray_dir = self.path.join(names::moved_dir(&name, &unique, names::STRAY_DIR));
+        let unique = names::format_id(Uuid::from_bytes(self.env.random.id()));
+        let stray_dir = self.path.join(names::renamed_dir(&name, &unique, names::STRAY_DIR));
         // First, so that a replay of the write-ahead journal after a crash does not create the directory again.
         self.journal.forget_segments(&[key], Offset::MAX)?;
         disk.rename(dir, &stray_dir).map_err(|error| LogError::io(dir, "rename", error))?;
@@ -325,13 +324,16 @@ impl LogDir {
 
     /// The first step of a commit, so that tests can have several in flight. Returns `None` if none can begin now.
     #[cfg(feature = "test-support")]
-    pub fn begin_commit(&self) -> Result<Option<crate::journal::group::Commit>, LogError> {
+    pub fn begin_commit(&self) -> Result<Option<crate::journal::group::JournalCommit>, LogError> {
         self.journal.begin_commit()
     }
 
     /// For tests: writes and syncs the journal entry of a commit, and raises the durable ends of all logs as far as that allows.
     #[cfg(feature = "test-support")]
-    pub fn finish_commit(&self, commit: crate::journal::group::Commit) -> Result<(), LogError> {
+    pub fn finish_commit(
+        &self,
+        commit: crate::journal::group::JournalCommit,
+    ) -> Result<(), LogError> {
         self.journal.finish_commit(commit)?;
         for log in self.open_logs().iter() {
             _ = log.advance_durable_end();
@@ -342,24 +344,24 @@ impl LogDir {
     /// Whether the next commit has to wait until a part of the journal is filled with zeros.
     #[cfg(feature = "test-support")]
     #[must_use]
-    #[deprecated = "RN:pub:3516034:waits_for_filling:waits_for_zero_fill"]
-    pub fn waits_for_filling(&self) -> bool {
+    pub fn waits_for_zero_fill(&self) -> bool {
         self.journal.waits_for_zero_fill()
     }
 
     /// The first step of [`LogDir::zero_fill_journal`], so that tests can commit before the
     /// second. Returns `None` if there is nothing to fill at the moment.
     #[cfg(feature = "test-support")]
-    #[deprecated = "RN:pub:7587978:begin_filling:begin_zero_fill"]
-    pub fn begin_filling(&self) -> Result<Option<crate::journal::ring::Gap>, LogError> {
+    pub fn begin_zero_fill(&self) -> Result<Option<crate::journal::ring::ZeroFillRange>, LogError> {
         self.journal.begin_zero_fill()
     }
 
     /// The second step of [`LogDir::zero_fill_journal`], after the disk has written the zeros.
     /// Returns whether the part is filled.
     #[cfg(feature = "test-support")]
-    #[deprecated = "RN:pub:9997844:end_filling:end_zero_fill"]
-    pub fn end_filling(&self, outcome: crate::journal::ring::Filled) -> Result<bool, LogError> {
+    pub fn end_zero_fill(
+        &self,
+        outcome: crate::journal::ring::ZeroFillOutcome,
+    ) -> Result<bool, LogError> {
         self.journal.end_zero_fill(outcome)
     }
 
@@ -407,7 +409,7 @@ impl LogDir {
             catalogue
         };
 
-        catalogue.marks_from = catalogue.marks_from.max(next_sequence);
+        catalogue.offsets_replay_start = catalogue.offsets_replay_start.max(next_sequence);
         if entries == JournalEntries::Release {
             catalogue.journal_start = catalogue.journal_start.max(next_sequence);
         }
@@ -453,8 +455,7 @@ struct UnwrittenPartitions {
 }
 
 impl UnwrittenPartitions {
-    #[deprecated = "RN:pub:615096:of:new"]
-    pub fn of(partitions: BTreeSet<TopicIdPartition>) -> UnwrittenPartitions {
+    pub fn new(partitions: BTreeSet<TopicIdPartition>) -> UnwrittenPartitions {
         UnwrittenPartitions { partitions, free_bytes_at_failure: 0 }
     }
 }
@@ -462,9 +463,8 @@ impl UnwrittenPartitions {
 impl LogDir {
     /// The broker epoch of the last process that saved high watermarks here.
     #[must_use]
-    #[deprecated = "RN:pub:8930678:last_run:last_broker_epoch"]
-    pub fn last_run(&self) -> Option<i64> {
-        self.watermarks.lock().run
+    pub fn last_broker_epoch(&self) -> Option<i64> {
+        self.watermarks.lock().broker_epoch
     }
 
     /// The high watermark that was last saved for a partition.
@@ -476,7 +476,7 @@ impl LogDir {
     /// Applies `update` to the saved high watermarks, and writes the file durably if they differ afterwards. Other callers wait meanwhile, so a value that `update` reads never replaces a newer one.
     pub fn save_high_watermarks(
         &self,
-        update: impl FnOnce(&mut Watermarks),
+        update: impl FnOnce(&mut HighWatermarks),
     ) -> Result<(), LogError> {
         let _guard = self.watermarks_write_lock.lock();
         let mut updated = self.watermarks.lock().clone();

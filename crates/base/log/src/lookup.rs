@@ -20,8 +20,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The offset and timestamp of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2489467:TimedOffset:TimestampAndOffset"]
-pub struct TimedOffset {
+pub struct TimestampAndOffset {
     /// The record's timestamp.
     pub timestamp: Timestamp,
     /// The record's offset.
@@ -34,9 +33,11 @@ impl Log {
     /// Whether `offset` lies in a gap between two batches, such as compaction leaves. Damaged (quarantined) offsets are no gap. May wait for the disk.
     pub fn is_in_gap(&self, offset: Offset) -> Result<bool, LogError> {
         let segments = self.segments.load_full();
-        let segment = segments.iter().find(|segment| segment.extent().next > offset);
-        let is_damaged =
-            self.damages().iter().any(|range| (range.first..range.end).contains(&offset));
+        let segment = segments.iter().find(|segment| segment.end().next_offset > offset);
+        let is_damaged = self
+            .damaged_ranges()
+            .iter()
+            .any(|range| (range.start_offset..range.end_offset).contains(&offset));
         let Some(segment) = segment.filter(|_| !is_damaged) else { return Ok(false) };
 
         let next_header = self.queue_scrub_on_damage(segment.header_at(
@@ -52,11 +53,11 @@ impl Log {
         &self,
         min_timestamp: Timestamp,
         end: Offset,
-    ) -> Result<Option<TimedOffset>, LogError> {
+    ) -> Result<Option<TimestampAndOffset>, LogError> {
         let end = end.min(self.log_end());
         let log_start = self.log_start();
         for segment in self.segments.load().iter() {
-            if segment.base >= end {
+            if segment.base_offset >= end {
                 break;
             }
 
@@ -84,21 +85,21 @@ impl Log {
     }
 
     /// Finds the record before the offset `end` with the highest timestamp, as for ListOffsets. If there are several, returns the first.
-    pub fn max_timestamp(&self, end: Offset) -> Result<Option<TimedOffset>, LogError> {
+    pub fn max_timestamp(&self, end: Offset) -> Result<Option<TimestampAndOffset>, LogError> {
         let end = end.min(self.log_end());
         let log_start = self.log_start();
         let mut best: Option<(MaxTimestamp, Arc<Segment>)> = None;
         for segment in self.segments.load().iter() {
-            if segment.base >= end {
+            if segment.base_offset >= end {
                 break;
             }
 
             let segment_max = segment.max_timestamp(&*self.env.disk, &self.segment_cache)?;
             let max = match segment_max {
-                Some(max) if max.offset < end && segment.base >= log_start => Some(max),
+                Some(max) if max.offset < end && segment.base_offset >= log_start => Some(max),
                 // The record with the highest timestamp is at or after `end`, or may be before the
                 // log start. Use the headers to find the highest one in between.
-                Some(_) if segment.extent().next > log_start => {
+                Some(_) if segment.end().next_offset > log_start => {
                     self.max_timestamp_between(segment, log_start, end)?
                 }
                 Some(_) | None => None,
@@ -120,7 +121,7 @@ impl Log {
             |timestamp| timestamp == max.timestamp,
             // If the segment begins before the log start, the entries of the time index may hold
             // higher timestamps from before the log start.
-            if segment.base >= log_start { max.timestamp } else { Timestamp::NONE },
+            if segment.base_offset >= log_start { max.timestamp } else { Timestamp::NONE },
         )
     }
 
@@ -133,10 +134,11 @@ impl Log {
         end: Offset,
     ) -> Result<Option<MaxTimestamp>, LogError> {
         let file = segment.file(&*self.env.disk, &self.segment_cache)?;
-        let mut walk = segment.headers(&*file, 0, segment.extent().size);
+        let mut walk = segment.headers(&*file, 0, segment.end().size);
         let mut best: Option<MaxTimestamp> = None;
-        while let Some((_, header)) =
-            walk.next().map_err(|error| error.in_file(&segment.path(), segment.base))?
+        while let Some((_, header)) = walk
+            .next()
+            .map_err(|error| error.into_log_error(&segment.path(), segment.base_offset))?
         {
             if header.last_offset() >= end {
                 break;
@@ -174,13 +176,15 @@ impl Log {
         batch_may_match: impl Fn(&BatchHeader) -> bool,
         is_match: impl Fn(Timestamp) -> bool,
         min_timestamp: Timestamp,
-    ) -> Result<Option<TimedOffset>, LogError> {
+    ) -> Result<Option<TimestampAndOffset>, LogError> {
         let start = segment
-            .offset_of_time(&*self.env.disk, &self.segment_cache, min_timestamp)?
+            .search_start_for_timestamp(&*self.env.disk, &self.segment_cache, min_timestamp)?
             .max(log_start);
         let record = self.find_in_range(segment, start..end, batch_may_match, is_match)?;
-        Ok(record
-            .map(|record| TimedOffset { timestamp: record.timestamp.max(min_timestamp), ..record }))
+        Ok(record.map(|record| TimestampAndOffset {
+            timestamp: record.timestamp.max(min_timestamp),
+            ..record
+        }))
     }
 
     /// Finds the first record whose timestamp passes `matches_timestamp`, from `offsets.start` on, in the segment's batches that begin before `offsets.end` and pass `batch_may_match`. Reads in growing steps. A damaged (quarantined) range counts as a match without a timestamp, so that no consumer skips it unnoticed.
@@ -190,9 +194,9 @@ impl Log {
         offsets: Range<Offset>,
         batch_may_match: impl Fn(&BatchHeader) -> bool,
         mut matches_timestamp: impl FnMut(Timestamp) -> bool,
-    ) -> Result<Option<TimedOffset>, LogError> {
-        let segment_end = segment.extent().next;
-        let mut from = offsets.start.max(segment.base);
+    ) -> Result<Option<TimestampAndOffset>, LogError> {
+        let segment_end = segment.end().next_offset;
+        let mut from = offsets.start.max(segment.base_offset);
         let mut bytes_max = FIRST_READ_BYTES;
         while from < offsets.end.min(segment_end) {
             let min_one_batch = true;
@@ -205,8 +209,8 @@ impl Log {
                 }
                 Ok(_) | Err(ReadError::OutOfRange { .. }) => break,
                 Err(ReadError::Quarantined { from: offset, .. }) => {
-                    let leader_epoch = self.epoch_of(offset);
-                    return Ok(Some(TimedOffset {
+                    let leader_epoch = self.epoch_for_offset(offset);
+                    return Ok(Some(TimestampAndOffset {
                         timestamp: Timestamp::NONE,
                         offset,
                         leader_epoch,
@@ -228,7 +232,7 @@ impl Log {
                     return Ok(Some(record));
                 }
             }
-            from = slice.next;
+            from = slice.next_offset;
             bytes_max = READ_BYTES_MAX.min(2 * bytes_max);
         }
         Ok(None)
@@ -240,7 +244,7 @@ impl Log {
         segment: &Segment,
         batch: &Batch<'_>,
         mut is_match: impl FnMut(Offset, Timestamp) -> bool,
-    ) -> Result<Option<TimedOffset>, LogError> {
+    ) -> Result<Option<TimestampAndOffset>, LogError> {
         let header = &batch.header;
         let damage_error = |what: String| LogError::Damaged {
             path: segment.path(),
@@ -250,7 +254,7 @@ impl Log {
         };
 
         let decompressed_bytes_max = self.config.load().decompressed_bytes_max;
-        let section = UncompressedRecords::of(batch, decompressed_bytes_max)
+        let section = UncompressedRecords::from_batch(batch, decompressed_bytes_max)
             .map_err(|error| damage_error(codec_error_message(&error)))?;
         for record in batch.records(&section) {
             let record = record.map_err(|error| damage_error(error.to_string()))?;
@@ -258,7 +262,7 @@ impl Log {
             let timestamp = record.timestamp(header);
             if is_match(offset, timestamp) {
                 let leader_epoch = known_epoch(header.leader_epoch);
-                return Ok(Some(TimedOffset { timestamp, offset, leader_epoch }));
+                return Ok(Some(TimestampAndOffset { timestamp, offset, leader_epoch }));
             }
         }
         Ok(None)

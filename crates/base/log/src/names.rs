@@ -107,8 +107,7 @@ const NAME_MAX: usize = 255;
 /// The new name of a directory that is moved out of the way. Shortens a long name so that the
 /// result is still a valid file name.
 #[must_use]
-#[deprecated = "RN:pub:8800863:moved_dir:renamed_dir"]
-pub fn moved_dir(name: &str, unique: &str, suffix: &str) -> String {
+pub fn renamed_dir(name: &str, unique: &str, suffix: &str) -> String {
     let suffix = format!(".{unique}{suffix}");
     let name: String = name.chars().take(NAME_MAX.saturating_sub(suffix.len())).collect();
     format!("{name}{suffix}")
@@ -119,8 +118,7 @@ const BASE64_ALPHABET: &[u8; 64] =
 
 /// Formats an id like Kafka: 22 characters of URL-safe base64 without padding.
 #[must_use]
-#[deprecated = "RN:pub:3204059:id_text:format_id"]
-pub fn id_text(id: Uuid) -> String {
+pub fn format_id(id: Uuid) -> String {
     let bits = id.as_u128();
     let mut text = String::with_capacity(22);
     // 21 characters hold 6 bits each. The last character holds the remaining 2 bits as its highest

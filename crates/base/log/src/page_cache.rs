@@ -100,7 +100,7 @@ mod tests {
         let file = file(&disk);
         assert!(is_cached(&*file, 0, LEN));
 
-        disk.forget_pages();
+        disk.drop_page_cache();
         assert!(!is_cached(&*file, 100, 1));
         file.read_exact_at(&mut vec![0; LEN], 0).unwrap();
         assert!(is_cached(&*file, 0, LEN));
@@ -110,7 +110,7 @@ mod tests {
     fn only_the_read_reports_that_a_file_is_too_short() {
         let disk = SimDisk::new();
         let file = file(&disk);
-        disk.forget_pages();
+        disk.drop_page_cache();
         assert!(is_cached(&*file, 2 * LEN as u64, LEN));
         let error = read_uncached(&*file, 2 * LEN as u64, LEN).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);

@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::names;
 
 pub(crate) fn format_partition_metadata(topic_id: Uuid) -> String {
-    format!("version: 0\ntopic_id: {}", names::id_text(topic_id))
+    format!("version: 0\ntopic_id: {}", names::format_id(topic_id))
 }
 
 /// Parses the topic id in a `partition.metadata` file.

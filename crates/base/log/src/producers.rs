@@ -20,16 +20,15 @@ use records::{
     sequence,
 };
 
-use self::verification::Verification;
+use self::verification::VerificationGuard;
 use crate::error::AppendError;
-use crate::validate::Origin;
+use crate::validate::AppendOrigin;
 
 /// Number of batches remembered per producer. A producer may have this many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
 
 /// Batches with an idempotency key that a partition recognizes. Each takes the memory of one producer.
-#[deprecated = "RN:pub:9198520:KEYS_REMEMBERED:IDEMPOTENCY_KEYS_MAX"]
-pub const KEYS_REMEMBERED: usize = 20_000;
+pub const IDEMPOTENCY_KEYS_MAX: usize = 20_000;
 
 /// A remembered batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +91,7 @@ struct ProducerState {
     last_seen_ms: i64,
     coordinator_epoch: Option<i32>,
     txn_start: Option<Offset>,
-    /// When its last end marker was written, in the time of [`Verification`]. 0 if there was none.
+    /// When its last end marker was written, in the time of [`VerificationGuard`]. 0 if there was none.
     last_marker_tick: u64,
 }
 
@@ -109,18 +108,17 @@ pub(crate) enum SequenceCheck {
 
 /// The state of all producers of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:6854167:Producers:ProducerStates"]
-pub struct Producers {
+pub struct ProducerStates {
     /// The producer ids that stand for idempotency keys, the oldest first.
     idempotency_key_ids: VecDeque<ProducerId>,
     by_id: BTreeMap<ProducerId, ProducerState>,
-    /// When the table was last rebuilt, in the time of [`Verification`]. Earlier verifications are invalid.
+    /// When the table was last rebuilt, in the time of [`VerificationGuard`]. Earlier verifications are invalid.
     rebuilt_tick: u64,
     /// The highest [`LeaderEpoch::era`] so far.
     era: i16,
 }
 
-impl Producers {
+impl ProducerStates {
     /// Forgets the producers of earlier *eras* if `epoch` begins a new one. The era is the upper bits of a leader epoch, and rises when a mirror of another cluster is promoted. This cluster may then give out the same producer ids. Keeps the broker's own reserved ids, which are random, and producers with an open transaction.
     #[inline]
     pub(crate) fn enter_era(&mut self, epoch: LeaderEpoch) {
@@ -139,7 +137,7 @@ impl Producers {
     pub(crate) fn check_batch(
         &self,
         header: &BatchHeader,
-        origin: Origin,
+        origin: AppendOrigin,
     ) -> Result<SequenceCheck, AppendError> {
         let Some(producer_id) = header.producer_id else { return Ok(SequenceCheck::New) };
         let epoch = header.producer_epoch;
@@ -157,8 +155,8 @@ impl Producers {
             // The producer is unknown, for instance because its records were deleted. Accept any
             // sequence number, unless it must be 0: then an earlier batch is still on its way.
             self.check_transaction(None, header, origin)?;
-            let must_start_at_zero =
-                origin.is_client() && origin.verification().is_some_and(Verification::begins_epoch);
+            let must_start_at_zero = origin.is_client()
+                && origin.verification().is_some_and(VerificationGuard::begins_epoch);
             return if must_start_at_zero && first_sequence != 0 {
                 out_of_order(0)
             } else {
@@ -204,7 +202,7 @@ impl Producers {
     ) -> Option<TransactionChange> {
         let producer_id = header.producer_id?;
         self.enter_era(header.leader_epoch);
-        if producer_id.is_of_key() && !self.by_id.contains_key(&producer_id) {
+        if producer_id.is_idempotency_key() && !self.by_id.contains_key(&producer_id) {
             self.track_idempotency_key(producer_id);
         }
 
@@ -256,7 +254,7 @@ impl Producers {
     /// Remembers the producer id that stands for a new idempotency key, with which the broker deduplicates one batch. At the limit, first forgets the oldest key's producer, unless it has an open transaction.
     #[cold]
     fn track_idempotency_key(&mut self, id: ProducerId) {
-        if self.idempotency_key_ids.len() >= KEYS_REMEMBERED {
+        if self.idempotency_key_ids.len() >= IDEMPOTENCY_KEYS_MAX {
             let oldest = self.idempotency_key_ids.pop_front();
             if let Some(oldest) = oldest
                 && self.by_id.get(&oldest).is_some_and(|producer| producer.txn_start.is_none())
@@ -423,7 +421,7 @@ impl Producers {
     }
 
     /// Parses a producer snapshot file in Kafka's format, with Walser's additions. For their expiry, all producers count as last seen at `now_ms`.
-    pub fn decode(file: &[u8], now_ms: i64) -> Result<Producers, SnapshotError> {
+    pub fn decode(file: &[u8], now_ms: i64) -> Result<ProducerStates, SnapshotError> {
         let mut input = file;
         let version = i16::from_be_bytes(take_bytes(&mut input)?);
         if version != SNAPSHOT_VERSION {
@@ -474,12 +472,12 @@ impl Producers {
         let era = by_id.remove(&ERA_ENTRY_ID).map_or(0, |era_entry| era_entry.epoch.0.max(0));
         // The ids that stand for idempotency keys are evicted oldest first, so their order is restored from their offsets.
         let mut idempotency_key_ids: Vec<_> =
-            by_id.keys().copied().filter(|id| id.is_of_key()).collect();
+            by_id.keys().copied().filter(|id| id.is_idempotency_key()).collect();
         idempotency_key_ids.sort_by_cached_key(|id| {
             by_id.get(id).and_then(|producer| Some(producer.batches.front()?.last_offset))
         });
 
-        let mut producers = Producers {
+        let mut producers = ProducerStates {
             idempotency_key_ids: idempotency_key_ids.into(),
             by_id,
             rebuilt_tick: 0,
@@ -584,11 +582,9 @@ pub(crate) enum TransactionChange {
 pub(crate) struct CompletedTransaction {
     pub producer_id: ProducerId,
     /// Its first record.
-    #[deprecated = "RN:pub:9474088:first:first_offset"]
-    pub first: Offset,
+    pub first_offset: Offset,
     /// Its marker.
-    #[deprecated = "RN:pub:8307062:last:marker_offset"]
-    pub last: Offset,
+    pub marker_offset: Offset,
     pub is_aborted: bool,
 }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use env::Env;
 use records::{Offset, crc};
 
-use crate::damage::{Damage, DamagedRegion};
+use crate::damage::{DamagedRange, DamagedRegion};
 use crate::error::LogError;
 use crate::examine::DamagedPart;
 use crate::files;
@@ -25,22 +25,21 @@ use crate::names;
 /// Largest file that is read, in bytes. That is enough for 100,000 ranges.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-impl Damage {
+impl DamagedRange {
     /// The damaged range for a `part` that a check of the given segment has found.
     pub(crate) fn from_part(
         part: DamagedPart,
         segment_base_offset: Offset,
         detected_at_ms: i64,
-    ) -> Damage {
-        let DamagedPart { position, end_position, first: start_offset, end: end_offset, what } =
-            part;
-        Damage {
-            segment: segment_base_offset,
+    ) -> DamagedRange {
+        let DamagedPart { position, end_position, start_offset, end_offset, what } = part;
+        DamagedRange {
+            segment_base_offset,
             position,
             end_position,
-            first: start_offset,
-            end: end_offset,
-            found_ms: detected_at_ms,
+            start_offset,
+            end_offset,
+            detected_at_ms,
             what,
         }
     }
@@ -49,11 +48,11 @@ impl Damage {
 /// The damaged ranges of a log in offset order. A log without damage has no such list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Quarantine {
-    ranges: Vec<Damage>,
+    ranges: Vec<DamagedRange>,
 }
 
 impl Quarantine {
-    pub fn ranges(&self) -> &[Damage] {
+    pub fn ranges(&self) -> &[DamagedRange] {
         &self.ranges
     }
 
@@ -62,39 +61,37 @@ impl Quarantine {
     }
 
     /// The range that contains `offset`.
-    #[deprecated = "RN:pub:8385173:of:range_at"]
-    pub fn of(&self, offset: Offset) -> Option<&Damage> {
-        self.ranges.iter().find(|range| range.first <= offset && offset < range.end)
+    pub fn range_at(&self, offset: Offset) -> Option<&DamagedRange> {
+        self.ranges.iter().find(|range| range.start_offset <= offset && offset < range.end_offset)
     }
 
     /// The start of the next damaged range after `offset`. Reading can continue up to there.
-    #[deprecated = "RN:pub:7180055:next_after:next_range_start"]
-    pub fn next_after(&self, offset: Offset) -> Option<Offset> {
-        let starts = self.ranges.iter().map(|range| range.first);
+    pub fn next_range_start(&self, offset: Offset) -> Option<Offset> {
+        let starts = self.ranges.iter().map(|range| range.start_offset);
         starts.filter(|start| *start > offset).min()
     }
 
     /// The damaged or missing parts of the file of the segment with this base offset, which reads skip. `None` if it has none.
-    #[deprecated = "RN:pub:9887293:holes:damaged_regions"]
-    pub fn holes(&self, base_offset: Offset) -> Option<Vec<DamagedRegion>> {
-        let segment_ranges = self.ranges.iter().filter(|range| range.segment == base_offset);
-        let to_region = |range: &Damage| DamagedRegion {
+    pub fn damaged_regions(&self, base_offset: Offset) -> Option<Vec<DamagedRegion>> {
+        let segment_ranges =
+            self.ranges.iter().filter(|range| range.segment_base_offset == base_offset);
+        let to_region = |range: &DamagedRange| DamagedRegion {
             position: range.position,
             end_position: range.end_position,
-            end: range.end,
+            end_offset: range.end_offset,
         };
         let regions: Vec<DamagedRegion> = segment_ranges.map(to_region).collect();
         (!regions.is_empty()).then_some(regions)
     }
 
     /// Adds a damaged range, merged with the ranges of its segment that it overlaps, and returns the result. Returns `None` if an existing range already covers it.
-    pub fn add(&mut self, new_range: &Damage) -> Option<&Damage> {
-        let covers = |existing: &Damage| {
-            existing.segment == new_range.segment
+    pub fn add(&mut self, new_range: &DamagedRange) -> Option<&DamagedRange> {
+        let covers = |existing: &DamagedRange| {
+            existing.segment_base_offset == new_range.segment_base_offset
                 && existing.position <= new_range.position
                 && existing.end_position >= new_range.end_position
-                && existing.first <= new_range.first
-                && existing.end >= new_range.end
+                && existing.start_offset <= new_range.start_offset
+                && existing.end_offset >= new_range.end_offset
         };
         if self.ranges.iter().any(covers) {
             return None;
@@ -103,19 +100,20 @@ impl Quarantine {
         let mut merged = new_range.clone();
         self.ranges.retain(|existing| {
             // A range of missing records has no bytes. It counts as one byte long, so that it can overlap.
-            let is_disjoint = existing.segment != merged.segment
+            let is_disjoint = existing.segment_base_offset != merged.segment_base_offset
                 || existing.position >= merged.end_position.max(merged.position + 1)
                 || existing.end_position.max(existing.position + 1) <= merged.position;
             if !is_disjoint {
                 merged.position = merged.position.min(existing.position);
                 merged.end_position = merged.end_position.max(existing.end_position);
-                merged.first = merged.first.min(existing.first);
-                merged.end = merged.end.max(existing.end);
+                merged.start_offset = merged.start_offset.min(existing.start_offset);
+                merged.end_offset = merged.end_offset.max(existing.end_offset);
             }
             is_disjoint
         });
 
-        let sort_key = |range: &Damage| (range.first, range.segment, range.position);
+        let sort_key =
+            |range: &DamagedRange| (range.start_offset, range.segment_base_offset, range.position);
         let insert_index =
             self.ranges.partition_point(|existing| sort_key(existing) < sort_key(&merged));
         self.ranges.insert(insert_index, merged);
@@ -123,7 +121,7 @@ impl Quarantine {
     }
 
     /// Removes the ranges that do not satisfy `should_retain`. Returns whether there were any.
-    pub fn retain(&mut self, should_retain: impl Fn(&Damage) -> bool) -> bool {
+    pub fn retain(&mut self, should_retain: impl Fn(&DamagedRange) -> bool) -> bool {
         let len_before = self.ranges.len();
         self.ranges.retain(should_retain);
         self.ranges.len() != len_before
@@ -133,13 +131,13 @@ impl Quarantine {
     pub fn encode(&self) -> String {
         let mut text = format!("0\n{}\n", self.ranges.len());
         for range in &self.ranges {
-            let Damage {
-                segment: segment_base_offset,
+            let DamagedRange {
+                segment_base_offset,
                 position,
                 end_position,
-                first: start_offset,
-                end: end_offset,
-                found_ms: detected_at_ms,
+                start_offset,
+                end_offset,
+                detected_at_ms,
                 what,
             } = range;
             let what = what.replace(['\n', '\r'], " ");
@@ -171,7 +169,7 @@ impl Quarantine {
         }
 
         let count: usize = lines.next()?.parse().ok()?;
-        let ranges = lines.map(parse_line).collect::<Option<Vec<Damage>>>()?;
+        let ranges = lines.map(parse_line).collect::<Option<Vec<DamagedRange>>>()?;
         (ranges.len() == count).then_some(Quarantine { ranges })
     }
 
@@ -199,18 +197,19 @@ impl Quarantine {
 }
 
 /// Parses one line of the quarantine file into a damaged range. `None` if it is malformed.
-fn parse_line(line: &str) -> Option<Damage> {
+fn parse_line(line: &str) -> Option<DamagedRange> {
     let mut words = line.splitn(7, ' ');
-    let range = Damage {
-        segment: Offset(words.next()?.parse().ok()?),
+    let range = DamagedRange {
+        segment_base_offset: Offset(words.next()?.parse().ok()?),
         position: words.next()?.parse().ok()?,
         end_position: words.next()?.parse().ok()?,
-        first: Offset(words.next()?.parse().ok()?),
-        end: Offset(words.next()?.parse().ok()?),
-        found_ms: words.next()?.parse().ok()?,
+        start_offset: Offset(words.next()?.parse().ok()?),
+        end_offset: Offset(words.next()?.parse().ok()?),
+        detected_at_ms: words.next()?.parse().ok()?,
         what: words.next()?.to_owned(),
     };
-    (range.position <= range.end_position && range.first <= range.end).then_some(range)
+    (range.position <= range.end_position && range.start_offset <= range.end_offset)
+        .then_some(range)
 }
 
 #[cfg(test)]

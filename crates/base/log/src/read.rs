@@ -4,7 +4,7 @@
 //! batches ([`crate::fresh`]) may be returned as a region of their file. All others are loaded and
 //! verified ([`crate::validate_replicated_batches`]). A read ends before damage, and fails only if it begins with it.
 //!
-//! A [`Slice`] holds whole batches. It starts with the batch that contains the requested offset, so its first record may be an earlier one, and it ends before the requested end. Reads never take the append lock. A caller that must not wait for the disk can restrict a read to what is in memory, and learns if that is not enough.
+//! A [`LogSlice`] holds whole batches. It starts with the batch that contains the requested offset, so its first record may be an earlier one, and it ends before the requested end. Reads never take the append lock. A caller that must not wait for the disk can restrict a read to what is in memory, and learns if that is not enough.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::index::{SegmentIndex, to_relative_offset};
 use crate::log::Log;
 use crate::region::{BatchBoundary, FreshBatches, Region};
 use crate::segment::{Segment, SegmentEnd};
-use crate::slice::{Slice, Wait};
+use crate::slice::{DiskWait, LogSlice};
 use crate::walk::check_offset_order;
 
 /// One read loads at most this much into memory, or one larger batch.
@@ -32,7 +32,7 @@ struct ReadLimits {
     end_offset: Offset,
     bytes_max: usize,
     min_one_batch: bool,
-    wait: Wait,
+    wait: DiskWait,
     /// Recently written batches stay in their file, for `sendfile`.
     allows_zero_copy: bool,
     /// What the read has found in earlier segments, in bytes.
@@ -49,8 +49,8 @@ impl Log {
         end: Offset,
         bytes_max: usize,
         min_one_batch: bool,
-    ) -> Result<Slice, ReadError> {
-        let wait = Wait::ForDisk;
+    ) -> Result<LogSlice, ReadError> {
+        let wait = DiskWait::Allowed;
         let limits = ReadLimits {
             end_offset: end,
             bytes_max,
@@ -67,8 +67,8 @@ impl Log {
         &self,
         offsets: Range<Offset>,
         size: (usize, bool),
-        wait: Wait,
-    ) -> Result<Option<Slice>, ReadError> {
+        wait: DiskWait,
+    ) -> Result<Option<LogSlice>, ReadError> {
         let (bytes_max, min_one_batch) = size;
         let end_offset = offsets.end;
         let limits = ReadLimits {
@@ -87,7 +87,7 @@ impl Log {
     }
 
     /// Checks that the offset `from` is in the log and not in a damaged (quarantined) range, then reads within `limits`, at most up to the next such range. Tries again if the read failed while the segments were replaced.
-    fn read_with_limits(&self, from: Offset, limits: ReadLimits) -> Result<Slice, ReadError> {
+    fn read_with_limits(&self, from: Offset, limits: ReadLimits) -> Result<LogSlice, ReadError> {
         // Load the end before the list of segments, so that the list covers everything up to the
         // end.
         let log_end = self.log_end();
@@ -98,7 +98,7 @@ impl Log {
 
         let end = limits.end_offset.min(log_end);
         if from >= end {
-            return Ok(Slice::empty(from));
+            return Ok(LogSlice::empty(from));
         }
 
         let limits = ReadLimits { end_offset: self.undamaged_end(from, end)?, ..limits };
@@ -127,12 +127,12 @@ impl Log {
         segments: &[Arc<Segment>],
         from: Offset,
         limits: ReadLimits,
-    ) -> Result<Slice, LogError> {
-        let mut slice = Slice::empty(from);
+    ) -> Result<LogSlice, LogError> {
+        let mut slice = LogSlice::empty(from);
         let first_index =
-            segments.partition_point(|segment| segment.base <= from).saturating_sub(1);
+            segments.partition_point(|segment| segment.base_offset <= from).saturating_sub(1);
         for segment in segments.get(first_index..).unwrap_or_default() {
-            if segment.base >= limits.end_offset {
+            if segment.base_offset >= limits.end_offset {
                 break;
             }
 
@@ -146,7 +146,7 @@ impl Log {
             let bytes_so_far = slice.len();
             let limits =
                 ReadLimits { bytes_max: remaining_bytes, min_one_batch, bytes_so_far, ..limits };
-            let segment_read = match self.read_segment(segment, slice.next, limits) {
+            let segment_read = match self.read_segment(segment, slice.next_offset, limits) {
                 Err(damage @ LogError::Damaged { .. }) if !is_first_part => {
                     self.queue_damage_check(damage);
                     break;
@@ -155,11 +155,11 @@ impl Log {
             };
             let Some((part, reached_segment_end)) = segment_read else { continue };
             if is_first_part && !part.regions.is_empty() {
-                slice.start = part.start;
+                slice.start_offset = part.start_offset;
             }
 
             slice.regions.extend(part.regions);
-            slice.next = slice.next.max(part.next);
+            slice.next_offset = slice.next_offset.max(part.next_offset);
             slice.disk_bytes += part.disk_bytes;
             if !reached_segment_end {
                 break;
@@ -185,21 +185,21 @@ impl Log {
         segment: &Segment,
         from: Offset,
         limits: ReadLimits,
-    ) -> Result<Option<(Slice, bool)>, LogError> {
-        let segment_end = segment.extent();
+    ) -> Result<Option<(LogSlice, bool)>, LogError> {
+        let segment_end = segment.end();
         // The second condition means that the segment is new and empty.
-        if segment_end.next <= from || segment_end.next == segment.base {
+        if segment_end.next_offset <= from || segment_end.next_offset == segment.base_offset {
             return Ok(None);
         }
 
         let wait = limits.wait;
         let file = match wait {
-            Wait::ForDisk => segment.file(&*self.env.disk, &self.segment_cache)?,
-            Wait::Never => segment.file_if_open().ok_or(LogError::NotInMemory)?,
+            DiskWait::Allowed => segment.file(&*self.env.disk, &self.segment_cache)?,
+            DiskWait::Never => segment.file_if_open().ok_or(LogError::NotInMemory)?,
         };
         let cache_only_file = CachedOnly(&*file);
-        let reader: &dyn File = if wait == Wait::Never { &cache_only_file } else { &*file };
-        let view = SegmentView { segment, file: reader, extent: segment_end, wait };
+        let reader: &dyn File = if wait == DiskWait::Never { &cache_only_file } else { &*file };
+        let view = SegmentView { segment, file: reader, segment_end, wait };
 
         let Some(first_batch) = self.locate_batch(segment, reader, segment_end, from, wait)? else {
             // Compaction leaves gaps but always keeps the last batch of a segment, so this is
@@ -210,18 +210,18 @@ impl Log {
                 offset: from,
                 what: format!(
                     "the segment has no batch before its end at offset {}",
-                    segment_end.next
+                    segment_end.next_offset
                 ),
             });
         };
-        view.confirm(&first_batch, from)?;
+        view.check_first_batch(&first_batch, from)?;
 
         let slice = match self.read_zero_copy(view, &file, &first_batch, limits)? {
             Some(slice) => slice,
             None => self.read_verified(view, &first_batch, limits)?,
         };
         if slice.is_empty() {
-            return Ok(Some((Slice::empty(from), false)));
+            return Ok(Some((LogSlice::empty(from), false)));
         }
         let reached_segment_end =
             u64::from(first_batch.position) + slice.len() as u64 == u64::from(segment_end.size);
@@ -235,9 +235,9 @@ impl Log {
         file: &Arc<dyn File>,
         first_batch: &LocatedBatch,
         limits: ReadLimits,
-    ) -> Result<Option<Slice>, LogError> {
+    ) -> Result<Option<LogSlice>, LogError> {
         let freshness = &view.segment.freshness;
-        let is_fresh = || freshness.covers(first_batch.position.into());
+        let is_fresh = || freshness.is_fresh_from(first_batch.position.into());
         if !limits.allows_zero_copy || !is_fresh() {
             return Ok(None);
         }
@@ -255,12 +255,12 @@ impl Log {
             return Ok(None);
         }
         if read_end.size == start.position {
-            return Ok(Some(Slice::empty(start.offset)));
+            return Ok(Some(LogSlice::empty(start.offset)));
         }
 
         // A region that is used after it has ceased to be fresh verifies itself, and knows only one leader epoch.
-        let epoch = self.epoch_of(start.offset);
-        if epoch != self.epoch_of(read_end.next - 1) {
+        let epoch = self.epoch_for_offset(start.offset);
+        if epoch != self.epoch_for_offset(read_end.next_offset - 1) {
             return Ok(None);
         }
 
@@ -268,13 +268,13 @@ impl Log {
             file: file.clone(),
             freshness: freshness.clone(),
             start,
-            end: BatchBoundary { position: read_end.size, offset: read_end.next },
+            end: BatchBoundary { position: read_end.size, offset: read_end.next_offset },
             epoch,
-            resume: Mutex::new(start),
+            verified_up_to: Mutex::new(start),
         });
-        Ok(Some(Slice {
-            start: start.offset,
-            next: read_end.next,
+        Ok(Some(LogSlice {
+            start_offset: start.offset,
+            next_offset: read_end.next_offset,
             regions: vec![region],
             disk_bytes: 0,
         }))
@@ -286,7 +286,7 @@ impl Log {
         view: SegmentView<'_>,
         first_batch: &LocatedBatch,
         limits: ReadLimits,
-    ) -> Result<Slice, LogError> {
+    ) -> Result<LogSlice, LogError> {
         let first_size = first_batch.header.size_in_bytes();
         let memory_limit = match limits.bytes_so_far {
             0 => LOADED_BYTES_MAX.max(first_size),
@@ -307,7 +307,7 @@ impl Log {
         };
 
         if end_position == first_batch.position {
-            return Ok(Slice::empty(first_batch.header.base_offset));
+            return Ok(LogSlice::empty(first_batch.header.base_offset));
         }
         self.load_verified(view, first_batch, end_position)
     }
@@ -319,7 +319,7 @@ impl Log {
         file: &dyn File,
         segment_end: SegmentEnd,
         from: Offset,
-        wait: Wait,
+        wait: DiskWait,
     ) -> Result<Option<(u32, Offset)>, LogError> {
         let located = self.locate_batch(segment, file, segment_end, from, wait)?;
         Ok(located.map(|batch| (batch.position, batch.header.base_offset)))
@@ -332,12 +332,12 @@ impl Log {
         file: &dyn File,
         segment_end: SegmentEnd,
         from: Offset,
-        wait: Wait,
+        wait: DiskWait,
     ) -> Result<Option<LocatedBatch>, LogError> {
-        let to_error = |error| segment.fault(error, from);
+        let to_error = |error| segment.to_log_error(error, from);
         let mut previous_position = None;
-        let mut previous_end = segment.base;
-        if from <= segment.base {
+        let mut previous_end = segment.base_offset;
+        if from <= segment.base_offset {
             // Start with the first batch. After compaction, its base offset may be above that of
             // the segment.
             let first_batch =
@@ -350,8 +350,8 @@ impl Log {
             }));
         }
 
-        let relative_offset = to_relative_offset(segment.base, from);
-        let hint = self.with_index(segment, wait, |index| index.entry_at(relative_offset))?;
+        let relative_offset = to_relative_offset(segment.base_offset, from);
+        let hint = self.with_index(segment, wait, |index| index.floor_entry(relative_offset))?;
         let mut walk = segment.headers_hinted(file, hint, 0, segment_end.size);
         let starts_at_hint = walk.position() > 0;
         while let Some((position, header)) = walk.next().map_err(to_error)? {
@@ -382,32 +382,32 @@ impl Log {
         position: u32,
         limits: ReadLimits,
     ) -> Result<SegmentEnd, LogError> {
-        let SegmentView { segment, file, extent: segment_end, .. } = view;
+        let SegmentView { segment, file, segment_end, .. } = view;
         let ReadLimits { end_offset, bytes_max, min_one_batch, wait, .. } = limits;
         let position_limit = u32::try_from(bytes_max).unwrap_or(u32::MAX).saturating_add(position);
         // The rest of the segment fits. That shortcut is wrong for a damaged segment, whose end may include damage after its last batch.
-        if segment_end.next <= end_offset
+        if segment_end.next_offset <= end_offset
             && segment_end.size <= position_limit
-            && !segment.has_holes()
+            && !segment.has_damage()
         {
             return Ok(segment_end);
         }
 
-        let relative_offset = to_relative_offset(segment.base, end_offset);
+        let relative_offset = to_relative_offset(segment.base_offset, end_offset);
         let hint = self.with_index(segment, wait, |index| {
-            index.last_within(relative_offset, position_limit)
+            index.last_entry_before(relative_offset, position_limit)
         })?;
         let mut walk = segment.headers_hinted(file, hint, position, segment_end.size);
-        let mut read_end = SegmentEnd { size: walk.position(), next: segment.base };
+        let mut read_end = SegmentEnd { size: walk.position(), next_offset: segment.base_offset };
         while let Some((batch_position, header)) =
-            walk.next().map_err(|error| segment.fault(error, end_offset))?
+            walk.next().map_err(|error| segment.to_log_error(error, end_offset))?
         {
             let batch_size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
             let exceeds_limit = batch_position.saturating_add(batch_size) > position_limit;
             // Otherwise a batch whose base offset was raised by damage would end every read
             // without an error.
-            check_offset_order(batch_position, header.next_offset(), segment_end.next)
-                .map_err(|error| segment.fault(error, end_offset))?;
+            check_offset_order(batch_position, header.next_offset(), segment_end.next_offset)
+                .map_err(|error| segment.to_log_error(error, end_offset))?;
             if header.last_offset() >= end_offset
                 || (exceeds_limit && !(min_one_batch && batch_position == position))
             {
@@ -416,17 +416,17 @@ impl Log {
 
             read_end = SegmentEnd {
                 size: batch_position.saturating_add(batch_size),
-                next: header.next_offset(),
+                next_offset: header.next_offset(),
             };
             if exceeds_limit {
                 break;
             }
         }
 
-        if read_end.next == segment.base && read_end.size > position {
+        if read_end.next_offset == segment.base_offset && read_end.size > position {
             // The walk stopped at the index entry itself. There is nothing between the previous batch
             // and the one there.
-            read_end.next =
+            read_end.next_offset =
                 self.base_offset_at(segment, file, read_end.size, segment_end)?.min(end_offset);
         }
         Ok(read_end)
@@ -436,12 +436,14 @@ impl Log {
     pub(crate) fn with_index<T>(
         &self,
         segment: &Segment,
-        wait: Wait,
+        wait: DiskWait,
         inspect: impl FnOnce(&SegmentIndex) -> T,
     ) -> Result<T, LogError> {
         match wait {
-            Wait::ForDisk => segment.with_index(&*self.env.disk, &self.segment_cache, inspect),
-            Wait::Never => segment.with_loaded_index(inspect).map_err(|_| LogError::NotInMemory),
+            DiskWait::Allowed => segment.with_index(&*self.env.disk, &self.segment_cache, inspect),
+            DiskWait::Never => {
+                segment.with_loaded_index(inspect).map_err(|_| LogError::NotInMemory)
+            }
         }
     }
 
@@ -454,8 +456,9 @@ impl Log {
         segment_end: SegmentEnd,
     ) -> Result<Offset, LogError> {
         let mut walk = segment.headers(file, position, segment_end.size);
-        let header = walk.next().map_err(|error| segment.fault(error, segment_end.next))?;
-        Ok(header.map_or(segment_end.next, |(_, header)| header.base_offset))
+        let header =
+            walk.next().map_err(|error| segment.to_log_error(error, segment_end.next_offset))?;
+        Ok(header.map_or(segment_end.next_offset, |(_, header)| header.base_offset))
     }
 }
 

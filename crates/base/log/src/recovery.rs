@@ -52,39 +52,30 @@ use crate::segment::{SegmentCache, read_first_timestamp};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OpenState {
     /// The log was closed cleanly, so its files are valid unless `clean_close` does not match them.
-    #[deprecated = "RN:pub:1693460:clean:is_clean"]
-    pub clean: bool,
+    pub is_clean: bool,
     /// The state of the log when it was closed. If the last segment is different now, the log was
     /// used since.
-    #[deprecated = "RN:pub:3032958:rest:clean_close"]
-    pub rest: Option<CleanClose>,
+    pub clean_close: Option<CleanClose>,
     /// The log start, and how far the log is durable.
-    #[deprecated = "RN:pub:4920714:marks:offsets"]
-    pub marks: CheckpointOffsets,
+    pub offsets: CheckpointOffsets,
     /// The checksum of the durable index files.
-    #[deprecated = "RN:pub:9600737:index:index_checksum"]
-    pub index: Option<u32>,
+    pub index_checksum: Option<u32>,
     /// The leader epochs in the catalogue, and the offset up to which they, or those in Kafka's
     /// file, are valid.
     pub epochs: Option<StoredEpochs>,
-    #[deprecated = "RN:pub:6695817:epochs_to:epochs_valid_end"]
-    pub epochs_to: Offset,
+    pub epochs_valid_end: Offset,
     /// The log had quarantined ranges.
     pub is_damaged: bool,
     /// The journal, which makes small appends durable.
     pub journal: Option<JournalHandle>,
     /// The error that fenced the log directory. Shared by all its logs.
-    #[deprecated = "RN:pub:5706228:fence:fatal_error"]
-    pub fence: Arc<OnceLock<LogError>>,
+    pub fatal_error: Arc<OnceLock<LogError>>,
     /// The free space of the disk.
-    #[deprecated = "RN:pub:6005666:room:free_space"]
-    pub room: Option<Arc<FreeSpace>>,
+    pub free_space: Option<Arc<FreeSpace>>,
     /// Reads report segments here when they find damage.
-    #[deprecated = "RN:pub:7945528:suspects:suspect_segments"]
-    pub suspects: Option<Arc<SuspectSegments>>,
+    pub suspect_segments: Option<Arc<SuspectSegments>>,
     /// The open files of the log directory. This log is already counted.
-    #[deprecated = "RN:pub:3320159:handles:handle_budget"]
-    pub handles: Arc<FileHandleBudget>,
+    pub handle_budget: Arc<FileHandleBudget>,
 }
 
 impl Log {
@@ -99,9 +90,9 @@ impl Log {
     ) -> Result<Log, LogError> {
         let offsets = CheckpointOffsets { recovery_point, ..CheckpointOffsets::default() };
         let state = OpenState {
-            clean: is_clean,
-            marks: offsets,
-            epochs_to: recovery_point,
+            is_clean,
+            offsets,
+            epochs_valid_end: recovery_point,
             ..OpenState::default()
         };
         Log::open_with(env, dir, topic_id, Arc::new(config), state)
@@ -116,16 +107,16 @@ impl Log {
         state: OpenState,
     ) -> Result<Log, LogError> {
         let disk = &*env.disk;
-        let CheckpointOffsets { log_start, recovery_point, durable_end } = state.marks;
+        let CheckpointOffsets { log_start, recovery_point, durable_end } = state.offsets;
         let mut recovery = LogRecovery {
             env,
             dir,
             index_interval_bytes: config.index_interval_bytes,
             producer_expiration_ms: config.producer_id_expiration_ms,
-            is_clean: state.clean,
-            stored_index_checksum: state.index,
+            is_clean: state.is_clean,
+            stored_index_checksum: state.index_checksum,
             stored_epochs: state.epochs,
-            epochs_valid_end: state.epochs_to,
+            epochs_valid_end: state.epochs_valid_end,
             valid_index_checksum: None,
             indexed_position: 0,
             snapshot_offset: None,
@@ -143,7 +134,7 @@ impl Log {
             new_damage: Vec::new(),
             expects_quarantine: state.is_damaged,
             must_rebuild_quarantine: false,
-            fatal_error: &state.fence,
+            fatal_error: &state.fatal_error,
         };
         let is_new_dir = !disk.exists(dir);
         if is_new_dir {
@@ -167,7 +158,7 @@ impl Log {
         let mut segment_files = recovery.list_segment_files(&dir_entries)?;
         recovery.is_clean = recovery.is_clean
             && state
-                .rest
+                .clean_close
                 .is_none_or(|clean_close| matches_clean_close(&segment_files, clean_close));
         if !recovery.is_clean || segment_files.is_empty() {
             recovery.ensure_not_fenced()?;
@@ -181,15 +172,15 @@ impl Log {
         else {
             return Err(LogError::Closed);
         };
-        let log_end = active_segment.extent().next;
+        let log_end = active_segment.end().next_offset;
         recovery.check_log_end(log_end)?;
-        let log_start = match recovery.quarantine.of(log_start) {
+        let log_start = match recovery.quarantine.range_at(log_start) {
             // The segments at the log start are missing.
             Some(_) => log_start,
-            None => first_segment.base.max(log_start).min(log_end),
+            None => first_segment.base_offset.max(log_start).min(log_end),
         };
         let is_start_explicit =
-            recovery.update_start_file(&dir_entries, first_segment.base, log_start)?;
+            recovery.update_start_file(&dir_entries, first_segment.base_offset, log_start)?;
         recovery.save_quarantine(&segments, log_start, log_end)?;
         let epochs = recovery.load_epochs(&dir_entries, &segments, log_start, log_end)?;
         let (producers, transactions) = loop {
@@ -212,27 +203,27 @@ impl Log {
 
         let first_timestamp = read_first_timestamp(&*writer_file, active_segment)?;
         let writer = LogWriter {
-            active: active_segment.clone(),
+            active_segment: active_segment.clone(),
             file: writer_file,
             producers,
             unsynced: UnsyncedState {
                 files: recovery.unsynced_segments.drain(..).map(UnsyncedFile::from).collect(),
-                small: std::mem::take(&mut recovery.small_files),
-                metadata: is_metadata_dirty,
-                pending: std::mem::take(&mut recovery.pending_files),
+                small_files: std::mem::take(&mut recovery.small_files),
+                is_metadata_dirty,
+                pending_files: std::mem::take(&mut recovery.pending_files),
                 // A killed process may have left file names and small files that are not synced.
-                names: is_new_dir || recovery.names_changed || !is_clean,
-                directory: is_new_dir || !is_clean,
+                has_new_names: is_new_dir || recovery.names_changed || !is_clean,
+                is_new_dir: is_new_dir || !is_clean,
                 ..UnsyncedState::default()
             },
-            indexed: if is_clean {
-                recovery.indexed_and_snapshotted_position(active_segment.base)
+            indexed_position: if is_clean {
+                recovery.indexed_and_snapshotted_position(active_segment.base_offset)
             } else {
                 0
             },
-            settled: is_clean.then_some(log_end),
-            extra_snapshot: None,
-            reserved: 0,
+            indexed_log_end: is_clean.then_some(log_end),
+            extra_snapshot_offset: None,
+            preallocated_end: 0,
             first_timestamp,
             opened_ms: env.clock.wall_ms(),
         };
@@ -257,21 +248,21 @@ impl Log {
             sync_lock: env::thread::LongLock::default(),
             segment_cache: Mutex::new(SegmentCache::default()),
             pending_deletions: Mutex::new(Vec::new()),
-            fatal_error: state.fence,
+            fatal_error: state.fatal_error,
             journal: state.journal,
-            free_space: state.room,
+            free_space: state.free_space,
             is_closed: AtomicBool::new(false),
             is_deleted: AtomicBool::new(false),
-            last_used: AtomicU64::new(state.handles.now()),
-            handle_budget: state.handles,
+            last_used: AtomicU64::new(state.handle_budget.lru_clock()),
+            handle_budget: state.handle_budget,
             listener: Mutex::new(None),
             is_queued_for_sync: AtomicBool::new(false),
             compaction: CompactionState::default(),
-            key_index: KeyIndex::found(&dir_entries, log_end),
+            key_index: KeyIndex::from_dir_entries(&dir_entries, log_end),
             quarantine_at_replay: quarantine.clone().into(),
             is_start_explicit: AtomicBool::new(is_start_explicit),
             quarantine: ArcSwapOption::new(quarantine),
-            suspect_segments: state.suspects,
+            suspect_segments: state.suspect_segments,
         };
         if needs_sync {
             tracing::info!(

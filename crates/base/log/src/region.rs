@@ -43,8 +43,7 @@ pub(crate) struct FreshBatches {
     pub end: BatchBoundary,
     pub epoch: Option<LeaderEpoch>,
     /// Where the last verification ended, so that the next part need not begin at `start`.
-    #[deprecated = "RN:pub:3881041:resume:verified_up_to"]
-    pub resume: Mutex<BatchBoundary>,
+    pub verified_up_to: Mutex<BatchBoundary>,
 }
 
 /// A position between two batches, with its offset.
@@ -57,8 +56,7 @@ pub(crate) struct BatchBoundary {
 impl Region {
     /// A region for bytes that are in memory.
     #[must_use]
-    #[deprecated = "RN:pub:7028265:of:from_bytes"]
-    pub fn of(bytes: Bytes) -> Region {
+    pub fn from_bytes(bytes: Bytes) -> Region {
         Region { position: 0, len: bytes.len(), source: RegionSource::Buffer(bytes) }
     }
 
@@ -99,21 +97,20 @@ impl Region {
 
     /// The file from which the region may be sent with `sendfile` right now, without verification. That is allowed only while its bytes are *fresh*: just written by this process, and never evicted from the page cache.
     #[must_use]
-    #[deprecated = "RN:pub:2165315:fresh_file:zero_copy_file"]
-    pub fn fresh_file(&self) -> Option<&dyn File> {
+    pub fn zero_copy_file(&self) -> Option<&dyn File> {
         match &self.source {
-            RegionSource::File(batches) if batches.freshness.covers(self.position) => {
+            RegionSource::File(batches) if batches.freshness.is_fresh_from(self.position) => {
                 Some(&*batches.file)
             }
             RegionSource::File(_) | RegionSource::Buffer(_) => None,
         }
     }
 
-    /// Whether the region has a [`Region::fresh_file`], whose next `len` bytes are in the page
+    /// Whether the region has a [`Region::zero_copy_file`], whose next `len` bytes are in the page
     /// cache.
     #[must_use]
     pub fn is_sendable(&self, len: usize) -> bool {
-        self.fresh_file().is_some_and(|file| is_cached(file, self.position, len.min(self.len)))
+        self.zero_copy_file().is_some_and(|file| is_cached(file, self.position, len.min(self.len)))
     }
 
     /// Returns the region's bytes. If they have to come from the disk, waits for it and verifies them, and fails with `InvalidData` if it finds damage.
@@ -134,12 +131,12 @@ impl Region {
             return Ok(Some(if is_whole { buffer.clone() } else { Bytes::copy_from_slice(part) }));
         }
 
-        let Some(file) = self.fresh_file() else { return Ok(None) };
+        let Some(file) = self.zero_copy_file() else { return Ok(None) };
         let cache_only_file: &dyn File = &CachedOnly(file);
         let mut bytes = vec![0; self.len];
         match cache_only_file.read_exact_at(&mut bytes, self.position) {
             // A short read is a cache miss, although the rest may have arrived for the next attempt. So check again that the bytes are fresh.
-            Ok(()) => Ok(self.fresh_file().map(|_| bytes.into())),
+            Ok(()) => Ok(self.zero_copy_file().map(|_| bytes.into())),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
             Err(error) => Err(error),
         }
@@ -165,7 +162,7 @@ impl FreshBatches {
 
     /// Copies the bytes at `positions` from the segment file, and checks the checksum, offsets and leader epoch of every batch that overlaps them. Continues where the last call ended, if that is not too late.
     fn copy_verified(&self, positions: Range<usize>) -> Result<Bytes, WalkError> {
-        let last_boundary = *self.resume.lock();
+        let last_boundary = *self.verified_up_to.lock();
         let start = if to_usize(last_boundary.position) <= positions.start {
             last_boundary
         } else {
@@ -192,7 +189,7 @@ impl FreshBatches {
             let overlap = positions.start.saturating_sub(batch_start)
                 ..batch.bytes.len().min(positions.end - batch_start);
             bytes.extend_from_slice(batch.bytes.get(overlap).unwrap_or_default());
-            *self.resume.lock() = BatchBoundary { position, offset: previous_end };
+            *self.verified_up_to.lock() = BatchBoundary { position, offset: previous_end };
             previous_end = header.next_offset();
         }
 

@@ -21,11 +21,11 @@ pub fn index(offsets: &[u8], times: &[u8], size: u32) -> Option<(Vec<u8>, Vec<u8
 /// For fuzzing: decodes the key index file `source`, and encodes it again into the empty file `target`. `None` if it is invalid.
 pub fn keys(source: &dyn File, target: &dyn File) -> Option<()> {
     let table = RunTable::read(source).ok()?;
-    let entries = table.entries(source).ok()?;
+    let entries = table.read_all_entries(source).ok()?;
     for entry in entries.iter().take(8) {
         let _ = table.blocks_with(&(*entry..=*entry));
     }
-    table.head.write(target, &entries).ok()
+    table.header.write(target, &entries).ok()
 }
 
 /// Creates a journal entry with any body.
@@ -58,14 +58,14 @@ pub fn catalogue_at_rest(
     let mut catalogue = Catalogue::decode(bytes).ok()?;
     catalogue.journal_start = u64::MAX / 2;
     for entry in catalogue.topics.values_mut().flat_map(|topic| topic.partitions.values_mut()) {
-        entry.marks.recovery_point = log_end;
-        entry.epochs_to = log_end;
-        entry.marks.durable_end = log_end;
-        entry.rest = Some(CleanClose {
-            last_base: last_base_offset,
-            last_size: last_segment_size,
-            bytes: u64::from(last_segment_size),
-            oldest: None,
+        entry.offsets.recovery_point = log_end;
+        entry.epochs_valid_end = log_end;
+        entry.offsets.durable_end = log_end;
+        entry.clean_close = Some(CleanClose {
+            last_base_offset,
+            last_segment_size,
+            total_bytes: u64::from(last_segment_size),
+            retention_timestamp: None,
             has_open_transaction: false,
         });
     }

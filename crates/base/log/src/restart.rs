@@ -21,19 +21,18 @@ use parking_lot::MutexGuard;
 use records::Offset;
 
 use crate::catalogue::CheckpointOffsets;
-use crate::epochs::Epochs;
+use crate::epochs::LeaderEpochCache;
 use crate::error::LogError;
 use crate::files;
 use crate::journal::handle::JournalHandle;
 use crate::log::{Log, LogWriter};
 use crate::names;
-use crate::producers::Producers;
+use crate::producers::ProducerStates;
 use crate::segment::Segment;
 
 impl Log {
     /// Removes all records and continues at `start`, which becomes the log start and the log end, as a follower must if its log ends before the leader's begins. This is durable when it returns. Leader epochs and producers are forgotten as well.
-    #[deprecated = "RN:pub:4215279:restart_at:truncate_fully_and_start_at"]
-    pub fn restart_at(&self, start: Offset) -> Result<(), LogError> {
+    pub fn truncate_fully_and_start_at(&self, start: Offset) -> Result<(), LogError> {
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
         if start < Offset::ZERO {
@@ -63,19 +62,19 @@ impl Log {
         let file = self.fence_dir_unless_transient(file)?;
         self.fence_dir_on_error(self.sync_partition_dir())?;
 
-        let active_segment = Arc::new(Segment::active(path, start, file.clone()));
+        let active_segment = Arc::new(Segment::new_active(path, start, file.clone()));
         self.segments.store(Arc::new(vec![active_segment.clone()]));
         self.is_start_explicit.store(false, Ordering::Release);
         self.reset_offsets(start);
-        self.epochs.change(|epochs| *epochs = Epochs::default());
+        self.epochs.update(|epochs| *epochs = LeaderEpochCache::default());
         self.quarantine.store(None);
-        self.compaction.cut(start);
+        self.compaction.truncate_to(start);
         self.set_index_checksum(None);
         self.transactions.clear();
-        writer.producers = Producers::default();
+        writer.producers = ProducerStates::default();
         writer.producers.invalidate_verifications();
-        writer.switch_to(active_segment.clone(), file);
-        writer.extra_snapshot = None;
+        writer.switch_segment(active_segment.clone(), file);
+        writer.extra_snapshot_offset = None;
         writer.opened_ms = self.env.clock.wall_ms();
         writer.unsynced.truncate(start);
 
@@ -87,7 +86,9 @@ impl Log {
         }
         let rename_result = self
             .sync_partition_dir()
-            .and_then(|()| active_segment.rename(disk, &active_segment.sibling(names::LOG)))
+            .and_then(|()| {
+                active_segment.rename(disk, &active_segment.path_with_extension(names::LOG))
+            })
             .and_then(|()| self.sync_partition_dir());
         self.fence_dir_on_error(rename_result)
     }
@@ -144,7 +145,7 @@ fn remove_old_files(
     start: Offset,
 ) -> Result<(), LogError> {
     if let Some(journal_handle) = journal {
-        journal_handle.cut(CheckpointOffsets {
+        journal_handle.commit_truncation(CheckpointOffsets {
             log_start: start,
             recovery_point: start,
             durable_end: start,

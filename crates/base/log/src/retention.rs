@@ -62,18 +62,17 @@ impl Log {
     /// `limit` if they are too old, exceed the size limit or end before the log start. Also removes
     /// files of segments that were deleted earlier.
     pub fn apply_retention_up_to(&self, limit: Offset) -> Result<RetentionReport, LogError> {
-        self.apply_retention_beside(limit, None)
+        self.apply_tiered_retention(limit, None)
     }
 
     /// Applies retention below the offset `limit`. First rolls the active segment if it is too old, overdue for compaction, or mostly below the log start. Then deletes the oldest segments that exceed the limits on age or size, or end before the log start. A log with tiered storage deletes only records below `uploaded_end`, and without that offset only those below its log start.
-    #[deprecated = "RN:pub:330103:apply_retention_beside:apply_tiered_retention"]
-    pub fn apply_retention_beside(
+    pub fn apply_tiered_retention(
         &self,
         limit: Offset,
         uploaded_end: Option<Offset>,
     ) -> Result<RetentionReport, LogError> {
         // The first look at a segment's age reads batches, and is cached. Do that before taking the lock, so that syncs do not wait for it.
-        let _ = self.expired(limit);
+        let _ = self.preview_retention(limit);
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
         let config = self.config.load();
@@ -93,7 +92,7 @@ impl Log {
             });
             let is_overdue = config.cleanup.compact && age_ms > Some(config.max_compaction_lag_ms);
 
-            if writer.active.extent().size > 0
+            if writer.active_segment.end().size > 0
                 && (is_overdue
                     || self.is_active_segment_mostly_trimmed()
                     || self.exceeds_segment_ms(&writer, &config, None))
@@ -112,15 +111,13 @@ impl Log {
     }
 
     /// What [`Log::apply_retention_up_to`] would delete: the offset where that ends, and its size in bytes.
-    #[deprecated = "RN:pub:4865021:expired:preview_retention"]
-    pub fn expired(&self, limit: Offset) -> Result<(Offset, u64), LogError> {
+    pub fn preview_retention(&self, limit: Offset) -> Result<(Offset, u64), LogError> {
         let deletable = self.find_deletable_prefix(&self.config.load(), limit)?;
         Ok(deletable.map_or((self.log_start(), 0), |prefix| (prefix.end_offset, prefix.bytes)))
     }
 
     /// The offset up to which retention would delete, below `limit`, if the log were not tiered. Tiered storage holds the older records, whose newest timestamp is `newest_uploaded`. While those have not expired, nothing after them expires by age.
-    #[deprecated = "RN:pub:2534630:expired_in_all_tiers:total_retention_end"]
-    pub fn expired_in_all_tiers(
+    pub fn total_retention_end(
         &self,
         limit: Offset,
         newest_uploaded: Timestamp,
@@ -147,9 +144,9 @@ impl Log {
         let log_start = self.log_start();
         !self.is_low_on_disk_space()
             && self.segments.load().last().is_some_and(|active_segment| {
-                let segment_end = active_segment.extent();
+                let segment_end = active_segment.end();
                 segment_end.size >= TRIMMED_SEGMENT_BYTES_MIN
-                    && log_start - active_segment.base > segment_end.next - log_start
+                    && log_start - active_segment.base_offset > segment_end.next_offset - log_start
             })
     }
 
@@ -163,20 +160,20 @@ impl Log {
         let now_ms = self.env.clock.wall_ms();
         let log_start = self.log_start();
         let mut remaining_bytes: u64 =
-            segments.iter().map(|segment| u64::from(segment.extent().size)).sum();
+            segments.iter().map(|segment| u64::from(segment.end().size)).sum();
         let mut deletable = None::<DeletablePrefix>;
         let (retention_ms, retention_bytes) = config.local_retention();
 
         // Do not use the log's own cache. It would then keep a file and indexes open that nobody reads.
         let temporary_cache = Mutex::default();
         for segment in segments.iter() {
-            let segment_end = segment.extent();
-            if segment_end.next > limit || segment_end.size == 0 {
+            let segment_end = segment.end();
+            if segment_end.next_offset > limit || segment_end.size == 0 {
                 break;
             }
 
             let size = u64::from(segment_end.size);
-            let is_below_log_start = segment_end.next <= log_start;
+            let is_below_log_start = segment_end.next_offset <= log_start;
             let exceeds_size =
                 retention_bytes.is_some_and(|bytes| remaining_bytes.saturating_sub(size) >= bytes);
             let is_expired = match retention_ms {
@@ -193,7 +190,7 @@ impl Log {
 
             remaining_bytes -= size;
             let bytes = deletable.map_or(0, |prefix| prefix.bytes) + size;
-            deletable = Some(DeletablePrefix { end_offset: segment_end.next, bytes });
+            deletable = Some(DeletablePrefix { end_offset: segment_end.next_offset, bytes });
         }
         Ok(deletable)
     }
@@ -205,9 +202,9 @@ impl Log {
         config: &LogConfig,
         cache: &Mutex<SegmentCache>,
     ) -> Result<Timestamp, LogError> {
-        let newest = segment.newest(&*self.env.disk, cache)?;
+        let newest = segment.largest_timestamp(&*self.env.disk, cache)?;
         if config.tiering.is_some() && newest.0 > self.env.clock.wall_ms() {
-            return segment.modified(&*self.env.disk, cache);
+            return segment.last_modified(&*self.env.disk, cache);
         }
         Ok(newest)
     }
@@ -222,7 +219,7 @@ impl Log {
     ) -> Result<(), LogError> {
         {
             let mut writer = self.writer.lock();
-            if self.log_end() == end && writer.active.extent().size > 0 {
+            if self.log_end() == end && writer.active_segment.end().size > 0 {
                 self.roll(&mut writer, end)?;
                 report.rolled = true;
             }
@@ -232,12 +229,13 @@ impl Log {
         // the segment that stays is durable before those in front of it are gone.
         self.sync_locked()?;
         let current_segments = self.segments.load_full();
-        let delete_count = current_segments.partition_point(|segment| segment.extent().next <= end);
+        let delete_count =
+            current_segments.partition_point(|segment| segment.end().next_offset <= end);
         let delete_count = delete_count.min(current_segments.len().saturating_sub(1));
         let Some((deleted, retained)) = current_segments.split_at_checked(delete_count) else {
             return Ok(());
         };
-        let Some(new_log_start) = retained.first().map(|segment| segment.base) else {
+        let Some(new_log_start) = retained.first().map(|segment| segment.base_offset) else {
             return Ok(());
         };
 
@@ -250,7 +248,7 @@ impl Log {
 
         if let Some(journal_handle) = &self.journal {
             // Otherwise a replay of the write-ahead journal would create the deleted segments again.
-            self.fence_dir_unless_transient(journal_handle.forget(new_log_start))?;
+            self.fence_dir_unless_transient(journal_handle.forget_segments_below(new_log_start))?;
         }
 
         {
@@ -264,15 +262,15 @@ impl Log {
         let mut segments = Vec::new();
         for segment in deleted {
             report.segments_deleted += 1;
-            report.bytes_deleted += u64::from(segment.extent().size);
+            report.bytes_deleted += u64::from(segment.end().size);
             let paths = self.fence_dir_on_error(segment.rename_deleted(&*self.env.disk))?;
             segments.push((segment.clone(), paths));
         }
 
-        self.retain_damaged_ranges(|damage| damage.end > new_log_start)?;
+        self.retain_damaged_ranges(|damage| damage.end_offset > new_log_start)?;
         let delete_at =
             self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
-        self.pending_deletions.lock().push(DeletedSegments { due: delete_at, segments });
+        self.pending_deletions.lock().push(DeletedSegments { delete_at, segments });
         report.files_removed += self.remove_expired_files()?;
         Ok(())
     }
@@ -294,10 +292,11 @@ impl Log {
     fn remove_files_due_at(&self, now: Duration) -> Result<usize, LogError> {
         let mut pending_deletions = self.pending_deletions.lock();
         let mut removed_count = 0;
-        for deletion in pending_deletions.extract_if(.., |deleted| deleted.due <= now) {
+        for deletion in pending_deletions.extract_if(.., |deleted| deleted.delete_at <= now) {
             for (segment, paths) in deletion.segments {
                 // A reader that found the segment earlier continues to read its file.
-                let is_unused = Arc::strong_count(&segment) == 1 && segment.open_file().is_none();
+                let is_unused =
+                    Arc::strong_count(&segment) == 1 && segment.raw_file_if_open().is_none();
                 for path in paths {
                     if is_unused {
                         files::shrink(&self.env, &path);
@@ -319,7 +318,7 @@ impl Log {
         if new_start > log_end || new_start < Offset::ZERO {
             return Err(LogError::OutOfRange { offset: new_start, log_start, log_end });
         }
-        if new_start == log_start && !self.is_start_decided() {
+        if new_start == log_start && !self.is_start_explicit() {
             // The log start stays, but from now on it counts as set on purpose, so that other replicas may delete what lies below it.
             return self.mark_start_explicit(new_start, new_start);
         }
@@ -352,15 +351,14 @@ impl Log {
             return Err(error);
         }
 
-        self.epochs.change(|epochs| epochs.truncate_from_start(new_start));
+        self.epochs.update(|epochs| epochs.truncate_from_start(new_start));
         self.mark_start_explicit(Offset(old_start), new_start).map(|()| true)
     }
 
     /// Whether the log start was set on purpose, so that other replicas may delete what lies below it. Up to release 4a70d7a, a
     /// follower applied a retention of its own. Such a log starts at its first segment, and has no `.start` file.
     #[must_use]
-    #[deprecated = "RN:pub:1579612:is_start_decided:is_start_explicit"]
-    pub fn is_start_decided(&self) -> bool {
+    pub fn is_start_explicit(&self) -> bool {
         self.is_start_explicit.load(Ordering::Acquire) || self.log_start() == Offset::ZERO
     }
 
@@ -378,7 +376,7 @@ impl Log {
     fn replace_start_file(&self, old_start: Offset, new_start: Offset) -> Result<(), LogError> {
         let path = |offset| self.dir.join(names::segment_file(offset, names::START));
         files::write(&*self.env.disk, &path(new_start), &[])?;
-        self.writer.lock().unsynced.names = true;
+        self.writer.lock().unsynced.has_new_names = true;
         if old_start == new_start {
             Ok(())
         } else {

@@ -83,8 +83,7 @@ impl Scrubber {
     }
 
     /// Returns how long to wait until there is something to verify, if a scrub pass over all logs is due every `interval`. Zero while a pass is in progress. If the last pass is over and the next one is due, this starts it and returns zero.
-    #[deprecated = "RN:pub:7979028:wait:time_until_due"]
-    pub fn wait(&self, interval: Duration) -> Duration {
+    pub fn time_until_due(&self, interval: Duration) -> Duration {
         let now_ms = self.env.clock.wall_ms();
         let mut state = self.state.lock();
         if !state.pass.is_finished {
@@ -107,8 +106,7 @@ impl Scrubber {
 
     /// Selects from `logs` the next ones that the current scrub pass has to verify: at most `count_max`, in the order of their topic ids and partitions, after the last one that was checked.
     #[must_use]
-    #[deprecated = "RN:pub:2260584:upcoming:next_logs"]
-    pub fn upcoming<T>(
+    pub fn next_logs<T>(
         &self,
         logs: impl Iterator<Item = T>,
         key_of: impl Fn(&T) -> (Uuid, i32),
@@ -135,8 +133,7 @@ impl Scrubber {
     }
 
     /// Records that the scrub pass has verified a log, and saves the progress from time to time.
-    #[deprecated = "RN:pub:5349676:passed:record_checked"]
-    pub fn passed(&self, topic_id: Uuid, partition: i32, report: ScrubReport) {
+    pub fn record_checked(&self, topic_id: Uuid, partition: i32, report: ScrubReport) {
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
         let saved_at = state.saved_at;
@@ -144,15 +141,14 @@ impl Scrubber {
         pass.last_checked = Some((topic_id, partition));
         pass.log_count += u64::from(report.segments > 0);
         pass.bytes += report.bytes;
-        pass.damaged_ranges += report.found;
+        pass.damaged_ranges += report.new_damaged_ranges;
         if now.saturating_sub(saved_at) >= SAVE_INTERVAL {
             self.save(&mut state);
         }
     }
 
     /// Ends the scrub pass after all logs were verified, logs its totals, and saves that it is over.
-    #[deprecated = "RN:pub:983068:end:finish_pass"]
-    pub fn end(&self) {
+    pub fn finish_pass(&self) {
         let mut state = self.state.lock();
         state.pass.is_finished = true;
         let ScrubPass { began_ms, log_count, bytes, damaged_ranges, .. } = state.pass;
@@ -168,8 +164,7 @@ impl Scrubber {
     }
 
     /// Saves the progress for the next process.
-    #[deprecated = "RN:pub:9742830:keep:save_progress"]
-    pub fn keep(&self) {
+    pub fn save_progress(&self) {
         self.save(&mut self.state.lock());
     }
 
@@ -192,7 +187,7 @@ fn encode(pass: &ScrubPass) -> String {
     let stage = match last_checked {
         _ if *is_finished => "over".to_owned(),
         None => "begun".to_owned(),
-        Some((topic_id, partition)) => format!("after {} {partition}", names::id_text(*topic_id)),
+        Some((topic_id, partition)) => format!("after {} {partition}", names::format_id(*topic_id)),
     };
     format!("0\n{began_ms}\n{stage}\n{log_count} {bytes} {damaged_ranges}\n")
 }
@@ -247,16 +242,16 @@ mod tests {
         let bench = Bench::new(LogConfig::default());
         let env = bench.sim.env();
         let mut scrubber = Scrubber::open(&env, &bench.dir);
-        assert_eq!(scrubber.wait(WEEK), WEEK, "the first pass is due after one interval");
+        assert_eq!(scrubber.time_until_due(WEEK), WEEK, "the first pass is due after one interval");
 
         bench.sim.clock.advance(WEEK);
-        assert_eq!(scrubber.wait(WEEK), Duration::ZERO);
+        assert_eq!(scrubber.time_until_due(WEEK), Duration::ZERO);
         let mut visited = Vec::new();
         for round in 0.. {
-            let next = scrubber.upcoming((0..50).map(key), |key| *key, 7);
+            let next = scrubber.next_logs((0..50).map(key), |key| *key, 7);
             for (id, number) in next.iter().copied() {
-                let done = ScrubReport { segments: 1, bytes: 10, found: 0 };
-                scrubber.passed(id, number, done);
+                let done = ScrubReport { segments: 1, bytes: 10, new_damaged_ranges: 0 };
+                scrubber.record_checked(id, number, done);
                 visited.push((id, number));
             }
 
@@ -265,10 +260,10 @@ mod tests {
             }
 
             if round == 3 {
-                scrubber.keep();
+                scrubber.save_progress();
                 scrubber = Scrubber::open(&env, &bench.dir);
                 assert_eq!(
-                    scrubber.wait(WEEK),
+                    scrubber.time_until_due(WEEK),
                     Duration::ZERO,
                     "the pass should continue after a restart"
                 );
@@ -279,14 +274,14 @@ mod tests {
         expected.sort_unstable();
         assert_eq!(visited, expected);
 
-        scrubber.end();
+        scrubber.finish_pass();
         bench.sim.clock.advance(WEEK / 2);
         let scrubber = Scrubber::open(&env, &bench.dir);
-        assert_eq!(scrubber.wait(WEEK), WEEK / 2);
+        assert_eq!(scrubber.time_until_due(WEEK), WEEK / 2);
 
         bench.sim.clock.advance(WEEK / 2);
-        assert_eq!(scrubber.wait(WEEK), Duration::ZERO);
-        assert_eq!(scrubber.upcoming((0..50).map(key), |key| *key, 7).len(), 7);
+        assert_eq!(scrubber.time_until_due(WEEK), Duration::ZERO);
+        assert_eq!(scrubber.next_logs((0..50).map(key), |key| *key, 7).len(), 7);
     }
 
     #[test]

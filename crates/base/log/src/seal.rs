@@ -8,7 +8,7 @@
 //! This costs nothing for an idle log: after a compaction, its active segment is empty and stays
 //! so.
 
-use crate::compact::plan::Cleanable;
+use crate::compact::plan::CleanableRange;
 use crate::error::LogError;
 use crate::log::Log;
 
@@ -37,17 +37,19 @@ impl Log {
     }
 
     /// Rolls the active segment whatever its size, so that it can be compacted. Does nothing if it is empty, or if an earlier segment cannot be compacted yet.
-    pub(crate) fn roll_if_cleanable(&self, cleanable: &Cleanable) -> Result<(), LogError> {
+    pub(crate) fn roll_if_cleanable(&self, cleanable: &CleanableRange) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.ensure_writable()?;
-        if writer.active.extent().size > 0 && cleanable.first_uncleanable >= writer.active.base {
+        if writer.active_segment.end().size > 0
+            && cleanable.first_uncleanable >= writer.active_segment.base_offset
+        {
             self.roll(&mut writer, self.log_end())?;
         }
         Ok(())
     }
 
     /// Rolls the active segment if that makes the log due for compaction, which only works on sealed segments. `cleanable` says what can be compacted now. Returns whether the segment was rolled.
-    pub(crate) fn roll_if_dirty(&self, cleanable: &Cleanable) -> Result<bool, LogError> {
+    pub(crate) fn roll_if_dirty(&self, cleanable: &CleanableRange) -> Result<bool, LogError> {
         let bytes_min = if self.is_low_on_disk_space() {
             LOW_SPACE_ROLL_BYTES_MIN
         } else {
@@ -57,12 +59,12 @@ impl Log {
         let mut writer = self.writer.lock();
         self.ensure_writable()?;
 
-        let active_bytes = u64::from(writer.active.extent().size);
+        let active_bytes = u64::from(writer.active_segment.end().size);
         let after_roll =
-            Cleanable { dirty_bytes: cleanable.dirty_bytes + active_bytes, ..*cleanable };
+            CleanableRange { dirty_bytes: cleanable.dirty_bytes + active_bytes, ..*cleanable };
         // If a sealed segment cannot be compacted yet, for example because of an open transaction,
         // nothing after it can be either. Another sealed segment would not help.
-        let is_blocked = cleanable.first_uncleanable < writer.active.base;
+        let is_blocked = cleanable.first_uncleanable < writer.active_segment.base_offset;
         if active_bytes < bytes_min || is_blocked || !after_roll.is_due(ratio_min) {
             return Ok(false);
         }

@@ -24,8 +24,10 @@ pub(crate) struct UncompressedRecords<'a> {
 
 impl<'a> UncompressedRecords<'a> {
     /// Returns the records of `batch`, decompressed if necessary. Fails if they take more than `bytes_max`. Only one large batch in the process is decompressed at a time, which limits the memory, so this may wait for a lock.
-    #[deprecated = "RN:pub:7102470:of:from_batch"]
-    pub fn of(batch: &Batch<'a>, bytes_max: usize) -> Result<UncompressedRecords<'a>, CodecError> {
+    pub fn from_batch(
+        batch: &Batch<'a>,
+        bytes_max: usize,
+    ) -> Result<UncompressedRecords<'a>, CodecError> {
         match batch.uncompressed_records(SMALL_BATCH_BYTES_MAX.min(bytes_max)) {
             Err(CodecError::TooLarge { .. }) if bytes_max > SMALL_BATCH_BYTES_MAX => {
                 let permit = LARGE_BATCH_LOCK.lock();

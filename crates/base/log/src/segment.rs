@@ -37,17 +37,15 @@ pub(crate) struct MaxTimestamp {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchSummary {
     pub size: u32,
-    #[deprecated = "RN:pub:6180042:last:last_offset"]
-    pub last: Offset,
+    pub last_offset: Offset,
     pub max_timestamp: Timestamp,
 }
 
 impl BatchSummary {
-    #[deprecated = "RN:pub:8865379:of:from_header"]
-    pub fn of(header: &BatchHeader) -> BatchSummary {
+    pub fn from_header(header: &BatchHeader) -> BatchSummary {
         BatchSummary {
             size: u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX),
-            last: header.last_offset(),
+            last_offset: header.last_offset(),
             max_timestamp: match header.record_count {
                 // Compaction left a bare header, so no record has this timestamp.
                 0 => Timestamp::NONE,
@@ -84,8 +82,7 @@ struct SegmentState {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SegmentEnd {
     pub size: u32,
-    #[deprecated = "RN:pub:770826:next:next_offset"]
-    pub next: Offset,
+    pub next_offset: Offset,
 }
 
 #[derive(Debug)]
@@ -104,8 +101,7 @@ pub(crate) struct SegmentCache {
 
 impl SegmentCache {
     /// Keeps the lists of aborted transactions that were used last.
-    #[deprecated = "RN:pub:1701412:keep_aborted:retain_aborted_lists"]
-    pub fn keep_aborted(&mut self, lists: Vec<Arc<Vec<TxnIndexEntry>>>) {
+    pub fn retain_aborted_lists(&mut self, lists: Vec<Arc<Vec<TxnIndexEntry>>>) {
         self.aborted = lists;
     }
 }
@@ -113,15 +109,13 @@ impl SegmentCache {
 /// One segment.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    #[deprecated = "RN:pub:1911260:base:base_offset"]
-    pub base: Offset,
+    pub base_offset: Offset,
     /// The path of the `.log` file. It changes when the segment is renamed.
     path: Mutex<PathBuf>,
     handle: Mutex<FileHandle>,
     state: RwLock<SegmentState>,
     /// The aborted transactions whose markers are here.
-    #[deprecated = "RN:pub:1033983:aborted:txn_index"]
-    pub aborted: TxnIndex,
+    pub txn_index: TxnIndex,
     /// The end of the file that readers may get without verification.
     pub freshness: Arc<Freshness>,
 }
@@ -170,10 +164,9 @@ fn no_file() -> Weak<dyn File> {
 
 impl Segment {
     /// Creates an empty segment for appending.
-    #[deprecated = "RN:pub:4939747:active:new_active"]
-    pub fn active(path: PathBuf, base_offset: Offset, file: Arc<dyn File>) -> Segment {
+    pub fn new_active(path: PathBuf, base_offset: Offset, file: Arc<dyn File>) -> Segment {
         Segment {
-            base: base_offset,
+            base_offset,
             path: Mutex::new(path),
             handle: Mutex::new(FileHandle::Open(file)),
             state: RwLock::new(SegmentState {
@@ -184,54 +177,51 @@ impl Segment {
                 index: IndexLocation::Active(SegmentIndex::default()),
                 damaged_regions: None,
             }),
-            aborted: TxnIndex::default(),
+            txn_index: TxnIndex::default(),
             freshness: Arc::default(),
         }
     }
 
     /// Creates a sealed segment that is known to be complete and durable. Its file is not opened
     /// until somebody reads it.
-    #[deprecated = "RN:pub:8221451:sealed:new_sealed"]
-    pub fn sealed(path: PathBuf, base_offset: Offset, segment_end: SegmentEnd) -> Segment {
+    pub fn new_sealed(path: PathBuf, base_offset: Offset, segment_end: SegmentEnd) -> Segment {
         Segment {
-            base: base_offset,
+            base_offset,
             path: Mutex::new(path),
             handle: Mutex::new(FileHandle::OnDemand(no_file())),
             state: RwLock::new(SegmentState {
                 size: segment_end.size,
-                next_offset: segment_end.next,
+                next_offset: segment_end.next_offset,
                 bytes_since_index_entry: 0,
                 // Unknown until somebody reads the time index.
                 max_timestamp: None,
                 index: IndexLocation::Sealed(Weak::new()),
                 damaged_regions: None,
             }),
-            aborted: TxnIndex::default(),
+            txn_index: TxnIndex::default(),
             freshness: Arc::default(),
         }
     }
 
     /// Creates a sealed segment that compaction wrote. Its index stays in memory while the caller
     /// keeps it.
-    #[deprecated = "RN:pub:7949221:compacted:new_compacted"]
-    pub fn compacted(
+    pub fn new_compacted(
         path: PathBuf,
         base_offset: Offset,
         segment_end: SegmentEnd,
         index: &Arc<SegmentIndex>,
     ) -> Segment {
-        let segment = Segment::sealed(path, base_offset, segment_end);
+        let segment = Segment::new_sealed(path, base_offset, segment_end);
         segment.state.write().index = IndexLocation::Sealed(Arc::downgrade(index));
         segment
     }
 
     /// Sets the segment's state from indexes that were read from disk, so that their batches need not be read again. `index` covers the batches before the position `size`, and `next_offset` follows those.
-    #[deprecated = "RN:pub:4531405:resume:restore_from_index"]
-    pub fn resume(&self, index: SegmentIndex, size: u32, next_offset: Offset) {
+    pub fn restore_from_index(&self, index: SegmentIndex, size: u32, next_offset: Offset) {
         let mut state = self.state.write();
         state.max_timestamp = Some(index.times.last().map(|entry| MaxTimestamp {
             timestamp: entry.timestamp,
-            offset: self.base.plus(i64::from(entry.relative)),
+            offset: self.base_offset.plus(i64::from(entry.relative_offset)),
         }));
         state.size = size;
         state.next_offset = next_offset;
@@ -240,8 +230,7 @@ impl Segment {
     }
 
     /// Sets the damaged parts of the file, which reads skip. Damage also ends the exemption of recently written bytes from verification.
-    #[deprecated = "RN:pub:4026161:set_holes:set_damaged_regions"]
-    pub fn set_holes(&self, damaged_regions: Option<Vec<DamagedRegion>>) {
+    pub fn set_damaged_regions(&self, damaged_regions: Option<Vec<DamagedRegion>>) {
         if damaged_regions.is_some() {
             // The damage shows that the file differs from what this process wrote.
             self.freshness.revoke();
@@ -250,14 +239,12 @@ impl Segment {
     }
 
     /// Whether a part of the file is damaged.
-    #[deprecated = "RN:pub:5450705:has_holes:has_damage"]
-    pub fn has_holes(&self) -> bool {
+    pub fn has_damage(&self) -> bool {
         self.state.read().damaged_regions.is_some()
     }
 
     /// While a segment is being rebuilt from its file: if a known damaged region begins at its current end, moves the end position and offset past that region.
-    #[deprecated = "RN:pub:8747076:skip_hole:skip_damaged_region"]
-    pub fn skip_hole(&self) {
+    pub fn skip_damaged_region(&self) {
         let mut state = self.state.write();
         let Some(damaged_regions) = state.damaged_regions.clone() else { return };
         for region in damaged_regions.iter() {
@@ -265,23 +252,24 @@ impl Segment {
                 && (state.size < region.end_position || state.size == region.position);
             if is_at_end {
                 state.size = region.end_position;
-                state.next_offset = state.next_offset.max(region.end);
+                state.next_offset = state.next_offset.max(region.end_offset);
             }
         }
     }
 
     /// Whether the segment ends with a damaged part, so that nothing can be appended.
-    #[deprecated = "RN:pub:1104573:ends_in_hole:ends_in_damage"]
-    pub fn ends_in_hole(&self) -> bool {
+    pub fn ends_in_damage(&self) -> bool {
         let state = self.state.read();
         let last =
             state.damaged_regions.as_ref().and_then(|damaged_regions| damaged_regions.last());
-        last.is_some_and(|last| last.end_position == state.size && last.end == state.next_offset)
+        last.is_some_and(|last| {
+            last.end_position == state.size && last.end_offset == state.next_offset
+        })
     }
 
     /// The batch headers in a part of the segment, without damaged parts.
     pub fn headers<'a>(&self, file: &'a dyn File, from: u32, limit: u32) -> HeaderWalk<'a> {
-        HeaderWalk::new(file, from, limit).over(self.state.read().damaged_regions.clone())
+        HeaderWalk::new(file, from, limit).skipping(self.state.read().damaged_regions.clone())
     }
 
     /// Iterates over the batch headers between the positions `from` and `limit`, without damaged parts. Starts at the index entry `hint` instead, if that points to a valid batch.
@@ -292,19 +280,18 @@ impl Segment {
         from: u32,
         limit: u32,
     ) -> HeaderWalk<'a> {
-        HeaderWalk::hinted(file, self.base, hint, from, limit)
-            .over(self.state.read().damaged_regions.clone())
+        HeaderWalk::from_index_hint(file, self.base_offset, hint, from, limit)
+            .skipping(self.state.read().damaged_regions.clone())
     }
 
     /// The batches in a part of the segment, without damaged parts.
     pub fn batches<'a>(&self, file: &'a dyn File, from: u32, limit: u32) -> BatchWalk<'a> {
-        BatchWalk::new(file, from, limit).over(self.state.read().damaged_regions.clone())
+        BatchWalk::new(file, from, limit).skipping(self.state.read().damaged_regions.clone())
     }
 
-    #[deprecated = "RN:pub:2170503:extent:end"]
-    pub fn extent(&self) -> SegmentEnd {
+    pub fn end(&self) -> SegmentEnd {
         let state = self.state.read();
-        SegmentEnd { size: state.size, next: state.next_offset }
+        SegmentEnd { size: state.size, next_offset: state.next_offset }
     }
 
     pub fn path(&self) -> PathBuf {
@@ -312,14 +299,12 @@ impl Segment {
     }
 
     /// The path of this segment's file with the given extension.
-    #[deprecated = "RN:pub:9644573:sibling:path_with_extension"]
-    pub fn sibling(&self, extension: &str) -> PathBuf {
-        self.path.lock().with_file_name(names::segment_file(self.base, extension))
+    pub fn path_with_extension(&self, extension: &str) -> PathBuf {
+        self.path.lock().with_file_name(names::segment_file(self.base_offset, extension))
     }
 
     /// Updates the path after the partition directory was renamed.
-    #[deprecated = "RN:pub:5739630:note_moved_to:update_dir_path"]
-    pub fn note_moved_to(&self, dir: &Path) {
+    pub fn update_dir_path(&self, dir: &Path) {
         let mut path = self.path.lock();
         let new_path = path.file_name().map(|name| dir.join(name));
         *path = new_path.unwrap_or_default();
@@ -353,20 +338,19 @@ impl Segment {
 
     /// Like [`Segment::file`], but does not open the file.
     pub fn file_if_open(&self) -> Option<Arc<dyn File>> {
-        self.open_file().map(|file| self.watch_cache_misses(file))
+        self.raw_file_if_open().map(|file| self.watch_cache_misses(file))
     }
 
     /// Makes sure that nobody who reads `file` loads fresh pages from the disk unnoticed.
     fn watch_cache_misses(&self, file: Arc<dyn File>) -> Arc<dyn File> {
-        match self.freshness.start() {
+        match self.freshness.start_position() {
             Some(_) => Arc::new(WatchedFile { file, freshness: self.freshness.clone() }),
             None => file,
         }
     }
 
     /// The handle of the file, if it is open. Readers use [`Segment::file_if_open`].
-    #[deprecated = "RN:pub:1395420:open_file:raw_file_if_open"]
-    pub fn open_file(&self) -> Option<Arc<dyn File>> {
+    pub fn raw_file_if_open(&self) -> Option<Arc<dyn File>> {
         match &*self.handle.lock() {
             FileHandle::Open(file) => Some(file.clone()),
             FileHandle::OnDemand(file) => file.upgrade(),
@@ -378,13 +362,16 @@ impl Segment {
         let mut guard = self.state.write();
         let state = &mut *guard;
         for batch in batches {
-            let relative_offset = to_relative_offset(self.base, batch.last);
+            let relative_offset = to_relative_offset(self.base_offset, batch.last_offset);
             let previous_max = state.max_timestamp.flatten();
             let mut max = previous_max;
             if batch.max_timestamp.is_some()
                 && previous_max.is_none_or(|max| batch.max_timestamp > max.timestamp)
             {
-                max = Some(MaxTimestamp { timestamp: batch.max_timestamp, offset: batch.last });
+                max = Some(MaxTimestamp {
+                    timestamp: batch.max_timestamp,
+                    offset: batch.last_offset,
+                });
             }
 
             state.max_timestamp = Some(max);
@@ -393,7 +380,8 @@ impl Segment {
             {
                 index.push_offset(relative_offset, state.size);
                 if let Some(max) = max {
-                    index.push_time(max.timestamp, to_relative_offset(self.base, max.offset));
+                    index
+                        .push_time(max.timestamp, to_relative_offset(self.base_offset, max.offset));
                 }
                 state.bytes_since_index_entry = 0;
             }
@@ -401,7 +389,7 @@ impl Segment {
             state.size += batch.size;
             state.bytes_since_index_entry =
                 state.bytes_since_index_entry.saturating_add(batch.size);
-            state.next_offset = batch.last.next();
+            state.next_offset = batch.last_offset.next();
         }
     }
 
@@ -421,7 +409,7 @@ impl Segment {
 
     /// Seals the segment, which takes no more appends. Adds the maximum timestamp to the time index and returns the indexes for writing. From now on, the file and the indexes stay in memory only while somebody uses them.
     pub fn seal(&self) -> Arc<SegmentIndex> {
-        let index = Arc::new(self.finished_index());
+        let index = Arc::new(self.index_snapshot());
         let mut state = self.state.write();
         state.index = IndexLocation::Sealed(Arc::downgrade(&index));
         drop(state);
@@ -434,14 +422,14 @@ impl Segment {
     }
 
     /// A copy of the indexes as they would be written now, with the maximum timestamp as the last entry of the time index. Empty for a sealed segment whose indexes are not in memory.
-    #[deprecated = "RN:pub:5371147:finished_index:index_snapshot"]
-    pub fn finished_index(&self) -> SegmentIndex {
+    pub fn index_snapshot(&self) -> SegmentIndex {
         let state = self.state.read();
         match &state.index {
             IndexLocation::Active(index) => {
                 let mut index = index.clone();
                 if let Some(max) = state.max_timestamp.flatten() {
-                    index.push_time(max.timestamp, to_relative_offset(self.base, max.offset));
+                    index
+                        .push_time(max.timestamp, to_relative_offset(self.base_offset, max.offset));
                 }
                 index
             }
@@ -468,7 +456,7 @@ impl Segment {
         let mut renamed = Vec::new();
         let mut path = self.path.lock();
         for &extension in extensions {
-            let from = path.with_file_name(names::segment_file(self.base, extension));
+            let from = path.with_file_name(names::segment_file(self.base_offset, extension));
             if extension != names::LOG && !disk.exists(&from) {
                 continue;
             }
@@ -535,48 +523,47 @@ impl Segment {
     }
 
     /// Converts the error of reading the segment's batches at `offset` into a [`LogError`]. A file that ends too early counts as damage. A read that must not wait does not take the path lock, which is held while the file is opened.
-    #[deprecated = "RN:pub:8090512:fault:to_log_error"]
-    pub fn fault(&self, error: WalkError, offset: Offset) -> LogError {
+    pub fn to_log_error(&self, error: WalkError, offset: Offset) -> LogError {
         if error.would_block() {
             return LogError::NotInMemory;
         }
         let error = match error {
             WalkError::Io(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
                 WalkError::Damaged {
-                    position: self.extent().size,
+                    position: self.end().size,
                     what: "the file has lost its end".to_owned(),
                 }
             }
             other => other,
         };
-        error.in_file(&self.path(), offset)
+        error.into_log_error(&self.path(), offset)
     }
 
     /// Reads the index files. Returns `None` if they are missing or invalid.
     pub fn load_index(&self, disk: &dyn Disk) -> Option<SegmentIndex> {
-        let segment_end = self.extent();
-        let index = read_index(disk, &self.path(), self.base, segment_end.size)?;
-        let last_relative = index.offsets.last().map(|entry| entry.relative);
+        let segment_end = self.end();
+        let index = read_index(disk, &self.path(), self.base_offset, segment_end.size)?;
+        let last_relative = index.offsets.last().map(|entry| entry.relative_offset);
         let is_inside_segment = last_relative.is_none_or(|last_relative| {
-            self.base.plus(i64::from(last_relative)) < segment_end.next
+            self.base_offset.plus(i64::from(last_relative)) < segment_end.next_offset
         });
         is_inside_segment.then_some(index)
     }
 
     /// Rebuilds the indexes from the batch headers in the file, by replaying them into a scratch segment.
     fn build_index(&self, file: &dyn File) -> Result<SegmentIndex, LogError> {
-        let segment_end = self.extent();
+        let segment_end = self.end();
         let path = self.path();
-        let scratch = Segment::active(path.clone(), self.base, Arc::new(NoFile));
+        let scratch = Segment::new_active(path.clone(), self.base_offset, Arc::new(NoFile));
         let mut walk = self.headers(file, 0, segment_end.size);
         while let Some((position, header)) =
-            walk.next().map_err(|error| error.in_file(&path, scratch.extent().next))?
+            walk.next().map_err(|error| error.into_log_error(&path, scratch.end().next_offset))?
         {
             // The walk skips damaged parts, so the position may jump.
             scratch.set_position(position);
-            scratch.publish(&[BatchSummary::of(&header)], REBUILT_INDEX_INTERVAL_BYTES);
+            scratch.publish(&[BatchSummary::from_header(&header)], REBUILT_INDEX_INTERVAL_BYTES);
         }
-        Ok(scratch.finished_index())
+        Ok(scratch.index_snapshot())
     }
 }
 
@@ -623,7 +610,8 @@ pub(crate) fn read_first_timestamp(
     file: &dyn File,
     segment: &Segment,
 ) -> Result<Option<Timestamp>, LogError> {
-    let mut walk = segment.headers(file, 0, segment.extent().size);
-    let first_batch = walk.next().map_err(|error| error.in_file(&segment.path(), segment.base))?;
+    let mut walk = segment.headers(file, 0, segment.end().size);
+    let first_batch =
+        walk.next().map_err(|error| error.into_log_error(&segment.path(), segment.base_offset))?;
     Ok(first_batch.map(|(_, header)| header.max_timestamp).filter(|time| is_valid_timestamp(*time)))
 }

@@ -9,25 +9,22 @@ use crate::region::Region;
 
 /// Whole batches, in regions.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:1717334:Slice:LogSlice"]
-pub struct Slice {
+pub struct LogSlice {
     /// The offset of the first record in the slice, or the requested offset if the slice is empty.
-    #[deprecated = "RN:pub:4502927:start:start_offset"]
-    pub start: Offset,
+    pub start_offset: Offset,
     /// The offset from which to continue reading.
-    #[deprecated = "RN:pub:6437562:next:next_offset"]
-    pub next: Offset,
+    pub next_offset: Offset,
     /// The locations of the batches, in order.
     pub regions: Vec<Region>,
     /// How many bytes had to be read from the disk.
     pub disk_bytes: usize,
 }
 
-impl Slice {
+impl LogSlice {
     /// An empty slice, after which reading continues at the same offset.
     #[must_use]
-    pub fn empty(offset: Offset) -> Slice {
-        Slice { start: offset, next: offset, regions: Vec::new(), disk_bytes: 0 }
+    pub fn empty(offset: Offset) -> LogSlice {
+        LogSlice { start_offset: offset, next_offset: offset, regions: Vec::new(), disk_bytes: 0 }
     }
 
     /// The size of all regions in bytes.
@@ -58,11 +55,9 @@ impl Slice {
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2141133:Wait:DiskWait"]
-pub enum Wait {
+pub enum DiskWait {
     /// The read may wait.
-    #[deprecated = "RN:pub:7765141:ForDisk:Allowed"]
-    ForDisk,
+    Allowed,
     /// The read must not wait and fails with [`LogError::NotInMemory`](crate::LogError::NotInMemory) instead.
     Never,
 }

@@ -14,34 +14,34 @@ use crate::error::LogError;
 use crate::files;
 use crate::log::Log;
 use crate::names;
-use crate::slice::Wait;
+use crate::slice::DiskWait;
 
 /// How much is copied at a time.
 const COPY_STEP_BYTES: usize = 1 << 20;
 
 impl Log {
     /// Saves a durable copy of the batches with records from the offset `from` on, before a replica has to discard them although they were acknowledged. Returns the new `-stray` directory, which is only for an operator.
-    #[deprecated = "RN:pub:5415830:set_aside_from:save_stray_copy"]
-    pub fn set_aside_from(&self, from: Offset) -> Result<PathBuf, LogError> {
+    pub fn save_stray_copy(&self, from: Offset) -> Result<PathBuf, LogError> {
         // Retention and compaction wait, so the files keep their names.
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
         let disk = &*self.env.disk;
         let name = self.dir.file_name().unwrap_or_default().to_string_lossy();
-        let unique = names::id_text(Uuid::from_bytes(self.env.random.id()));
-        let stray_dir = self.dir.with_file_name(names::moved_dir(&name, &unique, names::STRAY_DIR));
+        let unique = names::format_id(Uuid::from_bytes(self.env.random.id()));
+        let stray_dir =
+            self.dir.with_file_name(names::renamed_dir(&name, &unique, names::STRAY_DIR));
         let copy_segments = || {
             disk.create_private_dir(&stray_dir)?;
             for segment in
-                self.segments.load().iter().filter(|segment| segment.extent().next > from)
+                self.segments.load().iter().filter(|segment| segment.end().next_offset > from)
             {
                 let source = disk.open(&segment.path(), OpenMode::Read)?;
-                let segment_end = segment.extent();
+                let segment_end = segment.end();
                 // If the batch with `from` cannot be found, copy the whole segment.
                 let first_batch =
-                    self.find_batch(segment, &*source, segment_end, from, Wait::ForDisk);
+                    self.find_batch(segment, &*source, segment_end, from, DiskWait::Allowed);
                 let (start_position, base_offset) =
-                    first_batch.ok().flatten().unwrap_or((0, segment.base));
+                    first_batch.ok().flatten().unwrap_or((0, segment.base_offset));
                 let target = disk.open(
                     &stray_dir.join(names::segment_file(base_offset, names::LOG)),
                     OpenMode::Create,

@@ -7,7 +7,7 @@
 //! the number of such logs that wait at the same time, up to a limit. On a slow disk, several
 //! committers take turns ([`commits`]).
 //!
-//! The threads that serve connections do none of this. They only tell the listeners: a [`Notifier`]
+//! The threads that serve connections do none of this. They only tell the listeners: a [`SyncNotifier`]
 //! can pass them all results of a commit together, which wakes a thread once and not once per log.
 //!
 //! One more thread works in the [`background`].
@@ -39,9 +39,8 @@ use crate::log_dir::LogDir;
 const SYNC_THREADS_MAX: usize = 16;
 
 /// Passes results to the threads that should notify the listeners.
-#[deprecated = "RN:pub:3256544:Notifier:SyncNotifier"]
-pub trait Notifier: Send + Sync + std::fmt::Debug {
-    /// Arranges for [`SyncResults::tell`] to be called soon, in the order of these calls.
+pub trait SyncNotifier: Send + Sync + std::fmt::Debug {
+    /// Arranges for [`SyncResults::notify_listeners`] to be called soon, in the order of these calls.
     fn notify(&self, results: SyncResults);
 }
 
@@ -51,16 +50,15 @@ pub struct SyncResults(Vec<(Arc<Log>, Result<(), LogError>)>);
 
 impl SyncResults {
     /// Notifies each log's listener of its durable end, or of the error of its sync. A log that was closed meanwhile needs no notification.
-    #[deprecated = "RN:pub:6880701:tell:notify_listeners"]
-    pub fn tell(self) {
+    pub fn notify_listeners(self) {
         for (log, result) in self.0 {
             let listener = log.listener.lock().as_ref().and_then(Weak::upgrade);
             match (result, listener) {
                 // The durable end is read only now, because the log may have been truncated
                 // meanwhile.
-                (Ok(()), Some(listener)) => listener.durable(log.durable_end()),
+                (Ok(()), Some(listener)) => listener.on_durable(log.durable_end()),
                 (Err(LogError::Closed), _) | (_, None) => {}
-                (Err(error), Some(listener)) => listener.failed(&error),
+                (Err(error), Some(listener)) => listener.on_sync_failed(&error),
             }
         }
     }
@@ -70,7 +68,7 @@ impl SyncResults {
 #[derive(Debug)]
 struct SyncerShared {
     dir: Arc<LogDir>,
-    notifier: Box<dyn Notifier>,
+    notifier: Box<dyn SyncNotifier>,
     /// Logs whose appends become durable with the next commit of the journal.
     commit_queue: CommitQueue,
     write_back_tracker: Mutex<WriteBackTracker>,
@@ -103,8 +101,7 @@ type ThreadBody = Box<dyn FnOnce(&Arc<SyncerShared>) + Send>;
      the limit on threads of this user or container (ulimit -u, TasksMax, pids.max), or give the \
      system more memory"
 )]
-#[deprecated = "RN:pub:9175351:ThreadError:SpawnThreadError"]
-pub struct ThreadError {
+pub struct SpawnThreadError {
     /// The thread's name.
     pub name: String,
     /// The error of the operating system.
@@ -122,8 +119,8 @@ impl Syncer {
     /// Starts the threads that make a log directory's appends durable: one commits the write-ahead journal, one syncs segments, and one makes checkpoints. If one of them cannot be started, returns an error, because appends would wait for it forever.
     pub fn start(
         dir: Arc<LogDir>,
-        notifier: impl Notifier + 'static,
-    ) -> Result<Syncer, ThreadError> {
+        notifier: impl SyncNotifier + 'static,
+    ) -> Result<Syncer, SpawnThreadError> {
         let supervisor = dir.env().supervisor.clone();
         Syncer::start_with(dir, notifier, |name, body| supervisor.spawn_thread(name, body))
     }
@@ -131,9 +128,9 @@ impl Syncer {
     /// Starts the threads for commits of the write-ahead journal, checkpoints and segment syncs. `spawn` starts one thread with a given name.
     fn start_with(
         dir: Arc<LogDir>,
-        notifier: impl Notifier + 'static,
+        notifier: impl SyncNotifier + 'static,
         mut spawn: impl FnMut(String, Box<dyn FnOnce() + Send>) -> io::Result<Thread>,
-    ) -> Result<Syncer, ThreadError> {
+    ) -> Result<Syncer, SpawnThreadError> {
         let shared = Arc::new(SyncerShared {
             dir,
             notifier: Box::new(notifier),
@@ -155,15 +152,14 @@ impl Syncer {
         {
             let shared = syncer.shared.clone();
             let thread = spawn(name.to_owned(), Box::new(move || body(&shared)))
-                .map_err(|source| ThreadError { name: name.to_owned(), source })?;
+                .map_err(|source| SpawnThreadError { name: name.to_owned(), source })?;
             syncer.threads.lock().push(thread);
         }
         Ok(syncer)
     }
 
     /// Queues a log after an append, unless it is already queued.
-    #[deprecated = "RN:pub:8811315:appended:on_append"]
-    pub fn appended(&self, log: &Arc<Log>, info: &AppendInfo) {
+    pub fn on_append(&self, log: &Arc<Log>, info: &AppendInfo) {
         let needs_wake = self.enqueue(log, info);
         if needs_wake {
             self.wake();
@@ -190,8 +186,7 @@ impl Syncer {
     }
 
     /// Queues a log that has something to sync, unless it is already queued.
-    #[deprecated = "RN:pub:6584804:request:request_sync"]
-    pub fn request(&self, log: &Arc<Log>) {
+    pub fn request_sync(&self, log: &Arc<Log>) {
         let was_queued = log.is_queued_for_sync.swap(true, Ordering::AcqRel);
         if !was_queued {
             self.shared.commit_queue.push(log.clone());
@@ -202,10 +197,9 @@ impl Syncer {
     /// Queues the logs again whose sync lacked a file descriptor, or disk space that is now
     /// available. If the log directory has failed since, queues all of them, which is how those who
     /// wait learn about the failure. To be called about once a second.
-    #[deprecated = "RN:pub:3423550:retry_starved:retry_blocked_syncs"]
-    pub fn retry_starved(&self) {
+    pub fn retry_blocked_syncs(&self) {
         let dir = &self.shared.dir;
-        let is_still_full = dir.is_full() && dir.fenced().is_none();
+        let is_still_full = dir.is_full() && dir.fatal_error().is_none();
         let by_address = std::mem::take(&mut *self.shared.blocked_syncs.lock());
         let mut blocked_syncs = Vec::from_iter(by_address.into_values());
         // The keys are addresses, whose order no simulation could repeat.
@@ -215,7 +209,7 @@ impl Syncer {
             if is_still_full && blocked.lacks_space {
                 self.shared.remember_blocked_sync(blocked);
             } else {
-                self.request(&blocked.log);
+                self.request_sync(&blocked.log);
             }
         }
     }
@@ -274,9 +268,9 @@ impl SyncerShared {
 
     /// Commits the write-ahead journal for the queued logs until the syncer stops. Calls `on_slow_disk` after each commit that was slow enough for commits to overlap.
     fn run_committer(self: &Arc<SyncerShared>, mut on_slow_disk: impl FnMut()) {
-        while let Some(logs) = self.commit_queue.begin(&*self.dir.env().clock) {
+        while let Some(logs) = self.commit_queue.wait_for_commit(&*self.dir.env().clock) {
             self.commit_logs(logs);
-            let is_slow = self.commit_queue.end(self.dir.commit_time());
+            let is_slow = self.commit_queue.finish_commit(self.dir.commit_time());
             if is_slow {
                 on_slow_disk();
             }
@@ -315,12 +309,12 @@ impl SyncerShared {
         }
 
         self.notifier.notify(SyncResults(results));
-        self.background.note_commit(&self.dir, &mut tracker);
+        self.background.schedule_after_commit(&self.dir, &mut tracker);
     }
 
     /// Syncs the segments of queued logs, whose appends have bypassed the write-ahead journal, until the syncer stops. A sync that lacks disk space or a file descriptor is kept for a retry, and its listener learns nothing yet.
     fn run_segment_syncs(&self) {
-        while let Some(log) = self.segment_sync_queue.next() {
+        while let Some(log) = self.segment_sync_queue.wait_for_log() {
             log.is_queued_for_sync.store(false, Ordering::Release);
             match log.sync_unjournaled() {
                 Err(error) if error.is_transient() => {
@@ -361,7 +355,7 @@ impl SyncerShared {
         }
     }
 
-    /// Remembers a log whose sync lacked disk space or a file descriptor, for [`Syncer::retry_starved`]. The log may already be listed,
+    /// Remembers a log whose sync lacked disk space or a file descriptor, for [`Syncer::retry_blocked_syncs`]. The log may already be listed,
     /// because each append tries again.
     fn remember_blocked_sync(&self, blocked: BlockedSync) {
         let address = Arc::as_ptr(&blocked.log).addr();

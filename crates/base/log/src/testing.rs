@@ -12,16 +12,16 @@ use crate::config::LogConfig;
 use crate::error::AppendError;
 use crate::log::Log;
 use crate::log_dir::LogDir;
-use crate::sync::{Notifier, SyncResults};
-use crate::validate::Origin;
+use crate::sync::{SyncNotifier, SyncResults};
+use crate::validate::AppendOrigin;
 
 /// Notifies the listeners immediately, on the calling thread.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AtOnce;
 
-impl Notifier for AtOnce {
+impl SyncNotifier for AtOnce {
     fn notify(&self, results: SyncResults) {
-        results.tell();
+        results.notify_listeners();
     }
 }
 
@@ -43,10 +43,14 @@ pub(crate) fn produce(
     let header = header.filter(|header| header.attributes.is_transactional());
     let producer = header.and_then(|header| Some((header.producer_id?, header.producer_epoch)));
     let verification = match producer {
-        Some((id, epoch)) => log.verification(id, epoch)?,
+        Some((id, epoch)) => log.start_verification(id, epoch)?,
         None => None,
     };
-    log.append_as_leader(bytes, epoch, verification.map_or(Origin::Client, Origin::Transaction))
+    log.append_as_leader(
+        bytes,
+        epoch,
+        verification.map_or(AppendOrigin::Client, AppendOrigin::Transaction),
+    )
 }
 
 impl Bench {

@@ -8,8 +8,7 @@ use env::latency::Latency;
 /// When a piece of work ended, and how long it took.
 #[derive(Debug)]
 pub(crate) struct WorkTiming {
-    #[deprecated = "RN:pub:3891900:took:duration"]
-    pub took: Duration,
+    pub duration: Duration,
     pub ended_at: Duration,
 }
 
@@ -20,7 +19,7 @@ pub(crate) fn run_traced<T>(
     work: impl FnOnce() -> T,
 ) -> (T, Duration) {
     let (result, timing) = run_measured(env, name, None, work);
-    (result, timing.took)
+    (result, timing.duration)
 }
 
 /// Runs `work`, traces its duration under `name`, and returns its result and timing. If `latency` is given, also records the duration
@@ -44,5 +43,5 @@ pub(crate) fn run_measured<T>(
         latency.end(duration, ended_at);
     }
     tracing::trace!(target: "timeline", work = %name, took_us = duration.as_micros());
-    (result, WorkTiming { took: duration, ended_at })
+    (result, WorkTiming { duration, ended_at })
 }

@@ -24,14 +24,13 @@ pub use self::aborted::AbortedTransaction;
 use crate::append::AppendInfo;
 use crate::error::{AppendError, LogError};
 use crate::log::Log;
-use crate::producers::verification::Verification;
-use crate::slice::Wait;
-use crate::validate::{Intake, Origin};
+use crate::producers::verification::VerificationGuard;
+use crate::slice::DiskWait;
+use crate::validate::{AppendOptions, AppendOrigin};
 
 /// The end of a transaction, as its coordinator decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[deprecated = "RN:pub:5175030:Marker:TransactionMarker"]
-pub struct Marker {
+pub struct TransactionMarker {
     /// The producer.
     pub producer_id: ProducerId,
     /// The epoch of the marker. From version 2 on, it is above that of the transaction.
@@ -45,13 +44,12 @@ pub struct Marker {
 }
 
 impl Log {
-    /// Begins the verification that the first batch of a transaction needs (KIP-890). `None` if the producer's transaction is already open in this log. Otherwise, ask the transaction's coordinator, and then append the batch with the returned guard in [`Origin::Transaction`].
-    #[deprecated = "RN:pub:6685873:verification:start_verification"]
-    pub fn verification(
+    /// Begins the verification that the first batch of a transaction needs (KIP-890). `None` if the producer's transaction is already open in this log. Otherwise, ask the transaction's coordinator, and then append the batch with the returned guard in [`AppendOrigin::Transaction`].
+    pub fn start_verification(
         &self,
         producer: ProducerId,
         epoch: ProducerEpoch,
-    ) -> Result<Option<Verification>, AppendError> {
+    ) -> Result<Option<VerificationGuard>, AppendError> {
         let writer = self.writer.lock();
         self.ensure_writable()?;
         writer.producers.start_verification(producer, epoch)
@@ -62,7 +60,7 @@ impl Log {
         &self,
         producer: ProducerId,
         epoch: ProducerEpoch,
-        verification: Option<Verification>,
+        verification: Option<VerificationGuard>,
     ) -> Result<(), AppendError> {
         let writer = self.writer.lock();
         self.ensure_writable()?;
@@ -82,10 +80,10 @@ impl Log {
     /// whose last offset is the end of the log, so that waiting for it includes the first marker.
     pub fn append_marker(
         &self,
-        marker: &Marker,
+        marker: &TransactionMarker,
         leader_epoch: LeaderEpoch,
     ) -> Result<AppendInfo, AppendError> {
-        let Marker { committed, coordinator_epoch, version, .. } = *marker;
+        let TransactionMarker { committed, coordinator_epoch, version, .. } = *marker;
         let now = Timestamp(self.env.clock.wall_ms());
         let end_marker = EndTxnMarker { committed, coordinator_epoch };
         let batch = BatchBuilder::end_txn(end_marker, marker.producer_id, marker.epoch, now);
@@ -93,8 +91,8 @@ impl Log {
         self.validate_and_append(
             &batch,
             leader_epoch,
-            Origin::Coordinator,
-            Intake::default(),
+            AppendOrigin::Coordinator,
+            AppendOptions::default(),
             version,
         )
     }
@@ -113,15 +111,14 @@ impl Log {
     /// result may be too low until the high watermark reaches the end that the log had then, unless
     /// [`Log::assume_stable`] has been called.
     #[must_use]
-    #[deprecated = "RN:pub:6995116:last_stable:last_stable_offset"]
-    pub fn last_stable(&self, high_watermark: Offset) -> Offset {
+    pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         let first_unstable = self.transactions.first_unstable.load(Ordering::Acquire);
         if first_unstable >= high_watermark.0 {
             return high_watermark;
         }
-        let first_unstable = self.transactions.change(|unstable| {
-            unstable.settle(high_watermark);
-            unstable.first()
+        let first_unstable = self.transactions.update(|unstable| {
+            unstable.advance_high_watermark(high_watermark);
+            unstable.first_unstable()
         });
         // A transaction may have begun with records that are deleted now.
         first_unstable.map_or(high_watermark, |first_unstable| {
@@ -131,10 +128,9 @@ impl Log {
 
     /// The last stable offset if only *internal* transactions count: those that the broker runs for clients of protocols other than Kafka's. Transactions of Kafka producers do not hold it back.
     #[must_use]
-    #[deprecated = "RN:pub:364769:last_stable_of_broker:internal_last_stable_offset"]
-    pub fn last_stable_of_broker(&self, high_watermark: Offset) -> Offset {
+    pub fn internal_last_stable_offset(&self, high_watermark: Offset) -> Offset {
         // This call also forgets the transactions whose markers are below the high watermark.
-        if self.last_stable(high_watermark) == high_watermark {
+        if self.last_stable_offset(high_watermark) == high_watermark {
             return high_watermark;
         }
         let first_unstable = self.transactions.unstable.lock().first_internal();
@@ -151,25 +147,27 @@ impl Log {
 
     /// Tells a reopened log the last stable offset that it had when it was closed.
     pub fn assume_stable(&self, last_stable_offset: Offset) {
-        self.transactions.change(|unstable| unstable.assume_stable(last_stable_offset));
+        self.transactions.update(|unstable| unstable.assume_stable(last_stable_offset));
     }
 
     /// The aborted transactions with records in `from..to`, sorted by their markers. For a fetch
     /// response, call this after the records were read. The result lacks the transactions that are
     /// still open, so it is complete only up to the last stable offset.
-    #[deprecated = "RN:pub:7269290:aborted:aborted_transactions"]
-    pub fn aborted(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
-        self.find_aborted(from, to, Wait::ForDisk)
+    pub fn aborted_transactions(
+        &self,
+        from: Offset,
+        to: Offset,
+    ) -> Result<Vec<AbortedTransaction>, LogError> {
+        self.find_aborted(from, to, DiskWait::Allowed)
     }
 
     /// The aborted transactions with records in `from..to`, without waiting for the disk. Returns `None` if it would have to.
-    #[deprecated = "RN:pub:2311186:aborted_in_memory:cached_aborted_transactions"]
-    pub fn aborted_in_memory(
+    pub fn cached_aborted_transactions(
         &self,
         from: Offset,
         to: Offset,
     ) -> Result<Option<Vec<AbortedTransaction>>, LogError> {
-        match self.find_aborted(from, to, Wait::Never) {
+        match self.find_aborted(from, to, DiskWait::Never) {
             Ok(aborted) => Ok(Some(aborted)),
             Err(LogError::NotInMemory) => Ok(None),
             Err(error) => Err(error),
@@ -181,7 +179,7 @@ impl Log {
         &self,
         from: Offset,
         to: Offset,
-        wait: Wait,
+        wait: DiskWait,
     ) -> Result<Vec<AbortedTransaction>, LogError> {
         if !self.transactions.has_aborted.load(Ordering::Acquire) || from >= to {
             return Ok(Vec::new());

@@ -22,13 +22,13 @@ use crate::index::{SegmentIndex, to_relative_offset};
 use crate::log::damage::ScrubError;
 use crate::log::{Log, LogWriter};
 use crate::names;
-use crate::producers::Producers;
+use crate::producers::ProducerStates;
 use crate::quarantine::Quarantine;
 use crate::rescan::{ProducerReplayState, can_replay_from_snapshot, replay_producer_state};
 use crate::segment::times::LastTimeEntry;
 use crate::segment::{BatchSummary, Segment, read_first_timestamp};
-use crate::slice::Wait;
-use crate::throttle::FullSpeed;
+use crate::slice::DiskWait;
+use crate::throttle::Unthrottled;
 use crate::walk::HeaderWalk;
 
 /// The maximum size of a producer snapshot.
@@ -48,7 +48,7 @@ struct TruncationPlan {
     /// The last of `remaining_segments`, and its file.
     active_segment: Arc<Segment>,
     file: Arc<dyn File>,
-    producers: Producers,
+    producers: ProducerStates,
     first_timestamp: Option<Timestamp>,
 }
 
@@ -56,17 +56,17 @@ impl Log {
     /// Truncates the log so that it ends at `target`. It ends earlier if `target` is inside a batch, or if compaction left nothing right before it. Removes nothing if the log already ends at or before `target`. Fails if `target` is before the log start. Damaged records that are in the way are quarantined and skipped.
     pub fn truncate_to(&self, target: Offset) -> Result<(), LogError> {
         loop {
-            let damage_before = self.damages();
+            let damage_before = self.damaged_ranges();
             let result = self.try_truncate(target);
             let Err(LogError::Damaged { path, .. }) = &result else { return result };
 
             // The next attempt skips what is quarantined.
-            let scrub_result = self.scrub_file(path, &FullSpeed);
+            let scrub_result = self.scrub_file(path, &Unthrottled);
             self.ensure_writable()?;
             if let Err(ScrubError::Storage(error)) = scrub_result {
                 return self.fence_dir_unless_transient(Err(error));
             }
-            if self.damages() == damage_before {
+            if self.damaged_ranges() == damage_before {
                 // The scrub found nothing new, so another attempt would fail in the same way.
                 return self.fence_dir_on_error(result);
             }
@@ -88,7 +88,7 @@ impl Log {
             // replicas do not know that epoch.
             let _writer = self.writer.lock();
             let log_end = self.log_end();
-            self.epochs.change(|epochs| epochs.truncate_from_end(log_end));
+            self.epochs.update(|epochs| epochs.truncate_from_end(log_end));
             return Ok(());
         }
 
@@ -116,7 +116,7 @@ impl Log {
         let disk = &*self.env.disk;
         let segments = self.segments.load_full();
         let segment_index =
-            segments.partition_point(|segment| segment.base <= target).saturating_sub(1);
+            segments.partition_point(|segment| segment.base_offset <= target).saturating_sub(1);
         let Some((truncated_segment, removed_segments)) =
             segments.get(segment_index..).and_then(|rest| rest.split_first())
         else {
@@ -125,47 +125,59 @@ impl Log {
         let path = truncated_segment.path();
         let file = disk.open(&path, OpenMode::Write);
         let file = file.map_err(|error| LogError::io(&path, "open", error))?;
-        let segment_end = truncated_segment.extent();
-        let damaged_ranges = self.damages();
-        let range_at_target =
-            damaged_ranges.iter().find(|range| range.first <= target && target < range.end);
+        let segment_end = truncated_segment.end();
+        let damaged_ranges = self.damaged_ranges();
+        let range_at_target = damaged_ranges
+            .iter()
+            .find(|range| range.start_offset <= target && target < range.end_offset);
         // Everything from `position` on goes. No batch before it extends beyond `offset_limit`.
-        let (position, offset_limit) = if let Some(range) =
-            range_at_target.filter(|range| range.segment == truncated_segment.base)
+        let (position, offset_limit) = if let Some(range) = range_at_target
+            .filter(|range| range.segment_base_offset == truncated_segment.base_offset)
         {
-            (range.position, range.first)
+            (range.position, range.start_offset)
         } else {
-            match self.find_batch(truncated_segment, &*file, segment_end, target, Wait::ForDisk)? {
-                None => (segment_end.size, segment_end.next),
+            match self.find_batch(
+                truncated_segment,
+                &*file,
+                segment_end,
+                target,
+                DiskWait::Allowed,
+            )? {
+                None => (segment_end.size, segment_end.next_offset),
                 Some((position, base_offset)) => (position, base_offset.min(target)),
             }
         };
         let index = truncated_segment.with_index(disk, &self.segment_cache, SegmentIndex::clone)?;
 
-        let active_segment =
-            Arc::new(Segment::active(path.clone(), truncated_segment.base, file.clone()));
+        let active_segment = Arc::new(Segment::new_active(
+            path.clone(),
+            truncated_segment.base_offset,
+            file.clone(),
+        ));
         let mut quarantine = self
             .quarantine
             .load()
             .as_ref()
             .map_or_else(Quarantine::default, |quarantine| (**quarantine).clone());
-        quarantine.retain(|range| range.end <= offset_limit);
-        active_segment.set_holes(quarantine.holes(truncated_segment.base));
+        quarantine.retain(|range| range.end_offset <= offset_limit);
+        active_segment
+            .set_damaged_regions(quarantine.damaged_regions(truncated_segment.base_offset));
         let index_interval_bytes = self.config.load().index_interval_bytes;
         // The active segment's indexes are in memory. Those of a sealed one come from files without a checksum.
         let trust =
             if removed_segments.is_empty() { IndexTrust::Trusted } else { IndexTrust::Unverified };
         resume_from_index(&active_segment, &*file, index, trust, offset_limit, position);
-        let mut walk = active_segment.headers(&*file, active_segment.extent().size, position);
+        let mut walk = active_segment.headers(&*file, active_segment.end().size, position);
         loop {
-            active_segment.skip_hole();
-            let next_batch =
-                walk.next().map_err(|error| error.in_file(&path, active_segment.extent().next))?;
+            active_segment.skip_damaged_region();
+            let next_batch = walk
+                .next()
+                .map_err(|error| error.into_log_error(&path, active_segment.end().next_offset))?;
             let Some((_, header)) = next_batch else { break };
-            active_segment.publish(&[BatchSummary::of(&header)], index_interval_bytes);
+            active_segment.publish(&[BatchSummary::from_header(&header)], index_interval_bytes);
         }
         // There may be a gap before the first batch that goes.
-        let end = active_segment.extent().next;
+        let end = active_segment.end().next_offset;
         if end > offset_limit {
             return Err(LogError::Damaged {
                 path,
@@ -175,12 +187,12 @@ impl Log {
             });
         }
         let (mut aborted, old_unindexed_end) = self.known_aborted(truncated_segment);
-        Arc::make_mut(&mut aborted).retain(|entry| entry.transaction.last < end);
-        active_segment.aborted.set(
+        Arc::make_mut(&mut aborted).retain(|entry| entry.transaction.marker_offset < end);
+        active_segment.txn_index.set_in_memory(
             aborted,
             old_unindexed_end
                 .map(|unindexed_end| unindexed_end.min(end))
-                .filter(|unindexed_end| *unindexed_end > truncated_segment.base),
+                .filter(|unindexed_end| *unindexed_end > truncated_segment.base_offset),
         );
         let mut remaining_segments: Vec<Arc<Segment>> =
             segments.iter().take(segment_index).cloned().collect();
@@ -209,25 +221,24 @@ impl Log {
         let old_durable_end = self.durable_end();
         self.durable_end.fetch_min(end.0, Ordering::AcqRel);
         self.synced_end.fetch_min(end.0, Ordering::AcqRel);
-        self.compaction.cut(end);
+        self.compaction.truncate_to(end);
         self.log_end.store(end.0, Ordering::Release);
 
-        let result = self
-            .journal
-            .as_ref()
-            .map_or(Ok(()), |journal_handle| journal_handle.cut(self.checkpoint_offsets()));
+        let result = self.journal.as_ref().map_or(Ok(()), |journal_handle| {
+            journal_handle.commit_truncation(self.checkpoint_offsets())
+        });
         let result = self.fence_dir_unless_transient(result);
         if result.is_err() {
             // All records still exist and are durable, but the small files may not be. Leave
             // `synced_end` low, so that the next sync writes them and raises it.
             self.log_end.store(old_log_end.0, Ordering::Release);
             self.durable_end.fetch_max(old_durable_end.0, Ordering::AcqRel);
-            writer.unsynced.active = true;
+            writer.unsynced.is_active_segment_dirty = true;
             if let Some(journal_handle) = &self.journal {
-                journal_handle.mark_later(self.checkpoint_offsets());
+                journal_handle.queue_offsets(self.checkpoint_offsets());
             }
         } else {
-            self.epochs.change(|epochs| epochs.truncate_from_end(end));
+            self.epochs.update(|epochs| epochs.truncate_from_end(end));
         }
         result
     }
@@ -244,23 +255,23 @@ impl Log {
             ..
         } = plan;
         // Do this before the files change, because new records will reuse these offsets.
-        self.retain_damaged_ranges(|range| range.end <= end)?;
-        truncated_segment.set_holes(self.damaged_regions(truncated_segment.base));
+        self.retain_damaged_ranges(|range| range.end_offset <= end)?;
+        truncated_segment.set_damaged_regions(self.damaged_regions(truncated_segment.base_offset));
 
         for segment in plan.removed_segments.iter().rev() {
             for extension in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
-                files::remove(disk, &segment.sibling(extension))?;
+                files::remove(disk, &segment.path_with_extension(extension))?;
             }
         }
 
         for extension in [names::INDEX, names::TIME_INDEX] {
-            files::remove(disk, &truncated_segment.sibling(extension))?;
+            files::remove(disk, &truncated_segment.path_with_extension(extension))?;
         }
 
-        if active_segment.aborted.complete().is_none_or(|list| list.is_empty()) {
+        if active_segment.txn_index.complete_list().is_none_or(|list| list.is_empty()) {
             // Otherwise the file stays, because snapshots before the end rely on it. Its later
             // entries are ignored until it is written again.
-            files::remove(disk, &truncated_segment.sibling(names::TXN_INDEX))?;
+            files::remove(disk, &truncated_segment.path_with_extension(names::TXN_INDEX))?;
         }
 
         let to_error = |error| LogError::io(&truncated_segment.path(), "truncate", error);
@@ -271,11 +282,11 @@ impl Log {
         }
 
         self.sync_partition_dir()?;
-        self.transactions.change(|unstable| unstable.truncate(end, &plan.producers));
+        self.transactions.update(|unstable| unstable.truncate(end, &plan.producers));
         writer.producers = plan.producers;
-        writer.switch_to(active_segment, file);
+        writer.switch_segment(active_segment, file);
         writer.first_timestamp = plan.first_timestamp;
-        writer.extra_snapshot = None;
+        writer.extra_snapshot_offset = None;
         writer.unsynced.truncate(end);
         self.segments.store(Arc::new(plan.remaining_segments));
         Ok(())
@@ -298,13 +309,13 @@ impl Log {
         &self,
         segments: &[Arc<Segment>],
         end: Offset,
-    ) -> Result<(Producers, Vec<PathBuf>), LogError> {
+    ) -> Result<(ProducerStates, Vec<PathBuf>), LogError> {
         let disk = &*self.env.disk;
         let now_ms = self.env.clock.wall_ms();
         let entries =
             disk.read_dir(&self.dir).map_err(|error| LogError::io(&self.dir, "list", error))?;
-        let mut replay_start = segments.first().map_or(Offset::ZERO, |segment| segment.base);
-        let mut producers = Producers::default();
+        let mut replay_start = segments.first().map_or(Offset::ZERO, |segment| segment.base_offset);
+        let mut producers = ProducerStates::default();
         let mut later_snapshots = Vec::new();
         let compacted_end = self.config.load().cleanup.compact.then_some(end);
 
@@ -327,7 +338,7 @@ impl Log {
                 // deleted.
                 Err(error) if error.is_too_many_open_files() => return Err(error),
                 Ok(bytes)
-                    if let Ok(snapshot_state) = Producers::decode(&bytes, now_ms)
+                    if let Ok(snapshot_state) = ProducerStates::decode(&bytes, now_ms)
                         && can_replay_from_snapshot(
                             offset,
                             &snapshot_state,
@@ -375,29 +386,33 @@ pub(crate) fn resume_from_index(
     end: Offset,
     size: u32,
 ) {
-    let base_offset = segment.base;
+    let base_offset = segment.base_offset;
     let relative_end = to_relative_offset(base_offset, end);
-    index.offsets.retain(|entry| entry.relative < relative_end && entry.position < size);
+    index.offsets.retain(|entry| entry.relative_offset < relative_end && entry.position < size);
     let Some(last_entry) = index.offsets.pop() else { return };
-    let position = HeaderWalk::hinted(file, base_offset, Some(last_entry), 0, size).position();
+    let position =
+        HeaderWalk::from_index_hint(file, base_offset, Some(last_entry), 0, size).position();
     if position != last_entry.position {
         return;
     }
 
-    index.times.retain(|entry| entry.relative <= last_entry.relative);
-    let indexed_end = base_offset.plus(i64::from(last_entry.relative)).next();
+    index.times.retain(|entry| entry.relative_offset <= last_entry.relative_offset);
+    let indexed_end = base_offset.plus(i64::from(last_entry.relative_offset)).next();
     if trust == IndexTrust::Unverified
-        && matches!(segment.confirms(file, LastTimeEntry::of(&index), indexed_end, size), Ok(false))
+        && matches!(
+            segment.confirms_time_entry(file, LastTimeEntry::from_index(&index), indexed_end, size),
+            Ok(false)
+        )
     {
         return;
     }
 
-    index.times.retain(|entry| entry.relative < last_entry.relative);
+    index.times.retain(|entry| entry.relative_offset < last_entry.relative_offset);
     let next_offset = index
         .offsets
         .last()
-        .map_or(base_offset, |entry| base_offset.plus(i64::from(entry.relative)).next());
-    segment.resume(index, last_entry.position, next_offset);
+        .map_or(base_offset, |entry| base_offset.plus(i64::from(entry.relative_offset)).next());
+    segment.restore_from_index(index, last_entry.position, next_offset);
 }
 
 #[cfg(test)]

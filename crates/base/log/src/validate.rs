@@ -13,7 +13,7 @@ mod reuse;
 use std::borrow::Cow;
 use std::io::IoSlice;
 
-use records::stamps::{Claimant, remove_false_claims};
+use records::stamps::{ProducerIdentity, remove_forged_stamps};
 use records::{
     Batch, BatchHeader, Codec, EndTxnMarker, HEADER_LEN, LeaderEpoch, Offset, PREFIX_LEN, Record,
     RecordError, RecordsSummary, Timestamp, TimestampType, batches, check_records, patched_header,
@@ -22,54 +22,54 @@ use records::{
 use smallvec::SmallVec;
 
 use crate::config::{Compression, LogConfig};
-use crate::error::{AppendError, RecordFault, codec_error};
-use crate::producers::verification::Verification;
+use crate::error::{AppendError, RejectedRecord, codec_error};
+use crate::producers::verification::VerificationGuard;
 use crate::section::UncompressedRecords;
 
 /// Who appends a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5313969:Origin:AppendOrigin"]
-pub enum Origin {
+pub enum AppendOrigin {
     /// A client's produce request. Everything is checked.
     Client,
     /// A client's produce request that begins a transaction in this log. The transaction's
     /// coordinator was asked, and knows that the partition belongs to it.
-    Transaction(Verification),
+    Transaction(VerificationGuard),
     /// A coordinator of this broker. It may write control records, and its sequence numbers are not
     /// checked.
     Coordinator,
     /// A group coordinator of this broker, with the first offsets that a transaction commits in this
     /// log. The transaction's coordinator was asked.
-    TransactionOffsets(Verification),
+    TransactionOffsets(VerificationGuard),
     /// The broker itself.
     Internal,
     /// The broker, with copies of delayed records. They were accepted before, so no size limit applies.
     Delay,
 }
 
-impl Origin {
+impl AppendOrigin {
     /// Whether the batch comes from a client, so that everything about it has to be checked.
     pub(crate) fn is_client(self) -> bool {
-        matches!(self, Origin::Client | Origin::Transaction(_))
+        matches!(self, AppendOrigin::Client | AppendOrigin::Transaction(_))
     }
 
     /// The guard that shows that the transaction coordinator was asked, if the batch begins a transaction in this log.
-    pub(crate) fn verification(self) -> Option<Verification> {
+    pub(crate) fn verification(self) -> Option<VerificationGuard> {
         match self {
-            Origin::Transaction(verification) | Origin::TransactionOffsets(verification) => {
-                Some(verification)
-            }
-            Origin::Client | Origin::Coordinator | Origin::Internal | Origin::Delay => None,
+            AppendOrigin::Transaction(verification)
+            | AppendOrigin::TransactionOffsets(verification) => Some(verification),
+            AppendOrigin::Client
+            | AppendOrigin::Coordinator
+            | AppendOrigin::Internal
+            | AppendOrigin::Delay => None,
         }
     }
 }
 
-/// What the log has to know about a client's batch, beyond its [`Origin`].
+/// What the log has to know about a client's batch, beyond its [`AppendOrigin`].
 #[derive(Clone, Copy, Debug, Default)]
-#[deprecated = "RN:pub:1791121:Intake:AppendOptions"]
-pub struct Intake<'a> {
+pub struct AppendOptions<'a> {
     /// The client whose stamps have to be checked. `None` keeps all stamps.
-    pub claimant: Option<Claimant<'a>>,
+    pub claimant: Option<ProducerIdentity<'a>>,
     /// The bytes that the broker has added to the batch. They do not count against its size limit.
     pub added_bytes: usize,
     /// The append fails with [`AppendError::OutOfOrder`] unless the log ends here.
@@ -106,8 +106,7 @@ impl<'a> PreparedBatch<'a> {
     }
 
     /// Sets the base offset and the leader epoch.
-    #[deprecated = "RN:pub:4248083:place:assign_offset"]
-    pub fn place(&mut self, base_offset: Offset, epoch: LeaderEpoch) {
+    pub fn assign_offset(&mut self, base_offset: Offset, epoch: LeaderEpoch) {
         self.header.base_offset = base_offset;
         self.header.leader_epoch = epoch;
         self.header_bytes = self.header.to_bytes();
@@ -119,8 +118,7 @@ impl<'a> PreparedBatch<'a> {
     }
 
     /// The parts to write, in order.
-    #[deprecated = "RN:pub:6954391:parts:buffers"]
-    pub fn parts(&self) -> [IoSlice<'_>; 2] {
+    pub fn buffers(&self) -> [IoSlice<'_>; 2] {
         [
             IoSlice::new(self.header_bytes.get(..self.header_len).unwrap_or_default()),
             IoSlice::new(&self.rest),
@@ -131,8 +129,8 @@ impl<'a> PreparedBatch<'a> {
 /// Validates the batches of an append and converts them to the form in which they are stored. Only the broker itself may append several at once, and only if the later ones have no producer id.
 pub(crate) fn prepare_batches<'a>(
     bytes: &'a [u8],
-    origin: Origin,
-    options: Intake<'_>,
+    origin: AppendOrigin,
+    options: AppendOptions<'_>,
     config: &LogConfig,
     now: ClockBounds,
 ) -> Result<PreparedBatches<'a>, AppendError> {
@@ -163,13 +161,13 @@ pub(crate) fn prepare_batches<'a>(
 /// Validates one batch, recompresses it if the topic uses another codec, and sets its timestamp type and maximum timestamp. Only the records of a client's batch are checked. Those may also lose stamps (headers that the broker vouches for) that are false, and get a header that keeps their ids unique in a log whose offsets were used before.
 fn prepare_batch<'a>(
     batch: &Batch<'a>,
-    origin: Origin,
-    options: Intake<'_>,
+    origin: AppendOrigin,
+    options: AppendOptions<'_>,
     config: &LogConfig,
     now: ClockBounds,
 ) -> Result<PreparedBatch<'a>, AppendError> {
-    let options = Intake {
-        added_bytes: options.added_bytes + copy_allowance(batch.bytes, config),
+    let options = AppendOptions {
+        added_bytes: options.added_bytes + copied_record_allowance(batch.bytes, config),
         ..options
     };
     check_size(batch.bytes.len().saturating_sub(options.added_bytes), origin, config)?;
@@ -200,7 +198,7 @@ fn prepare_batch<'a>(
         let section = section.insert(decompress_records(batch, config)?);
         let summary =
             check_records(section, header).map_err(|error| invalid_record_error(&error))?;
-        if config.cleanup.compact && summary.without_key > 0 && !header.attributes.is_control() {
+        if config.cleanup.compact && summary.keyless_count > 0 && !header.attributes.is_control() {
             return Err(missing_keys_error(batch, section));
         }
 
@@ -208,7 +206,7 @@ fn prepare_batch<'a>(
         if summary.has_stamps
             && let Some(claimant) = options.claimant
         {
-            without_false_stamps = remove_false_claims(batch.records(section), claimant);
+            without_false_stamps = remove_forged_stamps(batch.records(section), claimant);
         }
         if uses_create_time {
             check_timestamps(batch, section, &summary, config, now)?;
@@ -294,7 +292,8 @@ fn decompress_records<'a>(
     config: &LogConfig,
 ) -> Result<UncompressedRecords<'a>, AppendError> {
     let bytes_max = config.decompressed_bytes_max;
-    UncompressedRecords::of(batch, bytes_max).map_err(|error| codec_error(&error, bytes_max))
+    UncompressedRecords::from_batch(batch, bytes_max)
+        .map_err(|error| codec_error(&error, bytes_max))
 }
 
 /// Builds the batch to write from the header of `batch` and the uncompressed records in `section`, compressed with `codec`.
@@ -320,10 +319,9 @@ fn recompress<'a>(
 ///
 /// A dead letter that is sent back to its topic arrives like any client's record. A client that writes these headers itself gains no more than these bytes.
 #[must_use]
-#[deprecated = "RN:pub:3597392:copy_allowance:copied_record_allowance"]
-pub fn copy_allowance(batch: &[u8], config: &LogConfig) -> usize {
+pub fn copied_record_allowance(batch: &[u8], config: &LogConfig) -> usize {
     const ALLOWANCE_BY_HEADER: [(&str, usize); 2] =
-        [(records::id::FIRST_ID, 80), ("x-last-death-queue", 4 << 10)];
+        [(records::id::ORIGINAL_ID_HEADER, 80), ("x-last-death-queue", 4 << 10)];
     if batch.len() <= config.max_message_bytes as usize {
         return 0;
     }
@@ -337,16 +335,16 @@ pub fn copy_allowance(batch: &[u8], config: &LogConfig) -> usize {
     ALLOWANCE_BY_HEADER.iter().filter(|(name, _)| has_header(name)).map(|(_, bytes)| bytes).sum()
 }
 
-fn check_size(size: usize, origin: Origin, config: &LogConfig) -> Result<(), AppendError> {
+fn check_size(size: usize, origin: AppendOrigin, config: &LogConfig) -> Result<(), AppendError> {
     let max = config.max_message_bytes;
-    if size > usize::try_from(max).unwrap_or(usize::MAX) && origin != Origin::Delay {
+    if size > usize::try_from(max).unwrap_or(usize::MAX) && origin != AppendOrigin::Delay {
         return Err(AppendError::BatchTooLarge { size, max });
     }
     Ok(())
 }
 
 /// Checks the record count and the producer fields of a header. For a client, also rejects control batches, a transactional batch without a producer id, and a base offset other than 0.
-fn check_header(header: &BatchHeader, origin: Origin) -> Result<(), AppendError> {
+fn check_header(header: &BatchHeader, origin: AppendOrigin) -> Result<(), AppendError> {
     if header.record_count <= 0 {
         return Err(AppendError::invalid("the batch has no records"));
     }
@@ -403,7 +401,7 @@ fn invalid_record_error(error: &RecordError) -> AppendError {
 
     let message = error.to_string();
     let records =
-        index.map(|index| RecordFault { index, message: message.clone() }).into_iter().collect();
+        index.map(|index| RejectedRecord { index, message: message.clone() }).into_iter().collect();
     AppendError::InvalidRecord { message, records }
 }
 
@@ -414,7 +412,7 @@ fn missing_keys_error(batch: &Batch<'_>, section: &[u8]) -> AppendError {
         .flatten()
         .filter(|record| record.key.is_none())
         .take(REJECTED_RECORDS_MAX)
-        .map(|record| RecordFault {
+        .map(|record| RejectedRecord {
             index: record.offset_delta,
             message: "a compacted topic cannot accept a record without a key".to_owned(),
         })
@@ -472,13 +470,13 @@ fn check_timestamps(
     }
 
     // A second pass finds out which records are wrong. It is worth the cost only now.
-    let rejected_records: Vec<RecordFault> = batch
+    let rejected_records: Vec<RejectedRecord> = batch
         .records(section)
         .flatten()
         .filter_map(|record| {
             let timestamp = record.timestamp(&batch.header);
             let is_out_of_range = timestamp.is_some() && (timestamp < earliest || timestamp > latest);
-            is_out_of_range.then(|| RecordFault {
+            is_out_of_range.then(|| RejectedRecord {
                 index: record.offset_delta,
                 message: format!(
                     "timestamp {timestamp} is out of range, it must be within [{earliest}, {latest}]"

@@ -139,14 +139,12 @@ impl<'a> HeaderWalk<'a> {
     }
 
     /// Skips the damaged parts of the file.
-    #[deprecated = "RN:pub:1404352:over:skipping"]
-    pub fn over(self, damaged_regions: DamagedRegions) -> HeaderWalk<'a> {
+    pub fn skipping(self, damaged_regions: DamagedRegions) -> HeaderWalk<'a> {
         HeaderWalk(BufferedWalk { damaged_regions, ..self.0 })
     }
 
     /// Starts iterating over batch headers at the offset index entry `hint`, if the batch that it names really begins there, and otherwise at the position `start`. A damaged index therefore only costs time.
-    #[deprecated = "RN:pub:1021823:hinted:from_index_hint"]
-    pub fn hinted(
+    pub fn from_index_hint(
         file: &'a dyn File,
         base_offset: Offset,
         hint: Option<OffsetEntry>,
@@ -161,7 +159,7 @@ impl<'a> HeaderWalk<'a> {
                 bytes => bytes.ok().and_then(|bytes| BatchHeader::parse(bytes).ok()),
             };
 
-            let expected_last_offset = base_offset.plus(i64::from(hint.relative));
+            let expected_last_offset = base_offset.plus(i64::from(hint.relative_offset));
             if header.is_some_and(|header| header.last_offset() == expected_last_offset) {
                 return walk;
             }
@@ -194,14 +192,12 @@ impl<'a> BatchWalk<'a> {
     }
 
     /// Skips the damaged parts of the file.
-    #[deprecated = "RN:pub:54133:over:skipping"]
-    pub fn over(self, damaged_regions: DamagedRegions) -> BatchWalk<'a> {
+    pub fn skipping(self, damaged_regions: DamagedRegions) -> BatchWalk<'a> {
         BatchWalk(BufferedWalk { damaged_regions, ..self.0 })
     }
 
     /// Reads this many bytes at a time, or one larger batch.
-    #[deprecated = "RN:pub:622943:in_steps_of:with_read_size"]
-    pub fn in_steps_of(self, read_bytes_min: usize) -> BatchWalk<'a> {
+    pub fn with_read_size(self, read_bytes_min: usize) -> BatchWalk<'a> {
         BatchWalk(BufferedWalk { read_bytes_min, ..self.0 })
     }
 
@@ -249,8 +245,7 @@ impl WalkError {
     }
 
     /// Converts the error, adding the path of the file and the offset that was expected.
-    #[deprecated = "RN:pub:379138:in_file:into_log_error"]
-    pub fn in_file(self, path: &std::path::Path, offset: Offset) -> crate::error::LogError {
+    pub fn into_log_error(self, path: &std::path::Path, offset: Offset) -> crate::error::LogError {
         match self {
             WalkError::Io(error) => crate::error::LogError::io(path, "read", error),
             WalkError::Damaged { position, what } => crate::error::LogError::Damaged {

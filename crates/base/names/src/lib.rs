@@ -1,7 +1,7 @@
 //! Hierarchical names such as the MQTT topic `plant/7/temp`, and filters that select them.
 //!
 //! A slash separates levels, and a level may be empty. In a filter, `+` stands for one level, and a final `#` for any number of levels,
-//! also none. This is MQTT's syntax. Another [`Syntax`] has other characters for the same.
+//! also none. This is MQTT's syntax. Another [`TopicSyntax`] has other characters for the same.
 
 mod pattern;
 mod rules;
@@ -10,7 +10,10 @@ mod syntax;
 mod tests;
 mod trie;
 
-pub use pattern::Pattern;
-pub use rules::{BYTES_MAX, LEVELS_MAX, is_filter, is_name, is_text, matches, reaches, stem};
-pub use syntax::{Slashes, Syntax};
-pub use trie::Trie;
+pub use pattern::AclPattern;
+pub use rules::{
+    LEVELS_MAX, NAME_BYTES_MAX, is_valid_filter, is_valid_mqtt_string, is_valid_topic,
+    literal_prefix, matches, overlaps_prefix,
+};
+pub use syntax::{MqttSyntax, TopicSyntax};
+pub use trie::FilterTrie;

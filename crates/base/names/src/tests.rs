@@ -30,23 +30,23 @@ fn filters_select_what_the_standard_says() {
 #[test]
 fn wildcards_are_whole_levels_and_texts_have_no_control_characters() {
     for good in ["#", "+", "/", "a/+/b/#", "+/+", " ", "é/\u{feff}", &"/".repeat(LEVELS_MAX - 1)] {
-        assert!(is_filter(good), "{good}");
+        assert!(is_valid_filter(good), "{good}");
     }
     for bad in
         ["", "a#", "#/a", "#/#", "a+", "a/\0", "\n", "\u{85}", "\u{ffff}", &"/".repeat(LEVELS_MAX)]
     {
-        assert!(!is_filter(bad) && !is_name(bad), "{bad:?}");
+        assert!(!is_valid_filter(bad) && !is_valid_topic(bad), "{bad:?}");
     }
-    assert!(!is_name("a/+") && !is_name("#"));
+    assert!(!is_valid_topic("a/+") && !is_valid_topic("#"));
 }
 
 #[test]
 fn a_placeholder_is_one_level_whatever_it_holds() {
-    let covers = |client, filter| Pattern { text: "dev/%c/#", user: "u", client }.covers(filter);
+    let covers = |client, filter| AclPattern { text: "dev/%c/#", user: "u", client }.covers(filter);
     assert!(covers("7", "dev/7/temp") && covers("7", "dev/7/#") && covers("7", "dev/7/+"));
     assert!(!covers("7", "dev/8/temp") && !covers("7", "dev/+/temp") && !covers("7", "#"));
     assert!(!covers("+", "dev/+/temp") && !covers("#", "dev/#") && !covers("7/a", "dev/7/a"));
-    assert!(Pattern::is_valid("%u/%c/#") && !Pattern::is_valid("dev-%c/#"));
+    assert!(AclPattern::is_valid("%u/%c/#") && !AclPattern::is_valid("dev-%c/#"));
 }
 
 fn path(levels: &'static [&'static str]) -> impl Strategy<Value = String> {
@@ -61,21 +61,21 @@ proptest! {
         changes in prop::collection::vec((path(&["a", "b", "", "$", "+", "#"]), any::<bool>()), 0..40),
         name in path(&["a", "b", "", "$"]),
     ) {
-        let (mut trie, mut filters) = (Trie::<_>::default(), BTreeSet::new());
-        for (filter, adds) in changes.iter().filter(|it| is_filter(&it.0)) {
+        let (mut trie, mut filters) = (FilterTrie::<_>::default(), BTreeSet::new());
+        for (filter, adds) in changes.iter().filter(|it| is_valid_filter(&it.0)) {
             trie.update(filter, |value| *value = adds.then_some(filter));
             let _ = if *adds { filters.insert(filter) } else { filters.remove(filter) };
         }
         let mut found = Vec::new();
-        trie.select(&name, &mut |it| found.push(*it));
+        trie.for_each_match(&name, &mut |it| found.push(*it));
         found.sort();
         let expected: Vec<_> = filters.iter().copied().filter(|it| matches(it, &name)).collect();
         prop_assert_eq!(&found, &expected);
-        prop_assert!(found.iter().all(|it| name.starts_with(stem(it))));
+        prop_assert!(found.iter().all(|it| name.starts_with(literal_prefix(it))));
 
         let prefix = format!("{name}/");
-        prop_assert_eq!(trie.reaches(&prefix), filters.iter().any(|it| reaches(it, &prefix)));
-        prop_assert!(found.iter().all(|it| reaches(it, &prefix)));
+        prop_assert_eq!(trie.overlaps_prefix(&prefix), filters.iter().any(|it| overlaps_prefix(it, &prefix)));
+        prop_assert!(found.iter().all(|it| overlaps_prefix(it, &prefix)));
         for filter in filters {
             trie.update(filter, Option::take);
         }

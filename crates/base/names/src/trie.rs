@@ -5,18 +5,17 @@
 use std::collections::HashMap;
 use std::marker::PhantomData;
 
-use crate::syntax::{Slashes, Syntax, split_first_level};
+use crate::syntax::{MqttSyntax, TopicSyntax, split_first_level};
 
 /// Values by filter. Callers pass only valid filters and names.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7438406:Trie:FilterTrie"]
-pub struct Trie<T, S = Slashes> {
+pub struct FilterTrie<T, S = MqttSyntax> {
     /// The value of the filter that ends at this node.
     value: Option<T>,
     /// The value of the filter that continues from this node with `#`.
     multi_wildcard_value: Option<T>,
     /// The filters that go on with `+`.
-    single_wildcard_child: Option<Box<Trie<T, S>>>,
+    single_wildcard_child: Option<Box<FilterTrie<T, S>>>,
     children: Children<T, S>,
     syntax: PhantomData<S>,
 }
@@ -25,15 +24,15 @@ pub struct Trie<T, S = Slashes> {
 #[derive(Debug)]
 enum Children<T, S> {
     None,
-    One(Box<(Box<str>, Trie<T, S>)>),
+    One(Box<(Box<str>, FilterTrie<T, S>)>),
     Many(Box<ChildMap<T, S>>),
 }
 
-type ChildMap<T, S> = HashMap<Box<str>, Box<Trie<T, S>>>;
+type ChildMap<T, S> = HashMap<Box<str>, Box<FilterTrie<T, S>>>;
 
-impl<T, S: Syntax> Default for Trie<T, S> {
-    fn default() -> Trie<T, S> {
-        Trie {
+impl<T, S: TopicSyntax> Default for FilterTrie<T, S> {
+    fn default() -> FilterTrie<T, S> {
+        FilterTrie {
             value: None,
             multi_wildcard_value: None,
             single_wildcard_child: None,
@@ -43,7 +42,7 @@ impl<T, S: Syntax> Default for Trie<T, S> {
     }
 }
 
-impl<T, S: Syntax> Trie<T, S> {
+impl<T, S: TopicSyntax> FilterTrie<T, S> {
     /// Whether it has no value.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -66,8 +65,10 @@ impl<T, S: Syntax> Trie<T, S> {
     ) -> R {
         match path.map(split_first_level::<S>) {
             None => change(&mut self.value),
-            Some((level, _)) if level == S::REST => change(&mut self.multi_wildcard_value),
-            Some((level, path)) if level == S::ONE => {
+            Some((level, _)) if level == S::MULTI_LEVEL_WILDCARD => {
+                change(&mut self.multi_wildcard_value)
+            }
+            Some((level, path)) if level == S::SINGLE_LEVEL_WILDCARD => {
                 let result =
                     self.single_wildcard_child.get_or_insert_default().update_below(path, change);
                 self.single_wildcard_child.take_if(|child| child.is_empty());
@@ -75,7 +76,7 @@ impl<T, S: Syntax> Trie<T, S> {
             }
             Some((level, path)) => {
                 let Some(child) = self.children.get_mut(level) else {
-                    let mut child = Trie::default();
+                    let mut child = FilterTrie::default();
                     let result = child.update_below(path, change);
                     if !child.is_empty() {
                         self.children.insert(level, child);
@@ -93,8 +94,7 @@ impl<T, S: Syntax> Trie<T, S> {
     }
 
     /// Calls `visit` with the value of each filter that selects a name.
-    #[deprecated = "RN:pub:5094150:select:for_each_match"]
-    pub fn select<'a>(&'a self, name: &str, visit: &mut impl FnMut(&'a T)) {
+    pub fn for_each_match<'a>(&'a self, name: &str, visit: &mut impl FnMut(&'a T)) {
         self.for_each_match_below(Some(name), S::hidden_levels(name), visit);
     }
 
@@ -106,7 +106,7 @@ impl<T, S: Syntax> Trie<T, S> {
         visit: &mut impl FnMut(&'a T),
     ) {
         let wildcards_match = hidden_levels == 0;
-        if wildcards_match && (S::REST_MAY_BE_EMPTY || path.is_some()) {
+        if wildcards_match && (S::MULTI_LEVEL_MATCHES_PARENT || path.is_some()) {
             self.multi_wildcard_value.iter().for_each(&mut *visit);
         }
 
@@ -126,8 +126,8 @@ impl<T, S: Syntax> Trie<T, S> {
     pub fn get(&self, filter: &str) -> Option<&T> {
         let (level, path) = split_first_level::<S>(filter);
         let child = match level {
-            _ if level == S::REST => return self.multi_wildcard_value.as_ref(),
-            _ if level == S::ONE => self.single_wildcard_child.as_deref()?,
+            _ if level == S::MULTI_LEVEL_WILDCARD => return self.multi_wildcard_value.as_ref(),
+            _ if level == S::SINGLE_LEVEL_WILDCARD => self.single_wildcard_child.as_deref()?,
             _ => self.children.get(level)?,
         };
         path.map_or(child.value.as_ref(), |path| child.get(path))
@@ -135,19 +135,19 @@ impl<T, S: Syntax> Trie<T, S> {
 
     /// Whether any of its topic filters may select a topic below `prefix`, or the topic before the prefix's final separator.
     #[must_use]
-    #[deprecated = "RN:pub:2373937:reaches:overlaps_prefix"]
-    pub fn reaches(&self, prefix: &str) -> bool {
+    pub fn overlaps_prefix(&self, prefix: &str) -> bool {
         let Some((level, prefix)) = prefix.split_once(char::from(S::SEPARATOR)) else {
             return !self.is_empty();
         };
         let mut children =
             self.single_wildcard_child.as_deref().into_iter().chain(self.children.get(level));
-        self.multi_wildcard_value.is_some() || children.any(|child| Self::reaches(child, prefix))
+        self.multi_wildcard_value.is_some()
+            || children.any(|child| Self::overlaps_prefix(child, prefix))
     }
 }
 
-impl<T, S: Syntax> Children<T, S> {
-    fn get(&self, level: &str) -> Option<&Trie<T, S>> {
+impl<T, S: TopicSyntax> Children<T, S> {
+    fn get(&self, level: &str) -> Option<&FilterTrie<T, S>> {
         match self {
             Children::None => None,
             Children::One(only) => (*only.0 == *level).then_some(&only.1),
@@ -155,7 +155,7 @@ impl<T, S: Syntax> Children<T, S> {
         }
     }
 
-    fn get_mut(&mut self, level: &str) -> Option<&mut Trie<T, S>> {
+    fn get_mut(&mut self, level: &str) -> Option<&mut FilterTrie<T, S>> {
         match self {
             Children::None => None,
             Children::One(only) => (*only.0 == *level).then_some(&mut only.1),
@@ -164,7 +164,7 @@ impl<T, S: Syntax> Children<T, S> {
     }
 
     /// Adds a child for a topic level that has none. A single child is stored inline, and a second one creates the map.
-    fn insert(&mut self, level: &str, child: Trie<T, S>) {
+    fn insert(&mut self, level: &str, child: FilterTrie<T, S>) {
         let mut map = match std::mem::replace(self, Children::None) {
             Children::None => return *self = Children::One(Box::new((level.into(), child))),
             Children::One(only) => Box::new(HashMap::from([(only.0, Box::new(only.1))])),

@@ -92,8 +92,7 @@ pub fn with_producer(
 }
 
 /// Returns a copy of a batch that is marked as transactional, with the given producer id, epoch and base sequence, and a new checksum.
-#[deprecated = "RN:pub:1880799:in_transaction:with_transactional_producer"]
-pub fn in_transaction(
+pub fn with_transactional_producer(
     batch: &[u8],
     id: ProducerId,
     producer_epoch: ProducerEpoch,

@@ -46,8 +46,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a `u32` length and as many bytes.
-    #[deprecated = "RN:pub:2516867:sized:length_prefixed"]
-    pub fn sized(&mut self) -> Option<&'a [u8]> {
+    pub fn length_prefixed(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.u32()?).ok()?;
         self.take(len)
     }

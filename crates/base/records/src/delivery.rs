@@ -32,8 +32,7 @@ pub struct QueueId {
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
-#[deprecated = "RN:pub:2280866:Progress:RecordDeliveryState"]
-pub enum Progress {
+pub enum RecordDeliveryState {
     /// This many deliveries have failed, and there will be another. If the hold is a lease, the last delivery may still succeed.
     Failed(i16, Option<Hold>),
     /// Discarded after this many deliveries. The dead-letter topic may not have the record yet.
@@ -59,13 +58,12 @@ pub struct StateRange {
     /// The records.
     pub offsets: Range<Offset>,
     /// Their progress.
-    pub progress: Progress,
+    pub progress: RecordDeliveryState,
 }
 
 /// The first and last offset, delivery state and delivery count of Kafka's state batch. Then the token and the end of
 /// a [`Hold`], or zeros.
-#[deprecated = "RN:pub:8357078:StateFields:StateBatchFields"]
-pub type StateFields = (i64, i64, i8, i16, (i64, i64));
+pub type StateBatchFields = (i64, i64, i8, i16, (i64, i64));
 
 /// Kafka's delivery states.
 const AVAILABLE: i8 = 0;
@@ -79,13 +77,13 @@ impl StateRange {
     /// Returns `None` if the fields are invalid.
     #[must_use]
     pub fn from_fields(
-        (first_offset, last_offset, state, delivery_count, (token, hold_until_ms)): StateFields,
+        (first_offset, last_offset, state, delivery_count, (token, hold_until_ms)): StateBatchFields,
     ) -> Option<StateRange> {
         let hold = (hold_until_ms > 0).then_some(Hold { token, until: Timestamp(hold_until_ms) });
         let progress = match state {
-            AVAILABLE => Progress::Failed(delivery_count, hold),
-            ARCHIVING => Progress::Dead(delivery_count),
-            ACKNOWLEDGED | ARCHIVED => Progress::Done,
+            AVAILABLE => RecordDeliveryState::Failed(delivery_count, hold),
+            ARCHIVING => RecordDeliveryState::Dead(delivery_count),
+            ACKNOWLEDGED | ARCHIVED => RecordDeliveryState::Done,
             _ => return None,
         };
         let offsets = Offset(first_offset)..Offset(last_offset.checked_add(1)?);
@@ -95,12 +93,11 @@ impl StateRange {
 
     /// Encodes the range as a share group's state batch (KIP-932): first and last offset, delivery state and delivery count. Then come the token and end time of the lease or retry delay that holds the records back, or zeros.
     #[must_use]
-    #[deprecated = "RN:pub:667930:fields:to_fields"]
-    pub fn fields(&self) -> StateFields {
+    pub fn to_fields(&self) -> StateBatchFields {
         let (state, delivery_count, hold) = match self.progress {
-            Progress::Failed(delivery_count, hold) => (AVAILABLE, delivery_count, hold),
-            Progress::Dead(delivery_count) => (ARCHIVING, delivery_count, None),
-            Progress::Done => (ACKNOWLEDGED, 1, None),
+            RecordDeliveryState::Failed(delivery_count, hold) => (AVAILABLE, delivery_count, hold),
+            RecordDeliveryState::Dead(delivery_count) => (ARCHIVING, delivery_count, None),
+            RecordDeliveryState::Done => (ACKNOWLEDGED, 1, None),
         };
         let hold = hold.map_or((0, 0), |hold| (hold.token, hold.until.0));
         (self.offsets.start.0, (self.offsets.end - 1).0, state, delivery_count, hold)
@@ -127,22 +124,19 @@ pub struct QueueState {
 impl QueueState {
     /// Creates a state that only identifies the queue: it has no epochs, no start and no ranges.
     #[must_use]
-    #[deprecated = "RN:pub:6727639:of:empty"]
-    pub fn of(id: QueueId) -> QueueState {
+    pub fn empty(id: QueueId) -> QueueState {
         QueueState { id, state_epoch: -1, leader_epoch: LeaderEpoch::NONE, ..QueueState::default() }
     }
 
     /// The start as Kafka encodes it.
     #[must_use]
-    #[deprecated = "RN:pub:1072498:start_field:encoded_start_offset"]
-    pub fn start_field(&self) -> i64 {
+    pub fn encoded_start_offset(&self) -> i64 {
         self.start.map_or(-1, |start| start.0)
     }
 
     /// Sets the start from Kafka's encoding.
     #[must_use]
-    #[deprecated = "RN:pub:3203885:starting_at:with_encoded_start_offset"]
-    pub fn starting_at(self, start_offset: i64) -> QueueState {
+    pub fn with_encoded_start_offset(self, start_offset: i64) -> QueueState {
         QueueState { start: (start_offset >= 0).then_some(Offset(start_offset)), ..self }
     }
 }

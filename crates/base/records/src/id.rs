@@ -8,16 +8,13 @@ use ring::digest::{Context, SHA256};
 use crate::murmur2::murmur2;
 
 /// The header in which a copied record has the id of the original.
-#[deprecated = "RN:pub:750080:FIRST_ID:ORIGINAL_ID_HEADER"]
-pub const FIRST_ID: &str = "walser-id";
+pub const ORIGINAL_ID_HEADER: &str = "walser-id";
 /// The header with the id that a producer of RocketMQ has given a message.
-#[deprecated = "RN:pub:7407625:ROCKETMQ_ID:ROCKETMQ_ID_HEADER"]
-pub const ROCKETMQ_ID: &str = "rocketmq.id";
+pub const ROCKETMQ_ID_HEADER: &str = "rocketmq.id";
 /// The header that tells a record from an earlier one at the same offset of a topic with the same
 /// name. Its value is the time at which the offsets became free. The leader adds it where the
 /// timestamp may not tell the two apart, and it counts for the checksum like any header.
-#[deprecated = "RN:pub:2494090:REUSE_MARK:OFFSET_REUSE_HEADER"]
-pub const REUSE_MARK: &str = "walser-reused";
+pub const OFFSET_REUSE_HEADER: &str = "walser-reused";
 
 /// Separates the derived id from the checksum in a full id.
 const SEPARATOR: char = '-';
@@ -51,11 +48,10 @@ pub fn full_id<'a>(
     format!("{position_id}{SEPARATOR}{checksum:016X}")
 }
 
-/// Whether a header has an id, so that a copy of its record needs no [`FIRST_ID`].
+/// Whether a header has an id, so that a copy of its record needs no [`ORIGINAL_ID_HEADER`].
 #[must_use]
-#[deprecated = "RN:pub:6923627:is_id:is_id_header"]
-pub fn is_id((name, value): (&[u8], Option<&[u8]>)) -> bool {
-    [FIRST_ID, ROCKETMQ_ID].iter().any(|header| header.as_bytes() == name)
+pub fn is_id_header((name, value): (&[u8], Option<&[u8]>)) -> bool {
+    [ORIGINAL_ID_HEADER, ROCKETMQ_ID_HEADER].iter().any(|header| header.as_bytes() == name)
         && value.is_some_and(|value| !value.is_empty())
 }
 

@@ -56,8 +56,7 @@ impl ProducerId {
 
     /// An id for a gateway's own batches, made of a random number.
     #[must_use]
-    #[deprecated = "RN:pub:9071488:of_gateway:for_gateway"]
-    pub fn of_gateway(random: u64) -> ProducerId {
+    pub fn for_gateway(random: u64) -> ProducerId {
         ProducerId((random >> 3).cast_signed() | Self::FIRST_GATEWAY_ID)
     }
 
@@ -70,15 +69,13 @@ impl ProducerId {
 
     /// The producer id that stands for an idempotency key, given the key's digest. It is used for one batch.
     #[must_use]
-    #[deprecated = "RN:pub:2287793:of_key:for_idempotency_key"]
-    pub fn of_key(digest: [u8; 8]) -> ProducerId {
+    pub fn for_idempotency_key(digest: [u8; 8]) -> ProducerId {
         ProducerId(i64::from_be_bytes(digest) & i64::MAX | Self::FIRST_IDEMPOTENCY_KEY_ID)
     }
 
     /// Whether it stands for an idempotency key.
     #[must_use]
-    #[deprecated = "RN:pub:3283650:is_of_key:is_idempotency_key"]
-    pub fn is_of_key(self) -> bool {
+    pub fn is_idempotency_key(self) -> bool {
         self.0 >= Self::FIRST_IDEMPOTENCY_KEY_ID
     }
 }
@@ -96,8 +93,7 @@ impl LeaderEpoch {
 
     /// The first epoch of the next era. `None` in the last two eras, so that enough epochs remain for elections.
     #[must_use]
-    #[deprecated = "RN:pub:6763780:of_next_era:first_of_next_era"]
-    pub fn of_next_era(self) -> Option<LeaderEpoch> {
+    pub fn first_of_next_era(self) -> Option<LeaderEpoch> {
         let next = i32::from(self.era()) + 1;
         (next + 1).checked_mul(1 << Self::ERA_BITS).map(|_| LeaderEpoch(next << Self::ERA_BITS))
     }

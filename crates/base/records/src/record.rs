@@ -288,8 +288,7 @@ pub struct RecordsSummary {
     /// Offset delta of the first record that has the latest timestamp.
     pub offset_delta_of_max: i32,
     /// The number of records without a key, which compacted topics reject.
-    #[deprecated = "RN:pub:7824177:without_key:keyless_count"]
-    pub without_key: i32,
+    pub keyless_count: i32,
     /// Whether a record has one of the [`stamps`](crate::stamps).
     pub has_stamps: bool,
 }
@@ -308,7 +307,7 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
         min_timestamp: Timestamp(i64::MAX),
         max_timestamp: Timestamp::NONE,
         offset_delta_of_max: 0,
-        without_key: 0,
+        keyless_count: 0,
         has_stamps: false,
     };
 
@@ -326,7 +325,7 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
             summary.offset_delta_of_max = record.offset_delta;
         }
         if record.key.is_none() {
-            summary.without_key += 1;
+            summary.keyless_count += 1;
         }
         let mut headers = record.headers;
         summary.has_stamps |= headers.any(|(name, _)| stamp_rule(name).is_some());

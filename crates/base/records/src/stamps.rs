@@ -1,7 +1,7 @@
 //! Stamps: the fields of a record that the broker vouches for, and that a client cannot write.
 //!
 //! [`table`] lists them. Every way in by which a client chooses header names passes its records
-//! through [`remove_false_claims`]. Protocols that build the headers themselves escape or leave out
+//! through [`remove_forged_stamps`]. Protocols that build the headers themselves escape or leave out
 //! these names.
 //!
 //! A false claim is removed and the record is stored, because programs such as MirrorMaker copy
@@ -14,7 +14,8 @@ use std::borrow::Cow;
 use fields::Properties;
 
 pub use self::table::{
-    AMQP_DEATHS, AMQP_PROPERTIES, AUTHOR, DEAD_LETTER_SOURCES, ROCKETMQ_OWNER, ROCKETMQ_RETRY,
+    AMQP_DEATHS, AMQP_PROPERTIES, AUTHOR_HEADER, DEAD_LETTER_SOURCES, ROCKETMQ_OWNER,
+    ROCKETMQ_RETRY,
 };
 use self::table::{StampRule, stamp_rule};
 use crate::record::{Record, Records};
@@ -34,19 +35,16 @@ pub type Header<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// A client whose stamps are checked.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:8989741:Claimant:ProducerIdentity"]
-pub struct Claimant<'a> {
+pub struct ProducerIdentity<'a> {
     /// Its user name.
     pub user: &'a str,
     /// Its [`ROCKETMQ_OWNER`], if its protocol writes that header.
-    #[deprecated = "RN:pub:1143398:owner:owner_hash"]
-    pub owner: Option<&'a str>,
+    pub owner_hash: Option<&'a str>,
 }
 
 /// What becomes of a header that a client has sent.
 #[derive(Debug)]
-#[deprecated = "RN:pub:2589584:Verdict:HeaderAction"]
-pub enum Verdict {
+pub enum HeaderAction {
     /// It stays.
     Keep,
     /// It goes.
@@ -55,26 +53,25 @@ pub enum Verdict {
     Replace(Vec<u8>),
 }
 
-impl Claimant<'_> {
+impl ProducerIdentity<'_> {
     /// Decides whether to keep a header that this producer has sent. A stamp is a header that the broker vouches for, so a producer must not forge one. Other headers always stay.
     #[must_use]
-    #[deprecated = "RN:pub:6192203:judge:check_header"]
-    pub fn judge(self, (name, value): Header<'_>) -> Verdict {
+    pub fn check_header(self, (name, value): Header<'_>) -> HeaderAction {
         match stamp_rule(name) {
-            None => Verdict::Keep,
-            Some(StampRule::MatchesOwnerHash) if value == self.owner.map(str::as_bytes) => {
-                Verdict::Keep
+            None => HeaderAction::Keep,
+            Some(StampRule::MatchesOwnerHash) if value == self.owner_hash.map(str::as_bytes) => {
+                HeaderAction::Keep
             }
-            Some(StampRule::BrokerOnly | StampRule::MatchesOwnerHash) => Verdict::Remove,
+            Some(StampRule::BrokerOnly | StampRule::MatchesOwnerHash) => HeaderAction::Remove,
             // The AMQP `user-id` property has to name the authenticated user.
             Some(StampRule::MatchesUserId) => match Properties::parse(value.unwrap_or_default()) {
                 Ok(properties)
                     if properties.user_id.is_some_and(|id| id != self.user.as_bytes()) =>
                 {
-                    Verdict::Replace(Properties { user_id: None, ..properties }.encode())
+                    HeaderAction::Replace(Properties { user_id: None, ..properties }.encode())
                 }
                 // Consumers ignore malformed properties.
-                Ok(_) | Err(_) => Verdict::Keep,
+                Ok(_) | Err(_) => HeaderAction::Keep,
             },
         }
     }
@@ -82,9 +79,11 @@ impl Claimant<'_> {
 
 /// Rewrites a record section without the stamps that its producer has forged. A stamp is a header that the broker vouches for, such as the sender's identity. Returns `None` if nothing has to change. The records must be valid.
 #[must_use]
-#[deprecated = "RN:pub:2652827:remove_false_claims:remove_forged_stamps"]
-pub fn remove_false_claims(records: Records<'_>, producer: Claimant<'_>) -> Option<Vec<u8>> {
-    let is_kept = |header| matches!(producer.judge(header), Verdict::Keep);
+pub fn remove_forged_stamps(
+    records: Records<'_>,
+    producer: ProducerIdentity<'_>,
+) -> Option<Vec<u8>> {
+    let is_kept = |header| matches!(producer.check_header(header), HeaderAction::Keep);
     if records.clone().flatten().flat_map(|record| record.headers).all(is_kept) {
         return None;
     }
@@ -92,10 +91,10 @@ pub fn remove_false_claims(records: Records<'_>, producer: Claimant<'_>) -> Opti
     let mut section = Vec::with_capacity(records.rest().len());
     for record in records.flatten() {
         let headers =
-            record.headers.filter_map(|(name, value)| match producer.judge((name, value)) {
-                Verdict::Keep => Some((name, value.map(Cow::Borrowed))),
-                Verdict::Remove => None,
-                Verdict::Replace(value) => Some((name, Some(Cow::Owned(value)))),
+            record.headers.filter_map(|(name, value)| match producer.check_header((name, value)) {
+                HeaderAction::Keep => Some((name, value.map(Cow::Borrowed))),
+                HeaderAction::Remove => None,
+                HeaderAction::Replace(value) => Some((name, Some(Cow::Owned(value)))),
             });
         write_record(&mut section, &record, headers);
     }
@@ -134,8 +133,9 @@ fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
 }
 
 /// Returns the topics from which the broker has copied the record with these headers, as a dead letter or a retry. There are none for a record that a client has written. A copy without the broker's list of sources has an [`UNKNOWN_SOURCE`].
-#[deprecated = "RN:pub:6046369:sources_of:source_topics"]
-pub fn sources_of<'a>(headers: impl Iterator<Item = Header<'a>>) -> impl Iterator<Item = &'a str> {
+pub fn source_topics<'a>(
+    headers: impl Iterator<Item = Header<'a>>,
+) -> impl Iterator<Item = &'a str> {
     let mut sources_header = None;
     let mut is_dead_letter = false;
     let mut is_retry = false;
@@ -166,7 +166,7 @@ pub fn dead_letter_sources<'a>(
     topic: &'a str,
     headers: impl Iterator<Item = Header<'a>>,
 ) -> String {
-    let earlier = sources_of(headers).filter(|source| *source != topic);
+    let earlier = source_topics(headers).filter(|source| *source != topic);
     let list = Vec::from_iter(earlier.chain([topic])).join(",");
     if list.len() > SOURCES_BYTES_MAX { UNKNOWN_SOURCE.to_owned() } else { list }
 }

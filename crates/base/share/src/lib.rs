@@ -9,8 +9,7 @@ use std::sync::Arc;
 /// Whether a user may take `requested` more units of a resource, of which all users together have taken `used` out of `max`. One user may have at most nine tenths of what the others leave.
 ///
 /// `user_usage` returns how much this user has, and is called only near the limit.
-#[deprecated = "RN:pub:8822082:admits:fits_user_limit"]
-pub fn admits(
+pub fn fits_user_limit(
     (used, max): (usize, usize),
     requested: usize,
     user_usage: impl FnOnce() -> usize,
@@ -22,13 +21,12 @@ pub fn admits(
 
 /// Counts how much of one shared resource each owner has taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:3111144:Holdings:UsageByOwner"]
-pub struct Holdings {
+pub struct UsageByOwner {
     total: usize,
     by_owner: HashMap<Box<str>, usize>,
 }
 
-impl Holdings {
+impl UsageByOwner {
     /// What all hold together.
     #[must_use]
     pub fn total(&self) -> usize {
@@ -37,17 +35,15 @@ impl Holdings {
 
     /// What one owner holds.
     #[must_use]
-    #[deprecated = "RN:pub:767430:of:usage_of"]
-    pub fn of(&self, owner: &str) -> usize {
+    pub fn usage_of(&self, owner: &str) -> usize {
         self.by_owner.get(owner).copied().unwrap_or(0)
     }
 
     /// Whether `requested` more units fit below `max`, and within the owner's per-user limit. Without an owner, only `max` counts.
     #[must_use]
-    #[deprecated = "RN:pub:858904:admit:has_capacity_for"]
-    pub fn admit(&self, owner: Option<&str>, requested: usize, max: usize) -> bool {
+    pub fn has_capacity_for(&self, owner: Option<&str>, requested: usize, max: usize) -> bool {
         match owner {
-            Some(owner) => admits((self.total, max), requested, || self.of(owner)),
+            Some(owner) => fits_user_limit((self.total, max), requested, || self.usage_of(owner)),
             None => self.total.saturating_add(requested) <= max,
         }
     }
@@ -78,8 +74,7 @@ impl Holdings {
 }
 
 /// Returns the values in `by_name` whose names begin with `acl_prefix`, the prefix in an ACL that allows them. Returns nothing if `acl_prefix` is `None`.
-#[deprecated = "RN:pub:5388751:in_scope:values_with_prefix"]
-pub fn in_scope<'a, T>(
+pub fn values_with_prefix<'a, T>(
     by_name: &'a BTreeMap<Arc<str>, T>,
     acl_prefix: Option<&'a str>,
 ) -> impl Iterator<Item = &'a T> {
@@ -96,7 +91,7 @@ mod tests {
         let mut used = 0;
         let taken = [(); 5].map(|()| {
             let own = (0..=1_000)
-                .take_while(|own| super::admits((used + own, 1_000), 1, || *own))
+                .take_while(|own| super::fits_user_limit((used + own, 1_000), 1, || *own))
                 .count();
             used += own;
             own
@@ -106,11 +101,11 @@ mod tests {
 
     #[test]
     fn an_owner_that_holds_nothing_is_forgotten() {
-        let mut all = super::Holdings::default();
+        let mut all = super::UsageByOwner::default();
         all.add(Some("a"), 90);
-        let fits = [Some("a"), Some("b"), None].map(|owner| all.admit(owner, 1, 100));
+        let fits = [Some("a"), Some("b"), None].map(|owner| all.has_capacity_for(owner, 1, 100));
         assert_eq!(fits, [false, true, true]);
         all.remove(Some("a"), 90);
-        assert_eq!(all, super::Holdings::default());
+        assert_eq!(all, super::UsageByOwner::default());
     }
 }

@@ -11,8 +11,7 @@ pub const JSON_BYTES_MAX: usize = 64 << 10;
 
 /// One operation of a client or a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:7655996:Op:NatsOp"]
-pub enum Op<'a> {
+pub enum NatsOp<'a> {
     /// `PUB` or `HPUB`.
     Publish(Message<'a>),
     /// `MSG` or `HMSG`, with the id of the subscription.
@@ -46,58 +45,54 @@ pub enum Op<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParseOutcome<'a> {
     /// A complete operation, and its length in bytes.
-    #[deprecated = "RN:pub:5461154:Whole:Complete"]
-    Whole(Op<'a>, usize),
+    Complete(NatsOp<'a>, usize),
     /// An incomplete operation, and the most bytes that it can have when it is complete.
-    #[deprecated = "RN:pub:2643814:Part:Incomplete"]
-    Part(usize),
+    Incomplete(usize),
 }
 
 /// A violation of the protocol, after which a connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:1886786:Fault:NatsProtocolError"]
-pub enum Fault {
+pub enum NatsProtocolError {
     /// The bytes are no operation.
-    #[deprecated = "RN:pub:2040644:Unknown:UnknownOperation"]
-    Unknown,
+    UnknownOperation,
     /// A line is too long.
-    #[deprecated = "RN:pub:3597040:LongLine:LineTooLong"]
-    LongLine,
+    LineTooLong,
     /// A message is too large.
-    #[deprecated = "RN:pub:180944:LargePayload:PayloadTooLarge"]
-    LargePayload,
+    PayloadTooLarge,
 }
 
-impl Fault {
+impl NatsProtocolError {
     /// The error text that nats-server sends for it.
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
-            Fault::Unknown => "Unknown Protocol Operation",
-            Fault::LongLine => "Maximum Control Line Exceeded",
-            Fault::LargePayload => "Maximum Payload Violation",
+            NatsProtocolError::UnknownOperation => "Unknown Protocol Operation",
+            NatsProtocolError::LineTooLong => "Maximum Control Line Exceeded",
+            NatsProtocolError::PayloadTooLarge => "Maximum Payload Violation",
         }
     }
 }
 
 /// Parses the first operation of the NATS protocol in `bytes`, without copying. If it is incomplete, returns how many bytes it can have at most. `payload_max` includes the headers.
-pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, Fault> {
+pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, NatsProtocolError> {
     // `CONNECT` and `INFO` carry JSON. `MSG` and `HMSG` may be long too, because a server adds the subscription id to the line that a publisher has sent.
     let may_be_long = matches!(bytes, [b'C' | b'c' | b'I' | b'i' | b'M', ..] | [b'H', b'M', ..]);
     let line_max = if may_be_long { JSON_BYTES_MAX } else { LINE_BYTES_MAX } + 2;
     let Some(end) = memchr::memchr(b'\n', bytes.get(..line_max).unwrap_or(bytes)) else {
         return if bytes.len() < line_max {
-            Ok(ParseOutcome::Part(line_max))
+            Ok(ParseOutcome::Incomplete(line_max))
         } else {
-            Err(Fault::LongLine)
+            Err(NatsProtocolError::LineTooLong)
         };
     };
-    let (line, body) = bytes.split_at_checked(end + 1).ok_or(Fault::Unknown)?;
+    let (line, body) =
+        bytes.split_at_checked(end + 1).ok_or(NatsProtocolError::UnknownOperation)?;
     let verb_len = line.iter().position(|byte| is_space(byte) || *byte == b'{').unwrap_or(end);
-    let (verb, rest) = line.split_at_checked(verb_len).ok_or(Fault::Unknown)?;
+    let (verb, rest) =
+        line.split_at_checked(verb_len).ok_or(NatsProtocolError::UnknownOperation)?;
     // No verb is longer than `CONNECT`.
     let mut upper_verb = [0; 7];
-    let upper_verb = upper_verb.get_mut(..verb.len()).ok_or(Fault::Unknown)?;
+    let upper_verb = upper_verb.get_mut(..verb.len()).ok_or(NatsProtocolError::UnknownOperation)?;
     upper_verb.iter_mut().zip(verb).for_each(|(to, from)| *to = from.to_ascii_uppercase());
 
     let mut words = [&[][..]; 6];
@@ -112,7 +107,7 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, Fault
             (args, parse_decimal(header_len)?, parse_decimal(len)?)
         }
         (verb, words) => {
-            return Ok(ParseOutcome::Whole(
+            return Ok(ParseOutcome::Complete(
                 parse_control_op(verb, words, rest.trim_ascii())?,
                 line.len(),
             ));
@@ -123,46 +118,54 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, Fault
         (false, [subject, reply]) => (subject, None, decode_word(reply)),
         (true, [subject, sid]) => (subject, Some(*sid), ""),
         (true, [subject, sid, reply]) => (subject, Some(*sid), decode_word(reply)),
-        _ => return Err(Fault::Unknown),
+        _ => return Err(NatsProtocolError::UnknownOperation),
     };
-    let len =
-        usize::try_from(len).ok().filter(|len| *len <= payload_max).ok_or(Fault::LargePayload)?;
+    let len = usize::try_from(len)
+        .ok()
+        .filter(|len| *len <= payload_max)
+        .ok_or(NatsProtocolError::PayloadTooLarge)?;
     let header_len = usize::try_from(header_len)
         .ok()
         .filter(|header_len| *header_len <= len)
-        .ok_or(Fault::Unknown)?;
+        .ok_or(NatsProtocolError::UnknownOperation)?;
     let total_len = line.len().saturating_add(len).saturating_add(2);
     let (headers, payload) = match body.split_at_checked(len) {
         Some((content, [b'\r', b'\n', ..])) => {
-            content.split_at_checked(header_len).ok_or(Fault::Unknown)?
+            content.split_at_checked(header_len).ok_or(NatsProtocolError::UnknownOperation)?
         }
-        None | Some((_, [] | [b'\r'])) => return Ok(ParseOutcome::Part(total_len)),
-        Some(_) => return Err(Fault::Unknown),
+        None | Some((_, [] | [b'\r'])) => return Ok(ParseOutcome::Incomplete(total_len)),
+        Some(_) => return Err(NatsProtocolError::UnknownOperation),
     };
     let message = Message { subject: decode_word(subject), reply, headers, payload };
-    Ok(ParseOutcome::Whole(
-        sid.map_or(Op::Publish(message), |sid| Op::Deliver(sid, message)),
+    Ok(ParseOutcome::Complete(
+        sid.map_or(NatsOp::Publish(message), |sid| NatsOp::Deliver(sid, message)),
         total_len,
     ))
 }
 
 /// Parses a NATS operation that has no payload. `words` are its arguments, and `rest` is the complete line after the verb. `sid` is the client's subscription id.
-fn parse_control_op<'a>(verb: &[u8], words: &[&'a [u8]], rest: &'a [u8]) -> Result<Op<'a>, Fault> {
+fn parse_control_op<'a>(
+    verb: &[u8],
+    words: &[&'a [u8]],
+    rest: &'a [u8],
+) -> Result<NatsOp<'a>, NatsProtocolError> {
     Ok(match (verb, words) {
-        (b"SUB", [filter, sid]) => Op::Subscribe { filter: decode_word(filter), queue: None, sid },
+        (b"SUB", [filter, sid]) => {
+            NatsOp::Subscribe { filter: decode_word(filter), queue: None, sid }
+        }
         (b"SUB", [filter, queue, sid]) => {
-            Op::Subscribe { filter: decode_word(filter), queue: Some(decode_word(queue)), sid }
+            NatsOp::Subscribe { filter: decode_word(filter), queue: Some(decode_word(queue)), sid }
         }
         // A maximum of 0 messages unsubscribes at once.
-        (b"UNSUB", [sid]) => Op::Unsubscribe(sid, 0),
-        (b"UNSUB", [sid, max]) => Op::Unsubscribe(sid, parse_decimal(max).unwrap_or(0)),
-        (b"CONNECT", _) => Op::Connect(rest),
-        (b"INFO", _) => Op::Info(rest),
-        (b"PING", _) => Op::Ping,
-        (b"PONG", _) => Op::Pong,
-        (b"+OK" | b"", []) => Op::Ok,
-        (b"-ERR", _) => Op::Error(decode_word(rest).trim_matches('\'')),
-        _ => return Err(Fault::Unknown),
+        (b"UNSUB", [sid]) => NatsOp::Unsubscribe(sid, 0),
+        (b"UNSUB", [sid, max]) => NatsOp::Unsubscribe(sid, parse_decimal(max).unwrap_or(0)),
+        (b"CONNECT", _) => NatsOp::Connect(rest),
+        (b"INFO", _) => NatsOp::Info(rest),
+        (b"PING", _) => NatsOp::Ping,
+        (b"PONG", _) => NatsOp::Pong,
+        (b"+OK" | b"", []) => NatsOp::Ok,
+        (b"-ERR", _) => NatsOp::Error(decode_word(rest).trim_matches('\'')),
+        _ => return Err(NatsProtocolError::UnknownOperation),
     })
 }
 
@@ -175,10 +178,10 @@ fn decode_word(word: &[u8]) -> &str {
     str::from_utf8(word).unwrap_or(".")
 }
 
-fn parse_decimal(word: &[u8]) -> Result<u64, Fault> {
+fn parse_decimal(word: &[u8]) -> Result<u64, NatsProtocolError> {
     word.iter().try_fold(0_u64, |sum, digit| match digit {
         b'0'..=b'9' => Ok(sum.saturating_mul(10).saturating_add(u64::from(digit - b'0'))),
-        _ => Err(Fault::Unknown),
+        _ => Err(NatsProtocolError::UnknownOperation),
     })
 }
 

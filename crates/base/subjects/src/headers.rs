@@ -50,8 +50,7 @@ pub const OFFSET: &str = "Walser-Offset";
 pub const ID: &str = "Walser-Id";
 
 /// Iterates over the names and values of a NATS header block, without the spaces around them.
-#[deprecated = "RN:pub:4621944:all:entries"]
-pub fn all(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+pub fn entries(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     let lines = block.split(|byte| matches!(byte, b'\r' | b'\n'));
     lines.filter(|line| !line.starts_with(VERSION.as_bytes())).filter_map(|line| {
         let (name, value) = line.split_at_checked(memchr::memchr(b':', line)?)?;
@@ -61,7 +60,9 @@ pub fn all(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 
 /// The values of a name, in any case.
 pub fn values<'a>(block: &'a [u8], name: &'a str) -> impl Iterator<Item = &'a [u8]> {
-    all(block).filter(|(key, _)| key.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
+    entries(block)
+        .filter(|(key, _)| key.eq_ignore_ascii_case(name.as_bytes()))
+        .map(|(_, value)| value)
 }
 
 /// The first value of a name, if it is text.
@@ -106,30 +107,28 @@ pub fn is_allowed(name: &[u8]) -> bool {
 
 /// Returns a client's NATS header block without the `Walser-` headers that only the broker may send. Borrows the block if there are none.
 #[must_use]
-#[deprecated = "RN:pub:5365084:checked:without_reserved"]
-pub fn checked(block: &[u8]) -> Cow<'_, [u8]> {
+pub fn without_reserved(block: &[u8]) -> Cow<'_, [u8]> {
     // Some clients read a header on the line of the version, so a block with a colon there is rebuilt too.
     let mut lines = block.split(|byte| matches!(byte, b'\r' | b'\n'));
     let has_clean_version_line =
         lines.all(|line| !line.starts_with(VERSION.as_bytes()) || !line.contains(&b':'));
-    if has_clean_version_line && all(block).all(|(name, _)| is_allowed(name)) {
+    if has_clean_version_line && entries(block).all(|(name, _)| is_allowed(name)) {
         block.into()
     } else {
-        Block::default().with_those(block, is_allowed).finish().into()
+        HeaderBlockBuilder::default().with_matching(block, is_allowed).finish().into()
     }
 }
 
 /// Filters the NATS header block of a service worker's reply before it goes to the caller. Removes the broker's `Walser-` headers, and turns the error codes 503 and 504 into 500. Those two say whether a call has run, so only the broker may send them.
 #[must_use]
-#[deprecated = "RN:pub:7786978:of_answer:sanitize_reply"]
-pub fn of_answer(block: &[u8]) -> Vec<u8> {
+pub fn sanitize_reply(block: &[u8]) -> Vec<u8> {
     let is_reserved_error_code = |name: &[u8], value: &[u8]| {
         let code = str::from_utf8(value).ok().and_then(|text| text.parse::<u16>().ok());
         name.eq_ignore_ascii_case(ERROR_CODE.as_bytes()) && matches!(code, Some(503 | 504))
     };
-    let unreserved = all(block).filter(|(name, _)| !is_reserved(name));
+    let unreserved = entries(block).filter(|(name, _)| !is_reserved(name));
     unreserved
-        .fold(Block::default(), |block, (name, value)| {
+        .fold(HeaderBlockBuilder::default(), |block, (name, value)| {
             block.with(name, if is_reserved_error_code(name, value) { b"500" } else { value })
         })
         .finish()
@@ -137,33 +136,30 @@ pub fn of_answer(block: &[u8]) -> Vec<u8> {
 
 /// A block that reports a failure in the manner of the services API.
 #[must_use]
-#[deprecated = "RN:pub:2689239:error:error_block"]
-pub fn error(code: u16, text: &str) -> Vec<u8> {
-    Block::default().with(ERROR_CODE, code.to_string()).with(ERROR, text).finish()
+pub fn error_block(code: u16, text: &str) -> Vec<u8> {
+    HeaderBlockBuilder::default().with(ERROR_CODE, code.to_string()).with(ERROR, text).finish()
 }
 
 /// Builds the NATS header block that reports a failed request to its caller. `code` is 503 if the request did not run, 504 if nobody knows, and another one if a retry cannot help.
 ///
 /// Unless the request asked for typed errors, 503 becomes NATS's "no responders", and 504 becomes `None`. The caller then has to time out, because a client takes every status but 503 for a good reply.
 #[must_use]
-#[deprecated = "RN:pub:8587947:failure:failure_block"]
-pub fn failure(request_headers: &[u8], code: u16, text: &str) -> Option<Vec<u8>> {
+pub fn failure_block(request_headers: &[u8], code: u16, text: &str) -> Option<Vec<u8>> {
     match (code, get(request_headers, ERRORS) == Some("typed")) {
         (503, false) => Some(NO_RESPONDERS.to_vec()),
         (504, false) => None,
-        _ => Some(error(code, text)),
+        _ => Some(error_block(code, text)),
     }
 }
 
 /// Builds the header block of a message.
 #[derive(Clone, Debug, Default)]
 #[must_use]
-#[deprecated = "RN:pub:1606345:Block:HeaderBlockBuilder"]
-pub struct Block(Vec<u8>);
+pub struct HeaderBlockBuilder(Vec<u8>);
 
-impl Block {
+impl HeaderBlockBuilder {
     /// Adds a NATS header. A line break in the value becomes a space, so that it cannot inject a header. A name that is empty or has a colon or a non-printable character is left out.
-    pub fn with(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Block {
+    pub fn with(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> HeaderBlockBuilder {
         let name = name.as_ref();
         let value = value.as_ref();
         if !name.is_empty() && name.iter().all(|byte| byte.is_ascii_graphic() && *byte != b':') {
@@ -182,15 +178,17 @@ impl Block {
     }
 
     /// Adds a header if it has a value.
-    #[deprecated = "RN:pub:6399170:with_some:with_optional"]
-    pub fn with_some(self, name: &str, value: Option<impl AsRef<[u8]>>) -> Block {
+    pub fn with_optional(self, name: &str, value: Option<impl AsRef<[u8]>>) -> HeaderBlockBuilder {
         value.into_iter().fold(self, |block, value| block.with(name, value))
     }
 
     /// Adds those headers of another block whose names satisfy `predicate`.
-    #[deprecated = "RN:pub:1814734:with_those:with_matching"]
-    pub fn with_those(self, other: &[u8], predicate: impl Fn(&[u8]) -> bool) -> Block {
-        all(other)
+    pub fn with_matching(
+        self,
+        other: &[u8],
+        predicate: impl Fn(&[u8]) -> bool,
+    ) -> HeaderBlockBuilder {
+        entries(other)
             .filter(|(name, _)| predicate(name))
             .fold(self, |block, (name, value)| block.with(name, value))
     }

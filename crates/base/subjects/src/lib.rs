@@ -12,8 +12,9 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
-pub use message::{Message, Owned, Peer};
-pub use router::{Router, Selection};
+pub use message::{Message, OwnedMessage, Peer};
+pub use router::{MatchedSubscriptions, Router};
 pub use syntax::{
-    Dots, INBOX, NOTICES, RESULTS, covers, inbox_of, is_filter, is_subject, matches, overlap,
+    ACTOR_NOTICE_PREFIX, CALL_RESULT_PREFIX, INBOX_PREFIX, NatsSyntax, covers, inbox_of,
+    is_valid_filter, is_valid_subject, matches, overlap,
 };

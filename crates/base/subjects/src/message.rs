@@ -25,8 +25,7 @@ fn serialize_bytes<S: serde::Serializer>(bytes: &&[u8], serializer: S) -> Result
 
 /// A [`Message`] that owns its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5546236:Owned:OwnedMessage"]
-pub struct Owned {
+pub struct OwnedMessage {
     /// Its subject.
     pub subject: String,
     /// Where the reply goes. Empty if none is wanted.
@@ -55,9 +54,8 @@ impl Message<'_> {
 
     /// A copy that does not keep the buffer alive.
     #[must_use]
-    #[deprecated = "RN:pub:4090954:owned:to_owned_message"]
-    pub fn owned(&self) -> Owned {
-        Owned {
+    pub fn to_owned_message(&self) -> OwnedMessage {
+        OwnedMessage {
             subject: self.subject.to_owned(),
             reply: self.reply.to_owned(),
             headers: Bytes::copy_from_slice(self.headers),
@@ -66,11 +64,11 @@ impl Message<'_> {
     }
 }
 
-impl Owned {
+impl OwnedMessage {
     /// The message as a view.
     #[must_use]
     pub fn view(&self) -> Message<'_> {
-        let Owned { subject, reply, headers, payload } = self;
+        let OwnedMessage { subject, reply, headers, payload } = self;
         Message { subject, reply, headers, payload }
     }
 }

@@ -4,15 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use names::Trie;
+use names::FilterTrie;
 use smallvec::SmallVec;
 
 use crate::message::Peer;
-use crate::syntax::Dots;
+use crate::syntax::NatsSyntax;
 
 /// Subscriptions by filter. `S` is the caller's data for each subscription. Callers pass only valid filters and subjects.
 #[derive(Debug)]
-pub struct Router<S>(Trie<Box<FilterSubscriptions<S>>, Dots>);
+pub struct Router<S>(FilterTrie<Box<FilterSubscriptions<S>>, NatsSyntax>);
 
 /// The subscriptions of one filter.
 #[derive(Debug)]
@@ -24,12 +24,11 @@ struct FilterSubscriptions<S> {
 
 /// The subscriptions that select one subject.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1304607:Selection:MatchedSubscriptions"]
-pub struct Selection<'a, S>(SmallVec<[&'a FilterSubscriptions<S>; 4]>);
+pub struct MatchedSubscriptions<'a, S>(SmallVec<[&'a FilterSubscriptions<S>; 4]>);
 
 impl<S> Default for Router<S> {
     fn default() -> Router<S> {
-        Router(Trie::default())
+        Router(FilterTrie::default())
     }
 }
 
@@ -77,31 +76,28 @@ impl<S> Router<S> {
 
     /// The subscriptions whose filters select a subject.
     #[must_use]
-    pub fn select(&self, subject: &str) -> Selection<'_, S> {
+    pub fn select(&self, subject: &str) -> MatchedSubscriptions<'_, S> {
         let mut matches = SmallVec::new();
-        self.0.select(subject, &mut |entry| matches.push(&**entry));
-        Selection(matches)
+        self.0.for_each_match(subject, &mut |entry| matches.push(&**entry));
+        MatchedSubscriptions(matches)
     }
 
     /// The subscriptions with this very filter.
     #[must_use]
-    #[deprecated = "RN:pub:4962032:exactly:with_exact_filter"]
-    pub fn exactly(&self, filter: &str) -> Selection<'_, S> {
-        Selection(self.0.get(filter).into_iter().map(|entry| &**entry).collect())
+    pub fn with_exact_filter(&self, filter: &str) -> MatchedSubscriptions<'_, S> {
+        MatchedSubscriptions(self.0.get(filter).into_iter().map(|entry| &**entry).collect())
     }
 }
 
-impl<'a, S> Selection<'a, S> {
+impl<'a, S> MatchedSubscriptions<'a, S> {
     /// The selected subscriptions that are in no queue group.
-    #[deprecated = "RN:pub:5939856:plain:ungrouped"]
-    pub fn plain(&self) -> impl Iterator<Item = &'a S> {
+    pub fn ungrouped(&self) -> impl Iterator<Item = &'a S> {
         self.0.iter().flat_map(|&entry| entry.ungrouped.values())
     }
 
     /// The names of the NATS queue groups among these subscriptions. Members with different filters share a group.
     #[must_use]
-    #[deprecated = "RN:pub:9656991:groups:queue_groups"]
-    pub fn groups(&self) -> SmallVec<[&'a str; 2]> {
+    pub fn queue_groups(&self) -> SmallVec<[&'a str; 2]> {
         let mut names: SmallVec<_> = self
             .0
             .iter()

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::syntax::{covers, is_filter, overlap};
+use crate::syntax::{covers, is_valid_filter, overlap};
 
 /// The most declarations in a cluster. Each new one is compared with all others.
 pub const DECLARATIONS_MAX: usize = 1_000;
@@ -114,8 +114,7 @@ impl Services {
 
     /// Finds the declared service whose subject pattern covers a NATS subject, or all subjects of a filter. Returns its pattern and its mode.
     #[must_use]
-    #[deprecated = "RN:pub:4204287:of:find_covering"]
-    pub fn of(&self, filter: &str) -> Option<(&Arc<str>, &Mode)> {
+    pub fn find_covering(&self, filter: &str) -> Option<(&Arc<str>, &Mode)> {
         if self.0.is_empty() {
             return None;
         }
@@ -130,7 +129,7 @@ impl Services {
     /// The topic in which all subjects of a filter are stored, or else the empty name.
     #[must_use]
     pub fn topic_of(&self, filter: &str) -> &str {
-        if let Some((_, Mode::Bound(topic))) = self.of(filter) { topic } else { "" }
+        if let Some((_, Mode::Bound(topic))) = self.find_covering(filter) { topic } else { "" }
     }
 
     /// Adds or changes a declaration that has passed [`Services::check`], or removes one.
@@ -146,7 +145,7 @@ impl Services {
     /// The error is a message for the user.
     pub fn check(&self, pattern: &str, mode: &Mode) -> Result<(), String> {
         ensure(
-            is_filter(pattern) && pattern.len() <= NAME_BYTES_MAX,
+            is_valid_filter(pattern) && pattern.len() <= NAME_BYTES_MAX,
             "A pattern has at most 256 bytes, in tokens between dots. * and a final > are wildcards.",
         )?;
         ensure(
@@ -216,7 +215,7 @@ impl Mode {
                 mailbox: mailbox_size,
             }) => {
                 ensure(
-                    *scope != Per::Key || key_of(pattern, pattern).is_some(),
+                    *scope != Per::Key || actor_key(pattern, pattern).is_some(),
                     "The key is the pattern's first *, and it has none.",
                 )?;
                 ensure(
@@ -244,8 +243,7 @@ impl Mode {
 
 /// Returns the key of the actor that a NATS subject addresses: its token at the service pattern's first `*`.
 #[must_use]
-#[deprecated = "RN:pub:6141378:key_of:actor_key"]
-pub fn key_of<'a>(pattern: &str, subject: &'a str) -> Option<&'a str> {
+pub fn actor_key<'a>(pattern: &str, subject: &'a str) -> Option<&'a str> {
     pattern
         .split('.')
         .zip(subject.split('.'))

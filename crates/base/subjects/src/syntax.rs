@@ -1,32 +1,32 @@
 //! What subjects and filters look like, and which subjects are private.
 
-use names::{LEVELS_MAX, Syntax};
+use names::{LEVELS_MAX, TopicSyntax};
 
 use crate::codec::LINE_BYTES_MAX;
 
 /// Replies go to subjects that begin with this.
-#[deprecated = "RN:pub:6637649:INBOX:INBOX_PREFIX"]
-pub const INBOX: &str = "_INBOX.";
+pub const INBOX_PREFIX: &str = "_INBOX.";
 /// A worker's responses to the broker go to subjects that begin with this.
-#[deprecated = "RN:pub:6786081:RESULTS:CALL_RESULT_PREFIX"]
-pub const RESULTS: &str = "_CALL.";
+pub const CALL_RESULT_PREFIX: &str = "_CALL.";
 /// The broker's notices to a worker have subjects that begin with this.
-#[deprecated = "RN:pub:5073934:NOTICES:ACTOR_NOTICE_PREFIX"]
-pub const NOTICES: &str = "$ACTOR.";
+pub const ACTOR_NOTICE_PREFIX: &str = "$ACTOR.";
 
 /// The syntax of subjects.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:8474345:Dots:NatsSyntax"]
-pub struct Dots;
+pub struct NatsSyntax;
 
-impl Syntax for Dots {
+impl TopicSyntax for NatsSyntax {
     const SEPARATOR: u8 = b'.';
-    const ONE: &'static str = "*";
-    const REST: &'static str = ">";
-    const REST_MAY_BE_EMPTY: bool = false;
+    const SINGLE_LEVEL_WILDCARD: &'static str = "*";
+    const MULTI_LEVEL_WILDCARD: &'static str = ">";
+    const MULTI_LEVEL_MATCHES_PARENT: bool = false;
 
     fn hidden_levels(subject: &str) -> usize {
-        if subject.starts_with(INBOX) { 2 } else { subject.starts_with(NOTICES).into() }
+        if subject.starts_with(INBOX_PREFIX) {
+            2
+        } else {
+            subject.starts_with(ACTOR_NOTICE_PREFIX).into()
+        }
     }
 }
 
@@ -52,38 +52,36 @@ fn has_wildcard(text: &str) -> Option<bool> {
 
 /// Whether a message can have this subject.
 #[must_use]
-#[deprecated = "RN:pub:392860:is_subject:is_valid_subject"]
-pub fn is_subject(text: &str) -> bool {
+pub fn is_valid_subject(text: &str) -> bool {
     has_wildcard(text) == Some(false)
 }
 
 /// Whether a text is a filter. Every subject is one.
 #[must_use]
-#[deprecated = "RN:pub:2888046:is_filter:is_valid_filter"]
-pub fn is_filter(text: &str) -> bool {
+pub fn is_valid_filter(text: &str) -> bool {
     has_wildcard(text).is_some()
 }
 
 /// Whether a filter selects a subject. Wildcards do not reach into an inbox.
 #[must_use]
 pub fn matches(filter: &str, subject: &str) -> bool {
-    Dots::matches(filter, subject)
+    NatsSyntax::matches(filter, subject)
 }
 
 /// Whether `wide` selects all that `narrow` selects.
 #[must_use]
 pub fn covers(wide: &str, narrow: &str) -> bool {
-    Dots::covers(wide, narrow)
+    NatsSyntax::covers(wide, narrow)
 }
 
 /// Whether two filters select a common subject.
 #[must_use]
 pub fn overlap(one: &str, other: &str) -> bool {
-    Dots::overlap(one, other)
+    NatsSyntax::overlap(one, other)
 }
 
 /// The name of the inbox that a subject or a filter lies in.
 #[must_use]
 pub fn inbox_of(filter: &str) -> Option<&str> {
-    filter.strip_prefix(INBOX)?.split('.').next().filter(|name| !matches!(*name, "*" | ">"))
+    filter.strip_prefix(INBOX_PREFIX)?.split('.').next().filter(|name| !matches!(*name, "*" | ">"))
 }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
-use crate::codec::{self, Fault, Op, ParseOutcome};
+use crate::codec::{self, NatsOp, NatsProtocolError, ParseOutcome};
 use crate::service::{Keyed, Mode, Services};
 use crate::*;
 
@@ -23,7 +23,7 @@ fn filters_select_what_nats_selects_but_no_inbox() {
     ] {
         let mut router = Router::default();
         router.insert(filter, None, Peer { node: 1, id: 1 }, ());
-        let found = (matches(filter, subject), router.select(subject).plain().count() == 1);
+        let found = (matches(filter, subject), router.select(subject).ungrouped().count() == 1);
         assert_eq!(found, (expected, expected), "{filter} on {subject}");
     }
     for text in [
@@ -36,7 +36,7 @@ fn filters_select_what_nats_selects_but_no_inbox() {
         "a\0",
         &"a.".repeat(200).chars().chain(['a']).collect::<String>(),
     ] {
-        assert!(!is_filter(text), "{text:?}");
+        assert!(!is_valid_filter(text), "{text:?}");
     }
 }
 
@@ -56,7 +56,7 @@ fn a_group_takes_turns_across_filters_and_within_a_node() {
         firsts
     };
 
-    assert_eq!(*router.select("a.b").groups(), ["q"]);
+    assert_eq!(*router.select("a.b").queue_groups(), ["q"]);
     assert_eq!(
         (firsts(&router, None), firsts(&router, Some(2))),
         (vec![1, 2, 3, 4], vec![2, 2, 3, 3])
@@ -69,21 +69,21 @@ fn a_group_takes_turns_across_filters_and_within_a_node() {
 #[test]
 fn bad_lines_get_the_errors_of_nats() {
     for (bytes, fault) in [
-        ("HELLO\r\n".to_owned(), Fault::Unknown),
-        ("PUB a\r\n".to_owned(), Fault::Unknown),
-        ("PUB a -1\r\n".to_owned(), Fault::Unknown),
-        ("PUB a b c 1\r\n".to_owned(), Fault::Unknown),
-        ("PUB a 1\r\nxy\r\n".to_owned(), Fault::Unknown),
-        ("HPUB a 5 4\r\n".to_owned(), Fault::Unknown),
-        ("SUB a b c d e f g h\r\n".to_owned(), Fault::Unknown),
-        ("PUB a 101\r\n".to_owned(), Fault::LargePayload),
-        (format!("PUB a {}\r\n", "9".repeat(30)), Fault::LargePayload),
-        (format!("SUB {}", "a".repeat(4_100)), Fault::LongLine),
+        ("HELLO\r\n".to_owned(), NatsProtocolError::UnknownOperation),
+        ("PUB a\r\n".to_owned(), NatsProtocolError::UnknownOperation),
+        ("PUB a -1\r\n".to_owned(), NatsProtocolError::UnknownOperation),
+        ("PUB a b c 1\r\n".to_owned(), NatsProtocolError::UnknownOperation),
+        ("PUB a 1\r\nxy\r\n".to_owned(), NatsProtocolError::UnknownOperation),
+        ("HPUB a 5 4\r\n".to_owned(), NatsProtocolError::UnknownOperation),
+        ("SUB a b c d e f g h\r\n".to_owned(), NatsProtocolError::UnknownOperation),
+        ("PUB a 101\r\n".to_owned(), NatsProtocolError::PayloadTooLarge),
+        (format!("PUB a {}\r\n", "9".repeat(30)), NatsProtocolError::PayloadTooLarge),
+        (format!("SUB {}", "a".repeat(4_100)), NatsProtocolError::LineTooLong),
     ] {
         assert_eq!(codec::parse(bytes.as_bytes(), 100), Err(fault), "{bytes:.30}");
     }
-    let subscribe = Op::Subscribe { filter: "a", queue: Some("q"), sid: b"1" };
-    assert_eq!(codec::parse(b"sub\ta  q 1\nPING", 0), Ok(ParseOutcome::Whole(subscribe, 11)));
+    let subscribe = NatsOp::Subscribe { filter: "a", queue: Some("q"), sid: b"1" };
+    assert_eq!(codec::parse(b"sub\ta  q 1\nPING", 0), Ok(ParseOutcome::Complete(subscribe, 11)));
 }
 
 #[test]
@@ -97,13 +97,14 @@ fn a_caller_cannot_pose_as_the_broker() {
         "\u{a0}Walser-State: x",
     ] {
         let block = format!("NATS/1.0\r\nWalser-Errors: typed\r\n{line}\r\n\r\n");
-        let checked = String::from_utf8(headers::checked(block.as_bytes()).into()).unwrap();
+        let checked =
+            String::from_utf8(headers::without_reserved(block.as_bytes()).into()).unwrap();
         assert!(
             checked.contains("typed") && !checked.to_lowercase().contains("state"),
             "{line:?} gives {checked:?}"
         );
     }
-    assert_eq!(*headers::checked(b"NATS/1.0xxWalser-State: x\r\n\r\n"), *b"");
+    assert_eq!(*headers::without_reserved(b"NATS/1.0xxWalser-State: x\r\n\r\n"), *b"");
 }
 
 #[test]
@@ -119,7 +120,8 @@ fn a_subject_has_one_declaration() {
         assert!(services.check(pattern, &keyed).is_err(), "{pattern}");
     }
 
-    let found = ["cart.a", "cart.a.b", "cart", "car.a"].map(|it| services.of(it).map(|it| &**it.0));
+    let found = ["cart.a", "cart.a.b", "cart", "car.a"]
+        .map(|it| services.find_covering(it).map(|it| &**it.0));
     assert_eq!(found, [Some("cart.*"), Some("cart.*.>"), None, None]);
 }
 
@@ -134,10 +136,10 @@ proptest! {
         let (message, sid) = (Message { subject: &subject, reply: &reply, headers: &headers, payload: &payload }, sid.as_ref().map(String::as_bytes));
         let mut bytes = Vec::new();
         codec::put_message(&mut bytes, sid, &message);
-        let op = sid.map_or(Op::Publish(message), |sid| Op::Deliver(sid, message));
-        prop_assert_eq!(codec::parse(&bytes, 200), Ok(ParseOutcome::Whole(op, bytes.len())));
+        let op = sid.map_or(NatsOp::Publish(message), |sid| NatsOp::Deliver(sid, message));
+        prop_assert_eq!(codec::parse(&bytes, 200), Ok(ParseOutcome::Complete(op, bytes.len())));
         for len in 0..bytes.len() {
-            let waits = matches!(codec::parse(&bytes[..len], 200), Ok(ParseOutcome::Part(most)) if most > len);
+            let waits = matches!(codec::parse(&bytes[..len], 200), Ok(ParseOutcome::Incomplete(most)) if most > len);
             prop_assert!(waits, "after {} bytes", len);
         }
     }

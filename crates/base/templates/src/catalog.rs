@@ -55,8 +55,7 @@ pub struct Template {
 impl Template {
     /// The number of the current version. The first is 1.
     #[must_use]
-    #[deprecated = "RN:pub:8401220:number:latest_version"]
-    pub fn number(&self) -> u32 {
+    pub fn latest_version(&self) -> u32 {
         self.earlier_versions.len() as u32 + 1
     }
 
@@ -95,8 +94,7 @@ pub enum CatalogRequest {
 
 /// A change in the metadata log. It is stored by position, so new variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8242789:Change:CatalogChange"]
-pub enum Change {
+pub enum CatalogChange {
     /// An application is new, or has changed.
     App(App),
     /// A template has a new version, or its current one is replaced.
@@ -124,15 +122,14 @@ pub enum Change {
 
 /// All applications and templates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:8771664:Catalog:TemplateCatalog"]
-pub struct Catalog {
+pub struct TemplateCatalog {
     last_id: u32,
     apps: BTreeMap<String, (Arc<App>, BTreeMap<String, u32>)>,
     templates: BTreeMap<u32, Arc<Template>>,
     erased_users: BTreeMap<UserTag, i64>,
 }
 
-impl Catalog {
+impl TemplateCatalog {
     /// All applications, by name.
     pub fn apps(&self) -> impl Iterator<Item = &Arc<App>> {
         self.apps.values().map(|(app, _)| app)
@@ -167,40 +164,37 @@ impl Catalog {
 
     /// Whether this id was ever assigned, as far as this catalogue knows. Its owner may have been deleted since.
     #[must_use]
-    #[deprecated = "RN:pub:5374206:knows:was_assigned"]
-    pub fn knows(&self, id: u32) -> bool {
+    pub fn was_assigned(&self, id: u32) -> bool {
         id <= self.last_id
     }
 
     /// Whether the template with this id was deleted.
     #[must_use]
     pub fn has_deleted(&self, template: u32) -> bool {
-        self.knows(template) && !self.templates.contains_key(&template)
+        self.was_assigned(template) && !self.templates.contains_key(&template)
     }
 
     /// Whether the application with this name and id was deleted.
     #[must_use]
     pub fn has_deleted_app(&self, name: &str, id: u32) -> bool {
-        self.knows(id) && self.app(name).is_none_or(|app| app.id != id)
+        self.was_assigned(id) && self.app(name).is_none_or(|app| app.id != id)
     }
 
     /// How many applications and templates were ever deleted.
     #[must_use]
-    #[deprecated = "RN:pub:9428244:deletions:deletion_count"]
-    pub fn deletions(&self) -> usize {
+    pub fn deletion_count(&self) -> usize {
         (self.last_id as usize).saturating_sub(self.apps.len() + self.templates.len())
     }
 
     /// Turns a request about notification templates or their applications into changes for the metadata log. Deleting what does not exist needs none. The error is a message for the user.
-    #[deprecated = "RN:pub:6979856:decide:changes_for"]
-    pub fn decide(&self, request: &CatalogRequest) -> Result<Vec<Change>, String> {
-        let delete = |template: &Arc<Template>| Change::NoTemplate(template.id);
+    pub fn changes_for(&self, request: &CatalogRequest) -> Result<Vec<CatalogChange>, String> {
+        let delete = |template: &Arc<Template>| CatalogChange::NoTemplate(template.id);
         Ok(match request {
             CatalogRequest::Put(app, name, definition, secret) => {
                 return self.put_template(app, name, definition, *secret);
             }
             CatalogRequest::PutAfter(expected_version, app, name, definition, secret) => {
-                return match self.outdates(*expected_version, app, name) {
+                return match self.version_conflict(*expected_version, app, name) {
                     Some(conflict) => Err(conflict),
                     None => self.put_template(app, name, definition, *secret),
                 };
@@ -211,23 +205,25 @@ impl Catalog {
             CatalogRequest::DeleteApp(app) => self
                 .templates(app)
                 .map(delete)
-                .chain(self.app(app).map(|_| Change::NoApp(app.clone())))
+                .chain(self.app(app).map(|_| CatalogChange::NoApp(app.clone())))
                 .collect(),
             CatalogRequest::EndTokensOf(app, user, now_ms) => {
                 return self.revoke_erased_user(app, *user, *now_ms);
             }
             // The tokens of an application's users are valid only with its current token epoch.
             CatalogRequest::EndTokens(app) => Vec::from_iter(self.app(app).map(|app| {
-                Change::App(App { token_epoch: app.token_epoch.wrapping_add(1), ..App::clone(app) })
+                CatalogChange::App(App {
+                    token_epoch: app.token_epoch.wrapping_add(1),
+                    ..App::clone(app)
+                })
             })),
         })
     }
 
     /// The optimistic concurrency check for an edit of a notification template. Returns an error message unless the template still has `expected_version`. Version 0 means that it does not exist.
     #[must_use]
-    #[deprecated = "RN:pub:6714176:outdates:version_conflict"]
-    pub fn outdates(&self, expected_version: u32, app: &str, name: &str) -> Option<String> {
-        match self.template(app, name).map_or(0, |template| template.number()) {
+    pub fn version_conflict(&self, expected_version: u32, app: &str, name: &str) -> Option<String> {
+        match self.template(app, name).map_or(0, |template| template.latest_version()) {
             current if current == expected_version => None,
             _ if expected_version == 0 => Some(format!("The template {name} exists already.")),
             0 => Some(format!("The template {name} was deleted meanwhile.")),
@@ -249,16 +245,16 @@ impl Catalog {
         app: &str,
         user: UserTag,
         now_ms: i64,
-    ) -> Result<Vec<Change>, String> {
+    ) -> Result<Vec<CatalogChange>, String> {
         // An erasure can be forgotten once all tokens from before it have expired.
         let cutoff_ms = now_ms.saturating_sub_unsigned(TOKEN_MS_MAX);
         if self.erased_users.values().filter(|time| **time >= cutoff_ms).count() >= ERASURES_MAX {
-            return self.decide(&CatalogRequest::EndTokens(app.to_owned()));
+            return self.changes_for(&CatalogRequest::EndTokens(app.to_owned()));
         }
 
         // Each token carries the time of its user's last erasure, so each erasure of a user needs a distinct time.
         let time = self.erased_at(&user).map_or(now_ms, |last| now_ms.max(last.saturating_add(1)));
-        Ok(vec![Change::ForgetErasures(cutoff_ms), Change::Erasure(user, time)])
+        Ok(vec![CatalogChange::ForgetErasures(cutoff_ms), CatalogChange::Erasure(user, time)])
     }
 
     /// Returns the metadata changes that store the definition of a notification template: a new version, a new template, or a new application with its first template. `secret` is the signing key for a new application.
@@ -270,7 +266,7 @@ impl Catalog {
         name: &str,
         definition: &Definition,
         secret: Secret,
-    ) -> Result<Vec<Change>, String> {
+    ) -> Result<Vec<CatalogChange>, String> {
         check_name("The name of an application", app)?;
         check_name("The name of a template", name)?;
         let existing = self.template(app, name);
@@ -279,7 +275,7 @@ impl Catalog {
         let banned =
             definition.banned.or(Some(existing.is_some_and(|template| template.is_banned())));
         let definition = &Definition { banned, ..definition.clone() };
-        let version_change = |id, number| Change::Version {
+        let version_change = |id, number| CatalogChange::Version {
             id,
             names: (app.to_owned(), name.to_owned()),
             number,
@@ -302,23 +298,23 @@ impl Catalog {
             {
                 return Ok(Vec::from_iter(
                     (existing.latest.banned != definition.banned)
-                        .then(|| version_change(existing.id, existing.number())),
+                        .then(|| version_change(existing.id, existing.latest_version())),
                 ));
             }
         }
 
         ensure_below_limit(
-            self.templates.values().map(|template| template.number() as usize).sum(),
+            self.templates.values().map(|template| template.latest_version() as usize).sum(),
             ALL_VERSIONS_MAX,
             "versions of templates",
         )?;
         if let Some(existing) = existing {
             ensure_below_limit(
-                existing.number() as usize,
+                existing.latest_version() as usize,
                 VERSIONS_MAX,
                 "versions of this template",
             )?;
-            return Ok(vec![version_change(existing.id, existing.number() + 1)]);
+            return Ok(vec![version_change(existing.id, existing.latest_version() + 1)]);
         }
         if self.app(app).is_some() {
             ensure_below_limit(
@@ -332,19 +328,19 @@ impl Catalog {
         ensure_below_limit(self.apps.len(), APPS_MAX, "applications")?;
         // Applications and templates take their ids from one counter.
         let new_app = App { id: self.last_id + 1, name: app.to_owned(), secret, token_epoch: 0 };
-        Ok(vec![Change::App(new_app), version_change(self.last_id + 2, 1)])
+        Ok(vec![CatalogChange::App(new_app), version_change(self.last_id + 2, 1)])
     }
 
     /// Applies a committed change of the notification templates or their applications.
-    pub fn apply(&mut self, change: &Change) {
+    pub fn apply(&mut self, change: &CatalogChange) {
         match change {
-            Change::App(app) => {
+            CatalogChange::App(app) => {
                 let templates =
                     self.apps.remove(&app.name).map(|(_, templates)| templates).unwrap_or_default();
                 self.apps.insert(app.name.clone(), (Arc::new(app.clone()), templates));
                 self.last_id = self.last_id.max(app.id);
             }
-            Change::Version { id, names: (app, name), number, definition } => {
+            CatalogChange::Version { id, names: (app, name), number, definition } => {
                 let Some((_, names)) = self.apps.get_mut(app) else { return };
                 names.insert(name.clone(), *id);
                 let existing_versions = self.templates.get(id).into_iter().flat_map(|template| {
@@ -366,27 +362,27 @@ impl Catalog {
                 );
                 self.last_id = self.last_id.max(*id);
             }
-            Change::NoTemplate(id) => {
+            CatalogChange::NoTemplate(id) => {
                 if let Some(template) = self.templates.remove(id)
                     && let Some((_, template_ids)) = self.apps.get_mut(&template.app)
                 {
                     template_ids.remove(&template.name);
                 }
             }
-            Change::NoApp(name) => drop(self.apps.remove(name)),
-            Change::Erasure(user, time) => _ = self.erased_users.insert(*user, *time),
-            Change::ForgetErasures(cutoff_ms) => {
+            CatalogChange::NoApp(name) => drop(self.apps.remove(name)),
+            CatalogChange::Erasure(user, time) => _ = self.erased_users.insert(*user, *time),
+            CatalogChange::ForgetErasures(cutoff_ms) => {
                 self.erased_users.retain(|_, time| *time >= *cutoff_ms);
             }
-            Change::LastId(id) => self.last_id = self.last_id.max(*id),
+            CatalogChange::LastId(id) => self.last_id = self.last_id.max(*id),
         }
     }
 
     /// Returns the changes that rebuild this catalogue of notification templates, for a metadata snapshot. An unused one has none, so that an earlier release can read the snapshot.
-    pub fn to_changes(&self) -> impl Iterator<Item = Change> {
+    pub fn to_changes(&self) -> impl Iterator<Item = CatalogChange> {
         let versions = self.templates.values().flat_map(|template| {
             template.earlier_versions.iter().chain([&template.latest]).zip(1..).map(
-                |(definition, number)| Change::Version {
+                |(definition, number)| CatalogChange::Version {
                     id: template.id,
                     names: (template.app.clone(), template.name.clone()),
                     number,
@@ -395,10 +391,11 @@ impl Catalog {
             )
         });
 
-        let last_id = (self.last_id > 0).then_some(Change::LastId(self.last_id));
-        let erasures = self.erased_users.iter().map(|(user, time)| Change::Erasure(*user, *time));
+        let last_id = (self.last_id > 0).then_some(CatalogChange::LastId(self.last_id));
+        let erasures =
+            self.erased_users.iter().map(|(user, time)| CatalogChange::Erasure(*user, *time));
         self.apps()
-            .map(|app| Change::App(App::clone(app)))
+            .map(|app| CatalogChange::App(App::clone(app)))
             .chain(versions)
             .chain(last_id)
             .chain(erasures)

@@ -54,8 +54,7 @@ pub struct Definition {
 
 /// Why a definition or a message's data is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:6166554:BadField:FieldError"]
-pub struct BadField {
+pub struct FieldError {
     /// The field, if the error is about one.
     pub field: Option<String>,
     /// What is wrong. It names the field.
@@ -86,35 +85,33 @@ pub struct FilledField {
     pub value: String,
 }
 
-impl BadField {
+impl FieldError {
     /// Creates the error for a field. `reason` is a sentence.
     #[must_use]
-    #[deprecated = "RN:pub:9715111:of:for_field"]
-    pub fn of(name: &str, reason: &str) -> BadField {
+    pub fn for_field(name: &str, reason: &str) -> FieldError {
         let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
-        BadField {
+        FieldError {
             field: Some(name.to_owned()),
             message: format!("The field '{name}' is refused. {reason}"),
         }
     }
 }
 
-impl From<String> for BadField {
-    fn from(message: String) -> BadField {
-        BadField { field: None, message }
+impl From<String> for FieldError {
+    fn from(message: String) -> FieldError {
+        FieldError { field: None, message }
     }
 }
 
 impl Definition {
     /// Validates the definition of a notification template, normalizes its text, and fills in the types of its fields.
-    #[deprecated = "RN:pub:9319039:complete:validate_and_normalize"]
-    pub fn complete(mut self) -> Result<Definition, BadField> {
+    pub fn validate_and_normalize(mut self) -> Result<Definition, FieldError> {
         check_line("The title", &self.title, TITLE_CHARS_MAX)?;
         self.category.iter().try_for_each(|category| check_name("The category", category))?;
         self.wechat_id
             .iter()
             .try_for_each(|id| check_line("The wechat_id", id, TITLE_CHARS_MAX))?;
-        self.channels = Definition::channels_of(self.channels)?;
+        self.channels = Definition::normalize_channels(self.channels)?;
         if self.fields.len() > FIELDS_MAX {
             return Err(format!("A template has at most {FIELDS_MAX} fields.").into());
         }
@@ -122,11 +119,11 @@ impl Definition {
         for index in 0..self.fields.len() {
             let name = self.fields[index].name.clone();
             if self.field_index(&name) != Some(index) {
-                return Err(BadField::of(&name, "The template has it twice."));
+                return Err(FieldError::for_field(&name, "The template has it twice."));
             }
             self.fields[index]
                 .validate_and_infer_type()
-                .map_err(|reason| BadField::of(&name, &reason))?;
+                .map_err(|reason| FieldError::for_field(&name, &reason))?;
         }
 
         self.text =
@@ -144,8 +141,7 @@ impl Definition {
     }
 
     /// Validates a notification's delivery channels, and returns them sorted and without duplicates. Leaves out the inbox, which gets every message anyway.
-    #[deprecated = "RN:pub:8360984:channels_of:normalize_channels"]
-    pub fn channels_of(mut channels: Vec<String>) -> Result<Vec<String>, String> {
+    pub fn normalize_channels(mut channels: Vec<String>) -> Result<Vec<String>, String> {
         channels.retain(|channel| channel != "inbox");
         channels.sort_unstable();
         channels.dedup();
@@ -160,7 +156,7 @@ impl Definition {
 
     /// Checks the body of a template: it has no control characters but line breaks, and its placeholders name existing fields, none too
     /// often.
-    fn check_text(&self, text: &str) -> Result<(), BadField> {
+    fn check_text(&self, text: &str) -> Result<(), FieldError> {
         if text.chars().any(|character| character != '\n' && is_control(character)) {
             return Err("The text has a control character other than a line break."
                 .to_owned()
@@ -172,7 +168,7 @@ impl Definition {
         if let Some(field) = self.fields.iter().find(|field| {
             placeholders.iter().filter(|name| **name == field.name).count() > PLACEHOLDERS_MAX
         }) {
-            return Err(BadField::of(
+            return Err(FieldError::for_field(
                 &field.name,
                 &format!("The text names it more than {PLACEHOLDERS_MAX} times."),
             ));
@@ -180,7 +176,7 @@ impl Definition {
 
         let unknown = placeholders.into_iter().find(|name| self.field_index(name).is_none());
         unknown.map_or(Ok(()), |name| {
-            Err(BadField::of(name, "The text names it, and the template lacks it."))
+            Err(FieldError::for_field(name, "The text names it, and the template lacks it."))
         })
     }
 
@@ -189,12 +185,14 @@ impl Definition {
     }
 
     /// Validates a notification's data against this template. Returns the values in the order of the template's fields.
-    #[deprecated = "RN:pub:7300029:values_of:validate_values"]
-    pub fn values_of(&self, mut data: BTreeMap<String, String>) -> Result<Vec<String>, BadField> {
+    pub fn validate_values(
+        &self,
+        mut data: BTreeMap<String, String>,
+    ) -> Result<Vec<String>, FieldError> {
         if let Some(name) = data.keys().find(|name| self.field_index(name).is_none()) {
             let field_names =
                 Vec::from_iter(self.fields.iter().map(|field| &*field.name)).join(", ");
-            return Err(BadField::of(
+            return Err(FieldError::for_field(
                 name,
                 &format!("The template has only these: {field_names}."),
             ));
@@ -202,7 +200,7 @@ impl Definition {
 
         let mut total_bytes = 0;
         let take_value = |field: &TemplateField| {
-            let field_error = |reason: &str| BadField::of(&field.name, reason);
+            let field_error = |reason: &str| FieldError::for_field(&field.name, reason);
             let value = data.remove(&field.name).ok_or_else(|| field_error("It is missing."))?;
             field.check_value(&value).map_err(|reason| field_error(&reason))?;
             total_bytes += value.len();

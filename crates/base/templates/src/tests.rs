@@ -33,8 +33,8 @@ fn each_type_takes_its_values_and_refuses_others_by_name() {
     ];
 
     for (name, good, bad) in cases {
-        let definition = definition(&[name]).complete().unwrap();
-        let check = |value: &str| definition.values_of([(name.into(), value.into())].into());
+        let definition = definition(&[name]).validate_and_normalize().unwrap();
+        let check = |value: &str| definition.validate_values([(name.into(), value.into())].into());
         for value in good {
             assert_eq!(check(value), Ok(vec![(*value).to_owned()]), "{name}");
         }
@@ -46,15 +46,16 @@ fn each_type_takes_its_values_and_refuses_others_by_name() {
 
 #[test]
 fn missing_unknown_and_doubled_fields_are_named() {
-    let known = definition(&["thing1"]).complete().unwrap();
-    let with_text =
-        |text: &str| Definition { text: Some(text.into()), ..known.clone() }.complete().map(drop);
+    let known = definition(&["thing1"]).validate_and_normalize().unwrap();
+    let with_text = |text: &str| {
+        Definition { text: Some(text.into()), ..known.clone() }.validate_and_normalize().map(drop)
+    };
     for (outcome, name) in [
-        (known.values_of([].into()).map(drop), "thing1"),
-        (known.values_of([("thing2".into(), "a".into())].into()).map(drop), "thing2"),
-        (definition(&["thing1", "thing1"]).complete().map(drop), "thing1"),
-        (definition(&["course"]).complete().map(drop), "course"),
-        (definition(&["enum1"]).complete().map(drop), "enum1"),
+        (known.validate_values([].into()).map(drop), "thing1"),
+        (known.validate_values([("thing2".into(), "a".into())].into()).map(drop), "thing2"),
+        (definition(&["thing1", "thing1"]).validate_and_normalize().map(drop), "thing1"),
+        (definition(&["course"]).validate_and_normalize().map(drop), "course"),
+        (definition(&["enum1"]).validate_and_normalize().map(drop), "enum1"),
         (with_text("{{ time2 }}"), "time2"),
     ] {
         assert_eq!(outcome.unwrap_err().field.as_deref(), Some(name));
@@ -68,22 +69,22 @@ fn a_value_is_never_read_as_a_placeholder() {
     assert_eq!(plain.render(&values).text, "thing1: {{thing2}}\nthing2: b");
     let text = Some("{{thing1}}\r\n{{ thing2.DATA }} {{".into());
     assert_eq!(
-        Definition { text, ..plain }.complete().unwrap().render(&values).text,
+        Definition { text, ..plain }.validate_and_normalize().unwrap().render(&values).text,
         "{{thing2}}\nb {{"
     );
 }
 
 #[test]
 fn versions_grow_and_ids_are_never_used_twice() {
-    let mut catalog = Catalog::default();
+    let mut catalog = TemplateCatalog::default();
     let mut request = |request: CatalogRequest| {
-        catalog.decide(&request)?.iter().for_each(|it| catalog.apply(it));
-        let mut rebuilt = Catalog::default();
+        catalog.changes_for(&request)?.iter().for_each(|it| catalog.apply(it));
+        let mut rebuilt = TemplateCatalog::default();
         catalog.to_changes().for_each(|it| rebuilt.apply(&it));
         assert_eq!(rebuilt, catalog);
         Ok::<_, String>((
-            catalog.template("a", "t").map(|it| (it.id, it.number(), it.is_banned())),
-            catalog.deletions(),
+            catalog.template("a", "t").map(|it| (it.id, it.latest_version(), it.is_banned())),
+            catalog.deletion_count(),
         ))
     };
 

@@ -158,7 +158,7 @@ const CLIENT_ID_ENCODING: Version = Version::new(1, false);
 pub fn decode_request_header(frame: &mut Bytes) -> Result<RequestHeader, DecodeError> {
     let mut reader = Reader::new(frame);
     reader.enter("RequestHeader");
-    let raw_key = i16::from_be_bytes(reader.array()?);
+    let raw_key = i16::from_be_bytes(reader.read_array()?);
 
     // Removed APIs are treated as unknown, because one of them had its own header format.
     let supported_key = ApiKey::from_number(raw_key).filter(|key| !key.versions().is_empty());
@@ -166,8 +166,8 @@ pub fn decode_request_header(frame: &mut Bytes) -> Result<RequestHeader, DecodeE
         return reader.fail(DecodeReason::UnknownApi(raw_key));
     };
 
-    let api_version = i16::from_be_bytes(reader.array()?);
-    let correlation_id = i32::from_be_bytes(reader.array()?);
+    let api_version = i16::from_be_bytes(reader.read_array()?);
+    let correlation_id = i32::from_be_bytes(reader.read_array()?);
     let client_id = Option::<Str>::decode_value(&mut reader, CLIENT_ID_ENCODING)?;
     if api_key.request_header_version(api_version) >= 2 {
         reader.skip_tagged()?;
@@ -189,7 +189,7 @@ pub fn decode_response_header(
 ) -> Result<i32, DecodeError> {
     let mut reader = Reader::new(frame);
     reader.enter("ResponseHeader");
-    let correlation_id = i32::from_be_bytes(reader.array()?);
+    let correlation_id = i32::from_be_bytes(reader.read_array()?);
     if api_key.response_header_version(version) >= 1 {
         reader.skip_tagged()?;
     }

@@ -63,15 +63,14 @@ pub trait Message: Value + Clone + Debug + Default + PartialEq {
     /// # Errors
     /// If the bytes are not a valid message. Nothing is removed in that case.
     fn decode(bytes: &mut Bytes, version: i16) -> Result<Self, DecodeError> {
-        Self::decode_within(bytes, version, usize::MAX)
+        Self::decode_with_array_limit(bytes, version, usize::MAX)
     }
 
     /// Like [`Message::decode`], but limits the memory for decoded arrays to `array_bytes_max`.
     ///
     /// # Errors
     /// Like [`Message::decode`], or if the arrays need more memory.
-    #[deprecated = "RN:pub:9684371:decode_within:decode_with_array_limit"]
-    fn decode_within(
+    fn decode_with_array_limit(
         bytes: &mut Bytes,
         version: i16,
         array_bytes_max: usize,

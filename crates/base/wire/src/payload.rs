@@ -52,8 +52,7 @@ impl Records {
     }
 
     /// Creates a payload from pieces, in their order.
-    #[deprecated = "RN:pub:7968282:external:from_pieces"]
-    pub fn external(pieces: impl IntoIterator<Item = Piece>) -> Self {
+    pub fn from_pieces(pieces: impl IntoIterator<Item = Piece>) -> Self {
         Records { pieces: pieces.into_iter().filter(|piece| !piece.is_empty()).collect() }
     }
 

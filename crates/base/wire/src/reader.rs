@@ -61,8 +61,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The number of remaining bytes.
-    #[deprecated = "RN:pub:8659373:left:remaining"]
-    pub fn left(&self) -> usize {
+    pub fn remaining(&self) -> usize {
         self.end - self.position
     }
 
@@ -73,7 +72,7 @@ impl<'a> Reader<'a> {
 
     /// Reads `len` bytes.
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
-        let left = self.left();
+        let left = self.remaining();
         let new_position = self.position.checked_add(len).filter(|end| *end <= self.end);
         match new_position
             .and_then(|end| self.frame.get(self.position..end).map(|bytes| (bytes, end)))
@@ -87,8 +86,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `N` bytes.
-    #[deprecated = "RN:pub:7036924:array:read_array"]
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+    pub fn read_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         match self.take(N)?.first_chunk::<N>() {
             Some(bytes) => Ok(*bytes),
             None => self.fail(DecodeReason::Truncated { needed: N, left: 0 }),
@@ -96,28 +94,25 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `len` bytes, sharing the frame's memory.
-    #[deprecated = "RN:pub:1709865:slice:read_bytes"]
-    pub fn slice(&mut self, len: usize) -> Result<Bytes, DecodeError> {
+    pub fn read_bytes(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         let start = self.position;
         self.take(len)?;
         Ok(self.frame.slice(start..self.position))
     }
 
     /// Reads `len` bytes as text, sharing the frame's memory.
-    #[deprecated = "RN:pub:4130113:text:read_str"]
-    pub fn text(&mut self, len: usize) -> Result<Str, DecodeError> {
-        match Str::from_utf8(self.slice(len)?) {
+    pub fn read_str(&mut self, len: usize) -> Result<Str, DecodeError> {
+        match Str::from_utf8(self.read_bytes(len)?) {
             Ok(text) => Ok(text),
             Err(_) => self.fail(DecodeReason::Utf8),
         }
     }
 
     /// Reads an unsigned variable-length integer.
-    #[deprecated = "RN:pub:8260088:uvarint:read_uvarint"]
-    pub fn uvarint(&mut self) -> Result<u32, DecodeError> {
+    pub fn read_uvarint(&mut self) -> Result<u32, DecodeError> {
         let mut value = 0_u32;
         for shift in [0, 7, 14, 21, 28] {
-            let [byte] = self.array()?;
+            let [byte] = self.read_array()?;
             let bits = u32::from(byte & 0x7f);
             // The fifth byte has only four bits left in a `u32`.
             if shift == 28 && bits > 0x0f {
@@ -146,7 +141,7 @@ impl<'a> Reader<'a> {
     /// Checks that the remaining bytes can hold `declared` entries of at least `min_size` bytes
     /// each.
     pub fn check_array(&self, declared: usize, min_size: usize) -> Result<(), DecodeError> {
-        let left = self.left();
+        let left = self.remaining();
         if declared.saturating_mul(min_size.max(1)) > left {
             return self.fail(DecodeReason::ArrayLength { declared, left });
         }
@@ -154,8 +149,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Counts the memory for decoded array entries before it is allocated. Fails once all arrays of the message exceed their limit, so that a small request cannot take much memory.
-    #[deprecated = "RN:pub:8604491:charge:charge_array_memory"]
-    pub fn charge(&mut self, bytes: usize) -> Result<(), DecodeError> {
+    pub fn charge_array_memory(&mut self, bytes: usize) -> Result<(), DecodeError> {
         let budget = self.array_bytes_max;
         self.array_bytes = self.array_bytes.saturating_add(bytes);
         if self.array_bytes > budget {
@@ -169,9 +163,9 @@ impl<'a> Reader<'a> {
         &mut self,
         mut read_field: impl FnMut(u32, &mut Self) -> Result<bool, DecodeError>,
     ) -> Result<(), DecodeError> {
-        for _ in 0..self.uvarint()? {
-            let tag = self.uvarint()?;
-            let declared = self.uvarint()?;
+        for _ in 0..self.read_uvarint()? {
+            let tag = self.read_uvarint()?;
+            let declared = self.read_uvarint()?;
             let declared = self.length(declared)?;
             let start = self.position;
 

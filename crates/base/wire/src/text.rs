@@ -46,8 +46,7 @@ impl Str {
 
     /// Returns a copy that does not keep the receive buffer in memory.
     #[must_use]
-    #[deprecated = "RN:pub:6036735:detach:deep_copy"]
-    pub fn detach(&self) -> Self {
+    pub fn deep_copy(&self) -> Self {
         Str::from(self.as_str())
     }
 }

@@ -112,7 +112,7 @@ pub trait Nullable: Value {
         reader: &mut Reader<'_>,
         version: Version,
     ) -> Result<Option<Self>, DecodeError> {
-        let null_marker = i8::from_be_bytes(reader.array()?);
+        let null_marker = i8::from_be_bytes(reader.read_array()?);
         if null_marker < 0 { Ok(None) } else { Self::decode_value(reader, version).map(Some) }
     }
 }
@@ -187,7 +187,7 @@ macro_rules! fixed_width {
                 reader: &mut Reader<'_>,
                 _version: Version,
             ) -> Result<Self, DecodeError> {
-                Ok(<$ty>::from_be_bytes(reader.array()?))
+                Ok(<$ty>::from_be_bytes(reader.read_array()?))
             }
         }
     )*};
@@ -206,7 +206,7 @@ impl Value for bool {
     }
 
     fn decode_value(reader: &mut Reader<'_>, _version: Version) -> Result<Self, DecodeError> {
-        let [byte] = reader.array()?;
+        let [byte] = reader.read_array()?;
         Ok(byte != 0)
     }
 }
@@ -222,7 +222,7 @@ impl Value for Uuid {
     }
 
     fn decode_value(reader: &mut Reader<'_>, _version: Version) -> Result<Self, DecodeError> {
-        Ok(Uuid::from_bytes(reader.array()?))
+        Ok(Uuid::from_bytes(reader.read_array()?))
     }
 }
 
@@ -284,14 +284,14 @@ impl LengthPrefix {
         version: Version,
     ) -> Result<Option<usize>, DecodeError> {
         let len = match (version.flexible(), self) {
-            (true, _) => match reader.uvarint()?.checked_sub(1) {
+            (true, _) => match reader.read_uvarint()?.checked_sub(1) {
                 None => return Ok(None),
                 Some(len) => reader.length(len)?,
             },
             (false, width) => {
                 let wire_len = match width {
-                    LengthPrefix::Int16 => i32::from(i16::from_be_bytes(reader.array()?)),
-                    LengthPrefix::Int32 => i32::from_be_bytes(reader.array()?),
+                    LengthPrefix::Int16 => i32::from(i16::from_be_bytes(reader.read_array()?)),
+                    LengthPrefix::Int32 => i32::from_be_bytes(reader.read_array()?),
                 };
                 if wire_len == -1 {
                     return Ok(None);
@@ -367,11 +367,11 @@ macro_rules! with_length {
 
 with_length!([] Str, LengthPrefix::Int16, "text",
     |value, sink, _version| sink.put(value.as_str().as_bytes()),
-    |len, reader, _version| reader.text(len));
+    |len, reader, _version| reader.read_str(len));
 
 with_length!([] Bytes, LengthPrefix::Int32, "byte field",
     |value, sink, _version| sink.put_shared(value),
-    |len, reader, _version| reader.slice(len));
+    |len, reader, _version| reader.read_bytes(len));
 
 with_length!([] Records, LengthPrefix::Int32, "record payload",
     |value, sink, _version| {
@@ -382,7 +382,7 @@ with_length!([] Records, LengthPrefix::Int32, "record payload",
             }
         }
     },
-    |len, reader, _version| reader.slice(len).map(Records::from));
+    |len, reader, _version| reader.read_bytes(len).map(Records::from));
 
 with_length!([T: Value] Vec<T>, LengthPrefix::Int32, "array",
     |value, sink, version| {
@@ -404,7 +404,7 @@ fn decode_array_entries<T: Value>(
     for _ in 0..len {
         if entries.len() == entries.capacity() {
             let additional = growth.min(len - entries.len());
-            reader.charge(additional.saturating_mul(size_of::<T>()))?;
+            reader.charge_array_memory(additional.saturating_mul(size_of::<T>()))?;
             entries.reserve_exact(additional);
             growth = entries.capacity();
         }

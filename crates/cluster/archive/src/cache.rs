@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use bucket::{Bucket, BucketError};
 use env::Env;
-use log::TimedOffset;
+use log::TimestampAndOffset;
 use parking_lot::Mutex;
 use records::{Offset, Timestamp};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 
-use crate::folder::{Folder, MARKER_BYTES_MAX, ManifestCache, marker_of};
-use crate::manifest::Entry;
-use crate::object::Object;
+use crate::folder::{MARKER_BYTES_MAX, ManifestCache, RemotePartition, cluster_marker_key};
+use crate::manifest::ManifestEntry;
+use crate::object::RemoteObject;
 
 /// How many objects are downloaded ahead of a sequential reader, which comes from the previous object. Other readers get one.
 const READ_AHEAD_OBJECTS: usize = 4;
@@ -51,8 +51,7 @@ pub struct Download(watch::Receiver<Option<BucketError>>);
 
 impl Download {
     /// Waits until another read may succeed, or gets the failure.
-    #[deprecated = "RN:pub:764252:ended:wait"]
-    pub async fn ended(mut self) {
+    pub async fn wait(mut self) {
         let _ = self.0.wait_for(Option::is_some).await;
     }
 }
@@ -61,11 +60,9 @@ impl Download {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingPart {
     /// A usable response: the request to the bucket failed.
-    #[deprecated = "RN:pub:7679183:Answer:Response"]
-    Answer,
+    Response,
     /// A manifest or a page.
-    #[deprecated = "RN:pub:3368892:List:Manifest"]
-    List,
+    Manifest,
     /// The entry for the offset: a rebuilt manifest has a hole there.
     Entry,
     /// An object with records.
@@ -74,15 +71,13 @@ pub enum MissingPart {
 
 /// Records that a reader has requested, and the bucket has not returned.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:8629826:Loss:ReadFailure"]
-pub struct Loss {
+pub struct ReadFailure {
     /// The offsets, as far as they are known.
     pub offsets: Range<Offset>,
     /// What the bucket has responded.
     pub error: BucketError,
     /// What is missing.
-    #[deprecated = "RN:pub:163366:lack:missing"]
-    pub lack: MissingPart,
+    pub missing: MissingPart,
     /// The manifest that the reader has used.
     pub manifest: Arc<str>,
     /// When the read failed, on the monotonic clock.
@@ -91,8 +86,7 @@ pub struct Loss {
 
 /// The downloads of one node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-#[deprecated = "RN:pub:3661545:Cache:RemoteLogCache"]
-pub struct Cache(Option<Arc<CacheInner>>);
+pub struct RemoteLogCache(Option<Arc<CacheInner>>);
 
 #[derive(Debug)]
 struct CacheInner {
@@ -108,14 +102,14 @@ struct CacheInner {
 
 /// A partition's prefix in the bucket, and an offset in that partition.
 type CacheKey = (Arc<str>, Offset);
-type ObjectCell = Arc<OnceCell<Arc<Object>>>;
+type ObjectCell = Arc<OnceCell<Arc<RemoteObject>>>;
 
 #[derive(Debug, Default)]
 struct CacheState {
     /// The cached objects, by partition prefix and end offset (exclusive).
     slots: BTreeMap<CacheKey, Slot>,
     downloads: HashMap<CacheKey, Download>,
-    read_failures: BTreeMap<Arc<str>, Loss>,
+    read_failures: BTreeMap<Arc<str>, ReadFailure>,
 }
 
 #[derive(Debug)]
@@ -127,11 +121,11 @@ struct Slot {
     is_read_to_end: bool,
 }
 
-impl Cache {
+impl RemoteLogCache {
     /// Creates the node's cache of objects downloaded from tiered storage, with at most `bytes_max`. A node without a bucket uses `RemoteLogCache::default` instead.
     #[must_use]
-    pub fn new(env: &Env, bucket: Bucket, bytes_max: u64) -> Cache {
-        Cache(Some(Arc::new(CacheInner {
+    pub fn new(env: &Env, bucket: Bucket, bytes_max: u64) -> RemoteLogCache {
+        RemoteLogCache(Some(Arc::new(CacheInner {
             env: env.clone(),
             runtime: Handle::current(),
             bucket,
@@ -155,10 +149,9 @@ impl Cache {
     }
 
     /// Returns a handle to the partition whose objects have the prefix `name`. All such handles share one cache of manifests.
-    #[deprecated = "RN:pub:4892776:folder:partition"]
-    pub fn folder(&self, name: &str) -> Result<Folder, BucketError> {
+    pub fn partition(&self, name: &str) -> Result<RemotePartition, BucketError> {
         let shared = self.inner()?;
-        Ok(Folder {
+        Ok(RemotePartition {
             bucket: shared.bucket.clone(),
             prefix: name.into(),
             manifests: shared.manifests.clone(),
@@ -168,14 +161,14 @@ impl Cache {
     /// Returns the cached tiered-storage object that contains `offsets.start`. On a miss, starts or joins its download without waiting. `manifest` is the key of the manifest that lists the partition's objects.
     ///
     /// The first read of an object also starts to download the following objects, up to `offsets.end`.
-    #[deprecated = "RN:pub:5979664:object:get_or_download"]
-    pub fn object(
+    pub fn get_or_download(
         &self,
         manifest: &Arc<str>,
         offsets: Range<Offset>,
-    ) -> Result<Arc<Object>, CacheMiss> {
+    ) -> Result<Arc<RemoteObject>, CacheMiss> {
         let inner = self.inner().map_err(CacheMiss::Failed)?;
-        let partition = self.folder(Folder::name_of(manifest)).map_err(CacheMiss::Failed)?;
+        let partition =
+            self.partition(RemotePartition::prefix_of(manifest)).map_err(CacheMiss::Failed)?;
         let offset = offsets.start;
         let mut state = inner.state.lock();
         // Slots are keyed by their exclusive end offset.
@@ -238,11 +231,10 @@ impl Cache {
     }
 
     /// Marks a cached object as read to its end, so that it can be evicted. `manifest` is the key of its partition's manifest.
-    #[deprecated = "RN:pub:2476038:finish:mark_read_to_end"]
-    pub fn finish(&self, manifest: &str, object: &Object) {
+    pub fn mark_read_to_end(&self, manifest: &str, object: &RemoteObject) {
         let Some(inner) = &self.0 else { return };
         let mut state = inner.state.lock();
-        let key: CacheKey = (Folder::name_of(manifest).into(), object.offsets.end);
+        let key: CacheKey = (RemotePartition::prefix_of(manifest).into(), object.offsets.end);
         if let Some(slot) = state.slots.get_mut(&key) {
             slot.is_read_to_end = true;
         }
@@ -250,14 +242,13 @@ impl Cache {
 
     /// Finds the first record in tiered storage among `offsets` whose timestamp is at least `timestamp`, as for `ListOffsets`. `manifest` is the key of the manifest that lists the partition's objects. Waits for the downloads that it needs.
     #[env::boxed]
-    #[deprecated = "RN:pub:4859938:first_since:offset_for_timestamp"]
-    pub async fn first_since(
+    pub async fn offset_for_timestamp(
         &self,
         manifest: &Arc<str>,
         offsets: Range<Offset>,
         timestamp: Timestamp,
-    ) -> Result<Option<TimedOffset>, BucketError> {
-        let partition = self.folder(Folder::name_of(manifest))?;
+    ) -> Result<Option<TimestampAndOffset>, BucketError> {
+        let partition = self.partition(RemotePartition::prefix_of(manifest))?;
         let mut from = offsets.start;
         loop {
             from = match next_search_offset(&partition, manifest, from..offsets.end, timestamp)
@@ -274,7 +265,7 @@ impl Cache {
                             manifest,
                             error,
                             offsets,
-                            MissingPart::List,
+                            MissingPart::Manifest,
                         )
                         .await;
                     return Err(error);
@@ -282,13 +273,14 @@ impl Cache {
             };
 
             // The empty range turns off read-ahead.
-            match self.object(manifest, from..from) {
-                Err(CacheMiss::Pending(download)) => download.ended().await,
+            match self.get_or_download(manifest, from..from) {
+                Err(CacheMiss::Pending(download)) => download.wait().await,
                 Err(CacheMiss::Failed(error)) => return Err(error),
                 Ok(object) => {
-                    self.finish(manifest, &object);
+                    self.mark_read_to_end(manifest, &object);
                     let end = object.offsets.end;
-                    let search = env::blocking(move || object.first_since(from, timestamp));
+                    let search =
+                        env::blocking(move || object.offset_for_timestamp(from, timestamp));
                     match search.await.map_err(|error| BucketError::Failed(error.to_string()))? {
                         None => from = end,
                         timed_offset => return Ok(timed_offset),
@@ -299,20 +291,18 @@ impl Cache {
     }
 
     /// Calls `keep` with the last failed read of each partition and that partition's prefix. Forgets the failures for which it returns false.
-    #[deprecated = "RN:pub:9150001:review_losses:retain_read_failures"]
-    pub fn review_losses(&self, mut keep: impl FnMut(&str, &mut Loss) -> bool) {
+    pub fn retain_read_failures(&self, mut keep: impl FnMut(&str, &mut ReadFailure) -> bool) {
         if let Some(inner) = &self.0 {
             inner.state.lock().read_failures.retain(|prefix, loss| keep(prefix, loss));
         }
     }
 
     /// Evicts the cached objects that nobody has read for a while. Also forgets old failures of requests to the bucket, which may be temporary, but not those that found data missing.
-    #[deprecated = "RN:pub:1062843:forget_unused:evict_expired"]
-    pub fn forget_unused(&self) {
+    pub fn evict_expired(&self) {
         if let Some(inner) = &self.0 {
             let now = inner.env.clock.monotonic();
             inner.state.lock().read_failures.retain(|_, loss| {
-                loss.lack != MissingPart::Answer
+                loss.missing != MissingPart::Response
                     || now.saturating_sub(loss.failed_at) < 2 * EXPIRES_AFTER
             });
             // A slot whose download is still running has to stay.
@@ -332,7 +322,7 @@ impl CacheInner {
     /// Downloads the tiered-storage object that contains `offset` into the cache, once there is enough memory. `manifest` is the key of the manifest that lists the partition's objects. A failure is recorded with the offsets that could not be read.
     async fn download(
         &self,
-        partition: &Folder,
+        partition: &RemotePartition,
         manifest: &Arc<str>,
         offset: Offset,
     ) -> Result<(), BucketError> {
@@ -359,7 +349,7 @@ impl CacheInner {
                     Err(error) => (error, offset..Offset(entry.end), MissingPart::Object),
                 }
             }
-            Err(error) => (error, offset..offset.next(), MissingPart::List),
+            Err(error) => (error, offset..offset.next(), MissingPart::Manifest),
         };
         Err(self.record_read_failure(partition, manifest, error, offsets, missing).await)
     }
@@ -369,7 +359,7 @@ impl CacheInner {
     /// A missing or damaged object counts as a failure of the whole bucket if the cluster's marker object, which always exists, cannot be read either. The bucket may then be the wrong one, or not mounted.
     async fn record_read_failure(
         &self,
-        partition: &Folder,
+        partition: &RemotePartition,
         manifest: &Arc<str>,
         error: BucketError,
         offsets: Range<Offset>,
@@ -377,7 +367,7 @@ impl CacheInner {
     ) -> BucketError {
         let error = match error {
             BucketError::Failed(_) => error,
-            _ => match self.bucket.get(&marker_of(manifest), MARKER_BYTES_MAX).await {
+            _ => match self.bucket.get(&cluster_marker_key(manifest), MARKER_BYTES_MAX).await {
                 Ok(_) => error,
                 Err(request_error @ BucketError::Failed(_)) => request_error,
                 Err(other) => BucketError::Failed(other.to_string()),
@@ -385,19 +375,23 @@ impl CacheInner {
         };
 
         let missing =
-            if matches!(error, BucketError::Failed(_)) { MissingPart::Answer } else { missing };
+            if matches!(error, BucketError::Failed(_)) { MissingPart::Response } else { missing };
         let manifest = manifest.clone();
         let failed_at = self.env.clock.monotonic();
-        let loss = Loss { offsets, error: error.clone(), lack: missing, manifest, failed_at };
+        let loss = ReadFailure { offsets, error: error.clone(), missing, manifest, failed_at };
         self.state.lock().read_failures.insert(partition.prefix.clone(), loss);
         // The leader rebuilds a lost manifest from the names of the objects, so the reader gets a retriable error.
-        if missing == MissingPart::List { BucketError::Failed(error.to_string()) } else { error }
+        if missing == MissingPart::Manifest {
+            BucketError::Failed(error.to_string())
+        } else {
+            error
+        }
     }
 
     /// Starts to download up to `count` tiered-storage objects that cover `offsets`. Stops early instead of waiting for free memory, or if another download is waiting for it.
     async fn read_ahead(
         self: Arc<CacheInner>,
-        partition: Folder,
+        partition: RemotePartition,
         manifest: Arc<str>,
         mut offsets: Range<Offset>,
         count: usize,
@@ -434,7 +428,11 @@ impl CacheInner {
     }
 
     /// Reserves cache memory for the object of a manifest entry, and returns the cell to download it into. Evicts the least recently used objects that are idle or read to their end. Returns `None` if that does not free enough yet.
-    fn try_reserve_slot(&self, partition: &Folder, entry: &Entry) -> Option<ObjectCell> {
+    fn try_reserve_slot(
+        &self,
+        partition: &RemotePartition,
+        entry: &ManifestEntry,
+    ) -> Option<ObjectCell> {
         let key = (partition.prefix.clone(), Offset(entry.end));
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
@@ -480,12 +478,12 @@ impl CacheInner {
     /// Downloads the object of a manifest entry into its cache `cell`, unless another task has done so. A failure frees the cache slot. A success clears the partition's recorded read failure, if that was about this object.
     async fn download_into(
         &self,
-        partition: &Folder,
-        entry: &Entry,
+        partition: &RemotePartition,
+        entry: &ManifestEntry,
         cell: &ObjectCell,
     ) -> Result<(), BucketError> {
         let result = cell
-            .get_or_try_init(async || partition.object(entry).await.map(Arc::new))
+            .get_or_try_init(async || partition.get_object(entry).await.map(Arc::new))
             .await
             .map(drop);
         let key = (partition.prefix.clone(), Offset(entry.end));
@@ -515,30 +513,30 @@ impl CacheInner {
 
 /// Returns the first entry of a partition's manifest that ends after `offset`. It begins after `offset` if the manifest has a gap there.
 async fn first_entry_ending_after(
-    partition: &Folder,
+    partition: &RemotePartition,
     manifest_key: &str,
     offset: Offset,
-) -> Result<Option<Entry>, BucketError> {
-    let manifest = partition.manifest(manifest_key).await?;
-    partition.find(&manifest, offset.0, i64::MIN).await
+) -> Result<Option<ManifestEntry>, BucketError> {
+    let manifest = partition.get_manifest(manifest_key).await?;
+    partition.find_entry(&manifest, offset.0, i64::MIN).await
 }
 
 /// Returns the offset at which a search by timestamp continues in tiered storage: the start of the first object with a record at or after `timestamp`. Returns `None` if `offsets` has no such object.
 ///
 /// If the manifest has a gap right before that object, or at the end of `offsets`, it returns an offset in that gap, whose lost records may have matched. Earlier gaps are skipped.
 async fn next_search_offset(
-    partition: &Folder,
+    partition: &RemotePartition,
     manifest_key: &str,
     offsets: Range<Offset>,
     timestamp: Timestamp,
 ) -> Result<Option<Offset>, BucketError> {
-    let manifest = partition.manifest(manifest_key).await?;
-    let matching = partition.find(&manifest, offsets.start.0, timestamp.0).await?;
+    let manifest = partition.get_manifest(manifest_key).await?;
+    let matching = partition.find_entry(&manifest, offsets.start.0, timestamp.0).await?;
     let next = matching
         .map_or(offsets.end, |entry| Offset(entry.first).min(offsets.end))
         .max(offsets.start);
     if next > offsets.start {
-        let previous = partition.find(&manifest, next.0 - 1, i64::MIN).await?;
+        let previous = partition.find_entry(&manifest, next.0 - 1, i64::MIN).await?;
         let follows_gap = previous.is_none_or(|entry| entry.first >= next.0);
         if follows_gap {
             return Ok(Some(next - 1));
@@ -547,6 +545,6 @@ async fn next_search_offset(
     Ok((next < offsets.end).then_some(next))
 }
 
-fn gap_error(partition: &Folder, offset: Offset) -> BucketError {
+fn gap_error(partition: &RemotePartition, offset: Offset) -> BucketError {
     BucketError::Missing(format!("the object for offset {offset} in {}", partition.prefix))
 }

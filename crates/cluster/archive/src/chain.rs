@@ -3,14 +3,14 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use crate::manifest::Entry;
+use crate::manifest::ManifestEntry;
 
 /// Histories that share many bounds have more combinations than a search could try.
 const TRIES_PER_OBJECT: usize = 16;
 
 /// An object that may come before the last `depth` objects of the chain.
 struct Candidate<'a> {
-    entry: &'a Entry,
+    entry: &'a ManifestEntry,
     depth: usize,
     /// The size of those objects and this one.
     bytes: u64,
@@ -19,7 +19,11 @@ struct Candidate<'a> {
 /// Finds a chain of tiered-storage objects with contiguous offsets that covers `offsets` and has a total size of exactly `bytes`. It searches depth-first, backwards from the end, and gives up after a bounded number of tries.
 ///
 /// `sorted` is ordered by end offset. Among objects with the same end, the last is tried first.
-pub(crate) fn find_chain(sorted: &[Entry], offsets: Range<i64>, bytes: u64) -> Option<Vec<Entry>> {
+pub(crate) fn find_chain(
+    sorted: &[ManifestEntry],
+    offsets: Range<i64>,
+    bytes: u64,
+) -> Option<Vec<ManifestEntry>> {
     let ending_at = |end: i64, depth: usize, later_bytes: u64| {
         let same_end = sorted
             .iter()

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use records::LeaderEpoch;
 
 use crate::chain;
-use crate::manifest::{Entry, Manifest};
-use crate::object::Object;
+use crate::manifest::{Manifest, ManifestEntry};
+use crate::object::RemoteObject;
 use crate::seal::{self, MANIFEST_KIND};
 
 /// The entries on a page, which then covers about a gigabyte.
@@ -35,31 +35,28 @@ pub const MARKER_BYTES_MAX: u64 = 4_096;
 
 /// The key of the empty object that marks a cluster's prefix, from any key under that prefix. Without it, a missing object says nothing: this is another bucket, or a directory that is not mounted.
 #[must_use]
-#[deprecated = "RN:pub:9584208:marker_of:cluster_marker_key"]
-pub fn marker_of(name: &str) -> String {
+pub fn cluster_marker_key(name: &str) -> String {
     format!("{}/walser", name.split('/').next().unwrap_or_default())
 }
 
 /// The objects of one partition. Cheap to clone.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:4730040:Folder:RemotePartition"]
-pub struct Folder {
+pub struct RemotePartition {
     pub(crate) bucket: Bucket,
     pub(crate) prefix: Arc<str>,
     pub(crate) manifests: Arc<ManifestCache>,
 }
 
-impl Folder {
+impl RemotePartition {
     /// Creates a handle with its own cache of manifests.
     #[must_use]
-    pub fn new(bucket: &Bucket, prefix: &str) -> Folder {
-        Folder { bucket: bucket.clone(), prefix: prefix.into(), manifests: Arc::default() }
+    pub fn new(bucket: &Bucket, prefix: &str) -> RemotePartition {
+        RemotePartition { bucket: bucket.clone(), prefix: prefix.into(), manifests: Arc::default() }
     }
 
     /// The prefix of the partition that the manifest with this key belongs to.
     #[must_use]
-    #[deprecated = "RN:pub:1753767:name_of:prefix_of"]
-    pub fn name_of(manifest: &str) -> &str {
+    pub fn prefix_of(manifest: &str) -> &str {
         manifest.rsplitn(3, '/').last().unwrap_or_default()
     }
 
@@ -71,32 +68,32 @@ impl Folder {
 
     /// The full key of an entry's object.
     #[must_use]
-    #[deprecated = "RN:pub:8435932:path:object_key"]
-    pub fn path(&self, entry: &Entry) -> String {
+    pub fn object_key(&self, entry: &ManifestEntry) -> String {
         format!("{}/{RECORDS_DIR}/{}", self.prefix, entry.name)
     }
 
     /// Stores an object with batches, and reads it back.
-    #[deprecated = "RN:pub:2162079:put:put_object"]
-    pub async fn put(&self, entry: &Entry, content: Bytes) -> Result<(), BucketError> {
-        self.bucket.put_verified(&self.path(entry), content).await
+    pub async fn put_object(
+        &self,
+        entry: &ManifestEntry,
+        content: Bytes,
+    ) -> Result<(), BucketError> {
+        self.bucket.put_verified(&self.object_key(entry), content).await
     }
 
     /// Downloads the object with record batches that a manifest entry names, and verifies its checksum.
     #[env::boxed]
-    #[deprecated = "RN:pub:4812741:object:get_object"]
-    pub async fn object(&self, entry: &Entry) -> Result<Object, BucketError> {
-        let key = self.path(entry);
+    pub async fn get_object(&self, entry: &ManifestEntry) -> Result<RemoteObject, BucketError> {
+        let key = self.object_key(entry);
         let entry = entry.clone();
         let stored = self.bucket.get(&key, entry.bytes).await?;
-        let parsing = env::blocking(move || Object::open(&key, &entry, &stored));
+        let parsing = env::blocking(move || RemoteObject::open(&key, &entry, &stored));
         parsing.await.map_err(|error| BucketError::Failed(error.to_string()))?
     }
 
     /// Reads a manifest, which lists a partition's objects in tiered storage, or one of its pages of older entries. Both never change, so they are cached by `key`.
     #[env::boxed]
-    #[deprecated = "RN:pub:5260503:manifest:get_manifest"]
-    pub async fn manifest(&self, key: &str) -> Result<Arc<Manifest>, BucketError> {
+    pub async fn get_manifest(&self, key: &str) -> Result<Arc<Manifest>, BucketError> {
         let cached_manifest = self
             .manifests
             .lock()
@@ -106,7 +103,7 @@ impl Folder {
         let manifest = match cached_manifest {
             Some(manifest) => manifest,
             None => {
-                let content = seal::open(
+                let content = seal::verify_and_strip(
                     key,
                     &self.bucket.get(key, MANIFEST_BYTES_MAX).await?,
                     MANIFEST_KIND,
@@ -117,13 +114,12 @@ impl Folder {
                 )
             }
         };
-        self.remember(key, manifest.clone());
+        self.cache_manifest(key, manifest.clone());
         Ok(manifest)
     }
 
     /// Keeps a manifest in memory for a while, whether or not the bucket has it.
-    #[deprecated = "RN:pub:3653849:remember:cache_manifest"]
-    pub fn remember(&self, key: &str, manifest: Arc<Manifest>) {
+    pub fn cache_manifest(&self, key: &str, manifest: Arc<Manifest>) {
         let mut manifests = self.manifests.lock();
         manifests.retain(|(cached, _)| cached != key);
         manifests.truncate(CACHED_MANIFESTS_MAX - 1);
@@ -136,11 +132,12 @@ impl Folder {
         &self,
         manifest: &Manifest,
         start: i64,
-    ) -> Result<Vec<Entry>, BucketError> {
+    ) -> Result<Vec<ManifestEntry>, BucketError> {
         let mut entries = Vec::new();
         for page in &manifest.pages {
             if page.end > start {
-                entries.extend_from_slice(&self.manifest(&self.path(page)).await?.objects);
+                entries
+                    .extend_from_slice(&self.get_manifest(&self.object_key(page)).await?.objects);
             }
         }
         entries.extend_from_slice(&manifest.objects);
@@ -150,16 +147,17 @@ impl Folder {
 
     /// Finds the first object in a manifest that ends after the offset `from`, and has a record with at least `min_timestamp`. Older entries are on pages, which are objects of their own and are downloaded as needed.
     #[env::boxed]
-    #[deprecated = "RN:pub:6511725:find:find_entry"]
-    pub async fn find(
+    pub async fn find_entry(
         &self,
         manifest: &Manifest,
         from: i64,
         min_timestamp: i64,
-    ) -> Result<Option<Entry>, BucketError> {
-        let matches = |entry: &&Entry| entry.end > from && entry.max_timestamp >= min_timestamp;
+    ) -> Result<Option<ManifestEntry>, BucketError> {
+        let matches =
+            |entry: &&ManifestEntry| entry.end > from && entry.max_timestamp >= min_timestamp;
         for page in manifest.pages.iter().filter(matches) {
-            if let Some(entry) = self.manifest(&self.path(page)).await?.objects.iter().find(matches)
+            if let Some(entry) =
+                self.get_manifest(&self.object_key(page)).await?.objects.iter().find(matches)
             {
                 return Ok(Some(entry.clone()));
             }
@@ -170,7 +168,7 @@ impl Folder {
     /// The total size of the objects in a manifest that end after the offset `start`. The entry of a page, which lists many older objects, has their total size. So only a page that straddles `start` is downloaded.
     #[env::boxed]
     pub async fn size_from(&self, manifest: &Manifest, start: i64) -> Result<u64, BucketError> {
-        let size_after_start = |entries: &[Entry]| {
+        let size_after_start = |entries: &[ManifestEntry]| {
             entries
                 .iter()
                 .filter(|entry| entry.end > start)
@@ -182,7 +180,7 @@ impl Folder {
         match manifest.pages.iter().find(|page| page.first < start && start < page.end) {
             Some(page) => {
                 let page_bytes_after_start =
-                    size_after_start(&self.manifest(&self.path(page)).await?.objects);
+                    size_after_start(&self.get_manifest(&self.object_key(page)).await?.objects);
                 Ok(total.saturating_sub(page.bytes).saturating_add(page_bytes_after_start))
             }
             None => Ok(total),
@@ -196,14 +194,14 @@ impl Folder {
             let page = Manifest { pages: Vec::new(), objects: objects.to_vec() };
             let (content, crc) = encode(&page)?;
             let bytes = objects.iter().map(|entry| entry.bytes).sum();
-            let entry = Entry {
+            let entry = ManifestEntry {
                 first: first.first,
                 bytes,
                 max_timestamp: page.max_timestamp(),
                 ..last.clone()
             }
-            .with_name(LeaderEpoch::ZERO, &crc, Entry::PAGE_EXTENSION);
-            self.put(&entry, content).await?;
+            .with_name(LeaderEpoch::ZERO, &crc, ManifestEntry::PAGE_EXTENSION);
+            self.put_object(&entry, content).await?;
             manifest.objects.drain(..PAGE_ENTRIES);
             manifest.pages.push(entry);
         }
@@ -225,8 +223,7 @@ impl Folder {
 
     /// Lists the readable manifests of this partition whose revision is at least `min_revision`. Returns the key and the revision of each, and the leader epoch that uploaded its last object. Empty, missing and damaged ones are left out.
     #[env::boxed]
-    #[deprecated = "RN:pub:3295132:newest_from:manifests_since"]
-    pub async fn newest_from(
+    pub async fn manifests_since(
         &self,
         min_revision: u64,
     ) -> Result<Vec<(String, u64, i32)>, BucketError> {
@@ -239,13 +236,13 @@ impl Folder {
                 continue;
             };
             let find_last_entry = async {
-                let manifest = self.manifest(key).await?;
+                let manifest = self.get_manifest(key).await?;
                 let last_offset = manifest.entries().next_back().map_or(0, |entry| entry.end - 1);
-                self.find(&manifest, last_offset, i64::MIN).await
+                self.find_entry(&manifest, last_offset, i64::MIN).await
             };
             match find_last_entry.await {
                 Ok(last) => manifests.extend(
-                    last.and_then(|entry| Entry::from_name(&entry.name, 0))
+                    last.and_then(|entry| ManifestEntry::from_name(&entry.name, 0))
                         .map(|(_, epoch)| (key.clone(), revision, epoch)),
                 ),
                 Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {}
@@ -256,21 +253,29 @@ impl Folder {
     }
 
     /// The names of the objects and pages in the bucket.
-    #[deprecated = "RN:pub:7748806:names:list_names"]
-    pub async fn names(&self) -> Result<Vec<String>, BucketError> {
+    pub async fn list_names(&self) -> Result<Vec<String>, BucketError> {
         let names = self.bucket.list(&format!("{}/{RECORDS_DIR}", self.prefix), usize::MAX).await?;
         Ok(names.iter().map(|key| base_name(key).to_owned()).collect())
     }
 
     /// The objects with batches that the bucket has, each with the epoch in its name.
-    #[deprecated = "RN:pub:5067790:objects:list_objects"]
-    pub async fn objects(&self, now_ms: i64) -> Result<Vec<(Entry, i32)>, BucketError> {
-        Ok(self.names().await?.iter().filter_map(|name| Entry::from_name(name, now_ms)).collect())
+    pub async fn list_objects(
+        &self,
+        now_ms: i64,
+    ) -> Result<Vec<(ManifestEntry, i32)>, BucketError> {
+        Ok(self
+            .list_names()
+            .await?
+            .iter()
+            .filter_map(|name| ManifestEntry::from_name(name, now_ms))
+            .collect())
     }
 
     /// The key of the partition's manifest with the highest revision, if that is above `revision`.
-    #[deprecated = "RN:pub:628051:manifest_after:latest_manifest_after"]
-    pub async fn manifest_after(&self, revision: u64) -> Result<Option<String>, BucketError> {
+    pub async fn latest_manifest_after(
+        &self,
+        revision: u64,
+    ) -> Result<Option<String>, BucketError> {
         let names =
             self.bucket.list(&format!("{}/{MANIFESTS_DIR}", self.prefix), usize::MAX).await?;
         Ok(names
@@ -281,16 +286,15 @@ impl Folder {
 
     /// Reconstructs a lost manifest from a listing of the bucket. It looks for contiguous objects that cover `offsets` and have a total size of exactly `bytes`, and returns `None` if there are none.
     ///
-    /// Unlike [`Folder::rebuild`], this skips the objects of another history of the log, such as those that a clone of the cluster has uploaded.
+    /// Unlike [`RemotePartition::rebuild`], this skips the objects of another history of the log, such as those that a clone of the cluster has uploaded.
     #[env::boxed]
-    #[deprecated = "RN:pub:7360376:retrace:rebuild_exact"]
-    pub async fn retrace(
+    pub async fn rebuild_exact(
         &self,
         offsets: Range<i64>,
         bytes: u64,
         now_ms: i64,
     ) -> Result<Option<Manifest>, BucketError> {
-        let mut listed = self.objects(now_ms).await?;
+        let mut listed = self.list_objects(now_ms).await?;
         // Among objects with the same end, the search tries the last first, which has the newest leader epoch.
         listed.sort_by_key(|(entry, epoch)| (entry.end, *epoch));
 
@@ -302,7 +306,7 @@ impl Folder {
     /// Rebuilds a partition's lost manifest from a listing of the bucket. Each object's name has its offsets and the leader epoch of its uploader. Offsets that no object covers remain a gap.
     #[env::boxed]
     pub async fn rebuild(&self, offsets: Range<i64>, now_ms: i64) -> Result<Manifest, BucketError> {
-        let mut listed = self.objects(now_ms).await?;
+        let mut listed = self.list_objects(now_ms).await?;
         listed.sort_unstable_by_key(|(entry, _)| entry.first);
 
         let mut upcoming = listed.into_iter().peekable();
@@ -325,7 +329,9 @@ impl Folder {
                 end = end.min(entry.end);
                 match manifest.objects.last_mut().filter(|last| last.name == entry.name) {
                     Some(last) => last.end = end,
-                    None => manifest.objects.push(Entry { first: offset, end, ..entry.clone() }),
+                    None => {
+                        manifest.objects.push(ManifestEntry { first: offset, end, ..entry.clone() })
+                    }
                 }
             }
             offset = end;
@@ -378,5 +384,5 @@ fn base_name(name: &str) -> &str {
 fn encode(manifest: &Manifest) -> Result<(Bytes, String), BucketError> {
     let content =
         postcard::to_stdvec(manifest).map_err(|error| BucketError::Failed(error.to_string()))?;
-    Ok(seal::seal(content, MANIFEST_KIND))
+    Ok(seal::append_trailer(content, MANIFEST_KIND))
 }

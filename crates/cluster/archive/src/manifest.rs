@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// An object with batches, or a page with the entries of such objects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4903838:Entry:ManifestEntry"]
-pub struct Entry {
+pub struct ManifestEntry {
     /// Its name under the partition's prefix.
     pub name: String,
     /// The first offset that is read from it.
@@ -27,31 +26,31 @@ pub struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The pages, each of which lists many older objects.
-    pub pages: Vec<Entry>,
+    pub pages: Vec<ManifestEntry>,
     /// The newer objects, which are not on a page yet.
-    pub objects: Vec<Entry>,
+    pub objects: Vec<ManifestEntry>,
 }
 
-impl Entry {
+impl ManifestEntry {
     pub(crate) const BATCHES_EXTENSION: &str = "batches";
     pub(crate) const PAGE_EXTENSION: &str = "page";
 
     /// Returns the entry with its object name set. The name begins with the end offset, so that a listing of the bucket begins with the
     /// objects that retention has passed.
-    pub(crate) fn with_name(self, epoch: LeaderEpoch, crc: &str, extension: &str) -> Entry {
-        let Entry { first, end, bytes, max_timestamp, .. } = self;
+    pub(crate) fn with_name(self, epoch: LeaderEpoch, crc: &str, extension: &str) -> ManifestEntry {
+        let ManifestEntry { first, end, bytes, max_timestamp, .. } = self;
         let time = max_timestamp.cast_unsigned();
         let epoch = epoch.0.max(0);
-        Entry {
+        ManifestEntry {
             name: format!("{end:020}-{first}-{bytes}-{time:x}-{epoch}-{crc}.{extension}"),
             ..self
         }
     }
 
     /// Parses the name of a tiered-storage object with batches, `END-FIRST-BYTES-TIMESTAMP-EPOCH-CRC.batches`. Returns its manifest entry, and the leader epoch of its uploader. The name lacks the upload time, so that becomes `now_ms`.
-    pub(crate) fn from_name(name: &str, now_ms: i64) -> Option<(Entry, i32)> {
-        let mut parts = name.strip_suffix(Entry::BATCHES_EXTENSION)?.split('-');
-        let entry = Entry {
+    pub(crate) fn from_name(name: &str, now_ms: i64) -> Option<(ManifestEntry, i32)> {
+        let mut parts = name.strip_suffix(ManifestEntry::BATCHES_EXTENSION)?.split('-');
+        let entry = ManifestEntry {
             name: name.to_owned(),
             end: parts.next()?.parse().ok()?,
             first: parts.next()?.parse().ok()?,
@@ -64,15 +63,14 @@ impl Entry {
 
     /// The time from which retention counts its age: the latest timestamp of a record, or else the time of the upload.
     #[must_use]
-    #[deprecated = "RN:pub:4148179:newest_ms:retention_timestamp_ms"]
-    pub fn newest_ms(&self) -> i64 {
+    pub fn retention_timestamp_ms(&self) -> i64 {
         if self.max_timestamp > 0 { self.max_timestamp } else { self.uploaded_ms }
     }
 }
 
 impl Manifest {
     /// The pages, and then the objects.
-    pub fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub fn entries(&self) -> impl DoubleEndedIterator<Item = &ManifestEntry> {
         self.pages.iter().chain(&self.objects)
     }
 

@@ -7,12 +7,12 @@ use std::ops::Range;
 
 use bucket::BucketError;
 use bytes::{Buf, Bytes};
-use log::{AbortedTransaction, Region, Slice, TimedOffset};
+use log::{AbortedTransaction, LogSlice, Region, TimestampAndOffset};
 use records::{
     Batch, BatchError, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, batches,
 };
 
-use crate::manifest::Entry;
+use crate::manifest::ManifestEntry;
 use crate::seal::{self, BATCHES_KIND, TRAILER_BYTES};
 
 /// An object takes no further batch at this size. Each is one request, and a reader downloads all of it.
@@ -27,8 +27,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// An object that is being filled.
 #[derive(Debug)]
-#[deprecated = "RN:pub:5312886:Draft:ObjectBuilder"]
-pub struct Draft {
+pub struct ObjectBuilder {
     bytes: Vec<u8>,
     offsets: Range<Offset>,
     max_timestamp: Timestamp,
@@ -38,12 +37,11 @@ pub struct Draft {
     pub transactions: BTreeMap<ProducerId, Option<ProducerEpoch>>,
 }
 
-impl Draft {
+impl ObjectBuilder {
     /// Starts an empty tiered-storage object for the records from the offset `first` on.
     #[must_use]
-    #[deprecated = "RN:pub:527346:at:starting_at"]
-    pub fn at(first: Offset) -> Draft {
-        Draft {
+    pub fn starting_at(first: Offset) -> ObjectBuilder {
+        ObjectBuilder {
             bytes: Vec::new(),
             offsets: first..first,
             max_timestamp: Timestamp::NONE,
@@ -60,8 +58,7 @@ impl Draft {
 
     /// How many more bytes it takes. The first batch may be larger.
     #[must_use]
-    #[deprecated = "RN:pub:2547619:room:free_bytes"]
-    pub fn room(&self) -> usize {
+    pub fn free_bytes(&self) -> usize {
         OBJECT_BYTES.saturating_sub(self.bytes.len())
     }
 
@@ -98,19 +95,19 @@ impl Draft {
         aborted: &[AbortedTransaction],
         epoch: LeaderEpoch,
         now_ms: i64,
-    ) -> (Entry, Bytes) {
+    ) -> (ManifestEntry, Bytes) {
         self.bytes.reserve_exact(
             aborted.len() * ABORTED_TRANSACTION_BYTES + size_of::<u64>() + TRAILER_BYTES,
         );
         let aborted_fields = aborted.iter().flat_map(|transaction| {
-            [transaction.producer_id.0, transaction.first.0, transaction.last.0]
+            [transaction.producer_id.0, transaction.first_offset.0, transaction.marker_offset.0]
         });
         self.bytes.extend(
             aborted_fields.flat_map(i64::to_be_bytes).chain((aborted.len() as u64).to_be_bytes()),
         );
 
-        let (content, crc) = seal::seal(self.bytes, BATCHES_KIND);
-        let entry = Entry {
+        let (content, crc) = seal::append_trailer(self.bytes, BATCHES_KIND);
+        let entry = ManifestEntry {
             name: String::new(),
             first: self.offsets.start.0,
             end: self.offsets.end.0,
@@ -118,14 +115,13 @@ impl Draft {
             max_timestamp: self.max_timestamp.0,
             uploaded_ms: now_ms,
         };
-        (entry.with_name(epoch, &crc, Entry::BATCHES_EXTENSION), content)
+        (entry.with_name(epoch, &crc, ManifestEntry::BATCHES_EXTENSION), content)
     }
 }
 
 /// A downloaded object, which has passed its checksum.
 #[derive(Debug)]
-#[deprecated = "RN:pub:588702:Object:RemoteObject"]
-pub struct Object {
+pub struct RemoteObject {
     /// The offsets that are read from it. Its first and its last batch may reach beyond them.
     pub offsets: Range<Offset>,
     batches: Bytes,
@@ -134,15 +130,19 @@ pub struct Object {
     index: Vec<(Offset, usize)>,
 }
 
-impl Object {
+impl RemoteObject {
     /// Verifies and parses what the bucket has returned for a manifest entry. `key` is the object's full key.
-    pub fn open(key: &str, entry: &Entry, stored: &Bytes) -> Result<Object, BucketError> {
-        let content = seal::open(key, stored, BATCHES_KIND)?;
-        Object::parse(entry, &content).ok_or_else(|| BucketError::Damaged(key.to_owned()))
+    pub fn open(
+        key: &str,
+        entry: &ManifestEntry,
+        stored: &Bytes,
+    ) -> Result<RemoteObject, BucketError> {
+        let content = seal::verify_and_strip(key, stored, BATCHES_KIND)?;
+        RemoteObject::parse(entry, &content).ok_or_else(|| BucketError::Damaged(key.to_owned()))
     }
 
     /// Parses a tiered-storage object: record batches, then aborted transactions, then their count. Builds a sparse offset index of the batches. Returns `None` if it is malformed, or ends before its manifest `entry` does.
-    fn parse(entry: &Entry, content: &Bytes) -> Option<Object> {
+    fn parse(entry: &ManifestEntry, content: &Bytes) -> Option<RemoteObject> {
         let (rest, count) = content.split_last_chunk()?;
         let aborted_len = usize::try_from(u64::from_be_bytes(*count))
             .ok()?
@@ -152,8 +152,8 @@ impl Object {
         let aborted = aborted_bytes.chunks_exact(ABORTED_TRANSACTION_BYTES).map(|mut fields| {
             AbortedTransaction {
                 producer_id: ProducerId(fields.get_i64()),
-                first: Offset(fields.get_i64()),
-                last: Offset(fields.get_i64()),
+                first_offset: Offset(fields.get_i64()),
+                marker_offset: Offset(fields.get_i64()),
             }
         });
 
@@ -170,7 +170,7 @@ impl Object {
         }
 
         let offsets = Offset(entry.first)..Offset(entry.end);
-        (end >= offsets.end).then(|| Object {
+        (end >= offsets.end).then(|| RemoteObject {
             offsets,
             batches: content.slice_ref(batch_bytes),
             aborted: aborted.collect(),
@@ -191,8 +191,8 @@ impl Object {
 
     /// Reads the complete batches within `offsets` from this tiered-storage object, up to `bytes_max`. With `at_least_one`, the first batch is returned even if it is larger, as in a Kafka fetch.
     #[must_use]
-    pub fn read(&self, offsets: Range<Offset>, bytes_max: usize, at_least_one: bool) -> Slice {
-        let mut slice = Slice::empty(offsets.start);
+    pub fn read(&self, offsets: Range<Offset>, bytes_max: usize, at_least_one: bool) -> LogSlice {
+        let mut slice = LogSlice::empty(offsets.start);
         let mut byte_range = 0..0;
         for batch in self
             .batches(offsets.start)
@@ -205,17 +205,17 @@ impl Object {
             }
             if byte_range.is_empty() {
                 let position = batch.bytes.as_ptr().addr() - self.batches.as_ptr().addr();
-                slice.start = batch.header.base_offset;
+                slice.start_offset = batch.header.base_offset;
                 byte_range = position..position;
             }
-            slice.next = batch.header.next_offset();
+            slice.next_offset = batch.header.next_offset();
             byte_range.end += batch.bytes.len();
         }
 
         if !byte_range.is_empty() {
             // A copy, because a slow reader would keep the whole object in memory.
             let copy = Bytes::copy_from_slice(&self.batches.slice(byte_range));
-            slice.regions.push(Region::of(copy));
+            slice.regions.push(Region::from_bytes(copy));
         }
         slice
     }
@@ -225,34 +225,40 @@ impl Object {
     pub fn aborted(&self, from: Offset, to: Offset) -> Vec<AbortedTransaction> {
         self.aborted
             .iter()
-            .filter(|transaction| transaction.last >= from && transaction.first < to)
+            .filter(|transaction| {
+                transaction.marker_offset >= from && transaction.first_offset < to
+            })
             .copied()
             .collect()
     }
 
     /// Finds the first record in this tiered-storage object at or after the offset `from` whose timestamp is at least `timestamp`.
     #[must_use]
-    #[deprecated = "RN:pub:9837629:first_since:offset_for_timestamp"]
-    pub fn first_since(&self, from: Offset, timestamp: Timestamp) -> Option<TimedOffset> {
+    pub fn offset_for_timestamp(
+        &self,
+        from: Offset,
+        timestamp: Timestamp,
+    ) -> Option<TimestampAndOffset> {
         self.batches(from).filter(|batch| batch.header.max_timestamp >= timestamp).find_map(
             |batch| {
                 let header = &batch.header;
                 let leader_epoch = Some(batch.header.leader_epoch).filter(|epoch| epoch.0 >= 0);
                 let Ok(section) = batch.uncompressed_records(DECOMPRESSED_BYTES_MAX) else {
                     // The batch cannot be decompressed. Return its start, because a consumer that begins too early skips nothing.
-                    return Some(TimedOffset {
+                    return Some(TimestampAndOffset {
                         timestamp: header.max_timestamp,
                         offset: header.base_offset.max(from),
                         leader_epoch,
                     });
                 };
 
-                let mut records =
-                    batch.records(&section).map_while(Result::ok).map(|record| TimedOffset {
+                let mut records = batch.records(&section).map_while(Result::ok).map(|record| {
+                    TimestampAndOffset {
                         timestamp: record.timestamp(header),
                         offset: header.base_offset.plus(record.offset_delta.into()),
                         leader_epoch,
-                    });
+                    }
+                });
                 records.find(|record| record.offset >= from && record.timestamp >= timestamp)
             },
         )

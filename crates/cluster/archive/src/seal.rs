@@ -6,17 +6,15 @@ use bytes::Bytes;
 use records::crc::crc32c;
 
 /// What an object holds, and the version of its format.
-#[deprecated = "RN:pub:5362944:Kind:ObjectKind"]
-pub type Kind = [u8; 4];
+pub type ObjectKind = [u8; 4];
 
-pub(crate) const BATCHES_KIND: Kind = *b"WLB1";
-pub(crate) const MANIFEST_KIND: Kind = *b"WLM1";
+pub(crate) const BATCHES_KIND: ObjectKind = *b"WLB1";
+pub(crate) const MANIFEST_KIND: ObjectKind = *b"WLM1";
 pub(crate) const TRAILER_BYTES: usize = 8;
 
 /// Appends the trailer. Returns the object, and its checksum in the form that goes into its name.
 #[must_use]
-#[deprecated = "RN:pub:2561548:seal:append_trailer"]
-pub fn seal(mut content: Vec<u8>, kind: Kind) -> (Bytes, String) {
+pub fn append_trailer(mut content: Vec<u8>, kind: ObjectKind) -> (Bytes, String) {
     content.extend(kind);
     let crc = crc32c(&content);
     content.extend(crc.to_be_bytes());
@@ -24,8 +22,11 @@ pub fn seal(mut content: Vec<u8>, kind: Kind) -> (Bytes, String) {
 }
 
 /// Verifies the trailer of an object from the bucket: its kind, and a CRC-32C that has to match both the bytes and the object's `name`. Returns the content without the trailer.
-#[deprecated = "RN:pub:6706963:open:verify_and_strip"]
-pub fn open(name: &str, stored: &Bytes, kind: Kind) -> Result<Bytes, BucketError> {
+pub fn verify_and_strip(
+    name: &str,
+    stored: &Bytes,
+    kind: ObjectKind,
+) -> Result<Bytes, BucketError> {
     let verified = stored.split_last_chunk().and_then(|(checksummed, crc)| {
         let crc = u32::from_be_bytes(*crc);
         let name_has_crc = name.rsplit_once('.')?.0.ends_with(&format!("-{crc:08x}"));

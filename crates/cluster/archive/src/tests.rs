@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bucket::{Bucket, BucketError};
-use config::{BucketConfig, BucketLogin};
+use config::{BucketConfig, BucketCredentials};
 use env::sim::Sim;
 use records::{Batch, BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 
@@ -13,12 +13,12 @@ use super::*;
 const FOLDER: &str = "cluster/topic-0/0";
 
 /// An object with two records in each batch. A record's timestamp is 1,000 and its offset.
-fn object(offsets: std::ops::Range<i64>) -> (Entry, bytes::Bytes) {
+fn object(offsets: std::ops::Range<i64>) -> (ManifestEntry, bytes::Bytes) {
     object_of(LeaderEpoch(2), offsets)
 }
 
-fn object_of(epoch: LeaderEpoch, offsets: std::ops::Range<i64>) -> (Entry, bytes::Bytes) {
-    let mut draft = Draft::at(Offset(offsets.start));
+fn object_of(epoch: LeaderEpoch, offsets: std::ops::Range<i64>) -> (ManifestEntry, bytes::Bytes) {
+    let mut draft = ObjectBuilder::starting_at(Offset(offsets.start));
     for base in offsets.step_by(2) {
         let mut builder = BatchBuilder::new(Codec::None).base_offset(Offset(base));
         for offset in base..base + 2 {
@@ -32,7 +32,7 @@ fn object_of(epoch: LeaderEpoch, offsets: std::ops::Range<i64>) -> (Entry, bytes
 struct Bench {
     sim: Sim,
     bucket: Bucket,
-    folder: Folder,
+    folder: RemotePartition,
     manifest: Manifest,
     name: Arc<str>,
 }
@@ -42,16 +42,16 @@ impl Bench {
     async fn new() -> Bench {
         let sim = Sim::new(1);
         let url = "file:///bucket".to_owned();
-        let login = BucketLogin::Environment;
-        let config = BucketConfig { url, login, ..BucketConfig::at("") };
+        let login = BucketCredentials::Environment;
+        let config = BucketConfig { url, credentials: login, ..BucketConfig::from_url("") };
         let bucket = Bucket::open(&sim.env(), &config).unwrap();
-        let folder = Folder::new(&bucket, FOLDER);
+        let folder = RemotePartition::new(&bucket, FOLDER);
         let mut manifest = Manifest::default();
-        bucket.put(&marker_of(FOLDER), bytes::Bytes::new()).await.unwrap();
+        bucket.put(&cluster_marker_key(FOLDER), bytes::Bytes::new()).await.unwrap();
 
         for first in (0..80).step_by(10) {
             let (entry, content) = object(first..first + 10);
-            folder.put(&entry, content).await.unwrap();
+            folder.put_object(&entry, content).await.unwrap();
             manifest.objects.push(entry);
         }
 
@@ -59,15 +59,19 @@ impl Bench {
         Bench { sim, bucket, folder, manifest, name }
     }
 
-    fn cache(&self, bytes_max: u64) -> Cache {
-        Cache::new(&self.sim.env(), self.bucket.clone(), bytes_max)
+    fn cache(&self, bytes_max: u64) -> RemoteLogCache {
+        RemoteLogCache::new(&self.sim.env(), self.bucket.clone(), bytes_max)
     }
 
-    async fn read(&self, cache: &Cache, offset: i64) -> Result<Arc<Object>, BucketError> {
+    async fn read(
+        &self,
+        cache: &RemoteLogCache,
+        offset: i64,
+    ) -> Result<Arc<RemoteObject>, BucketError> {
         loop {
-            match cache.object(&self.name, Offset(offset)..Offset(80)) {
+            match cache.get_or_download(&self.name, Offset(offset)..Offset(80)) {
                 Ok(object) => return Ok(object),
-                Err(CacheMiss::Pending(download)) => download.ended().await,
+                Err(CacheMiss::Pending(download)) => download.wait().await,
                 Err(CacheMiss::Failed(error)) => return Err(error),
             }
         }
@@ -81,17 +85,17 @@ fn the_form_of_an_object_stays() {
         (&*entry.name, &content[content.len() - 16..][..12]),
         ("00000000000000000006-4-10095-3ed-2-35fdee93.batches", &b"\0\0\0\0\0\0\0\0WLB1"[..])
     );
-    assert_eq!(Entry::from_name(&entry.name, 5), Some((entry, 2)));
+    assert_eq!(ManifestEntry::from_name(&entry.name, 5), Some((entry, 2)));
 }
 
 #[test]
 fn a_read_takes_whole_batches_within_its_limits() {
     let (entry, content) = object(10..30);
-    let object = Object::open(&entry.name, &entry, &content).unwrap();
+    let object = RemoteObject::open(&entry.name, &entry, &content).unwrap();
     let check = |from, end, bytes_max, at_least_one, expected| {
         let slice = object.read(Offset(from)..Offset(end), bytes_max, at_least_one);
         assert_eq!(
-            (slice.start.0, slice.next.0, slice.len() / 10_000),
+            (slice.start_offset.0, slice.next_offset.0, slice.len() / 10_000),
             expected,
             "{from}..{end} in {bytes_max}"
         );
@@ -114,14 +118,17 @@ fn damage_is_refused_and_never_panics() {
         let mut damaged = content.to_vec();
         let at = [below(70), content.len() - 1 - below(20)][below(2)];
         damaged[at] ^= 1 << below(8);
-        assert!(Object::open(&entry.name, &entry, &damaged.clone().into()).is_err(), "byte {at}");
+        assert!(
+            RemoteObject::open(&entry.name, &entry, &damaged.clone().into()).is_err(),
+            "byte {at}"
+        );
 
         damaged.truncate([damaged.len() - 8, below(damaged.len())][below(2)]);
-        let (sealed, crc) = seal::seal(damaged, seal::BATCHES_KIND);
-        if let Ok(object) = Object::open(&format!("a-{crc}.batches"), &entry, &sealed) {
+        let (sealed, crc) = seal::append_trailer(damaged, seal::BATCHES_KIND);
+        if let Ok(object) = RemoteObject::open(&format!("a-{crc}.batches"), &entry, &sealed) {
             let _ = (
                 object.read(Offset(1)..Offset::MAX, 1, true),
-                object.first_since(Offset(0), Timestamp(1_001)),
+                object.offset_for_timestamp(Offset(0), Timestamp(1_001)),
             );
         }
     }
@@ -132,14 +139,14 @@ async fn pages_answer_like_one_list() {
     let Bench { folder, manifest, .. } = Bench::new().await;
     assert_eq!((manifest.pages.len(), manifest.objects.len()), (2, 2));
     for from in 0..=80 {
-        let found = folder.find(&manifest, from, i64::MIN).await.unwrap();
+        let found = folder.find_entry(&manifest, from, i64::MIN).await.unwrap();
         assert_eq!(found.map(|it| it.first), (from < 80).then_some(from / 10 * 10));
         assert_eq!(
             folder.size_from(&manifest, from).await.unwrap(),
             (8 - from.unsigned_abs() / 10) * manifest.objects[0].bytes
         );
     }
-    assert_eq!(folder.find(&manifest, 0, 1_045).await.unwrap().unwrap().first, 40);
+    assert_eq!(folder.find_entry(&manifest, 0, 1_045).await.unwrap().unwrap().first, 40);
 }
 
 #[tokio::test]
@@ -147,9 +154,9 @@ async fn a_listing_rebuilds_the_manifest_with_the_newest_leader_s_objects() {
     let Bench { folder, bucket, .. } = Bench::new().await;
     for (epoch, offsets) in [(1, 20..24), (1, 26..54), (3, 64..66)] {
         let (other, content) = object_of(LeaderEpoch(epoch), offsets);
-        folder.put(&other, content).await.unwrap();
+        folder.put_object(&other, content).await.unwrap();
     }
-    bucket.delete(&[folder.path(&object(50..60).0)]).await.unwrap();
+    bucket.delete(&[folder.object_key(&object(50..60).0)]).await.unwrap();
     let rebuilt = folder.rebuild(15..76, 5).await.unwrap();
     let expected =
         [(15, 20), (20, 30), (30, 40), (40, 50), (50, 54), (60, 64), (64, 66), (66, 70), (70, 76)];
@@ -178,25 +185,28 @@ async fn a_reader_downloads_each_object_once_in_a_small_cache() {
         let object = bench.read(&cache, offset).await.unwrap();
         assert!(object.offsets.contains(&Offset(offset)));
         if offset % 10 == 5 {
-            cache.finish(&bench.name, &object);
+            cache.mark_read_to_end(&bench.name, &object);
         }
     }
 
     assert_eq!((read() - before) / size, 8);
-    let found = cache.first_since(&bench.name, Offset(13)..Offset(80), Timestamp(0)).await.unwrap();
+    let found = cache
+        .offset_for_timestamp(&bench.name, Offset(13)..Offset(80), Timestamp(0))
+        .await
+        .unwrap();
     assert_eq!(found.unwrap().offset, Offset(13));
 }
 
 #[tokio::test]
 async fn an_object_is_lost_only_in_the_right_bucket() {
     let bench = Bench::new().await;
-    let name = bench.folder.path(&bench.manifest.objects[0]);
+    let name = bench.folder.object_key(&bench.manifest.objects[0]);
     bench.bucket.delete(std::slice::from_ref(&name)).await.unwrap();
     assert_eq!(
         bench.read(&bench.cache(1 << 20), 65).await.unwrap_err(),
         BucketError::Missing(name)
     );
-    bench.bucket.delete(&[marker_of(FOLDER)]).await.unwrap();
+    bench.bucket.delete(&[cluster_marker_key(FOLDER)]).await.unwrap();
     assert!(matches!(bench.read(&bench.cache(1 << 20), 65).await, Err(BucketError::Failed(_))));
 }
 
@@ -206,26 +216,27 @@ async fn a_missing_manifest_is_no_loss_of_records() {
     bench.folder.delete_before(2).await.unwrap();
     let cache = bench.cache(1 << 20);
     let mut losses = Vec::new();
-    let searched = cache.first_since(&bench.name, Offset(0)..Offset(80), Timestamp(0)).await;
+    let searched =
+        cache.offset_for_timestamp(&bench.name, Offset(0)..Offset(80), Timestamp(0)).await;
     assert!(matches!(searched, Err(BucketError::Failed(_))));
 
-    cache.review_losses(|_, it| {
-        losses.push(it.lack);
+    cache.retain_read_failures(|_, it| {
+        losses.push(it.missing);
         true
     });
-    assert_eq!(losses, [MissingPart::List]);
+    assert_eq!(losses, [MissingPart::Manifest]);
 }
 
 #[tokio::test]
 async fn a_search_by_time_stops_at_a_hole() {
     let bench = Bench::new().await;
-    let lost = [30..40, 70..80].map(|it| bench.folder.path(&object(it).0));
+    let lost = [30..40, 70..80].map(|it| bench.folder.object_key(&object(it).0));
     bench.bucket.delete(&lost).await.unwrap();
     let mut rebuilt = bench.folder.rebuild(0..80, 5).await.unwrap();
     let name = bench.folder.put_manifest(&mut rebuilt, 2).await.unwrap().into();
     for (time, expected) in [(1_025, Some(25)), (1_035, None), (1_055, Some(55)), (1_075, None)] {
         let cache = bench.cache(1 << 20);
-        let found = cache.first_since(&name, Offset(0)..Offset(80), Timestamp(time)).await;
+        let found = cache.offset_for_timestamp(&name, Offset(0)..Offset(80), Timestamp(time)).await;
         assert_eq!(found.ok().map(|it| it.unwrap().offset.0), expected, "{time}");
     }
 }
@@ -235,11 +246,11 @@ async fn a_lost_manifest_is_retraced_past_the_objects_of_a_clone() {
     let Bench { folder, manifest, .. } = Bench::new().await;
     for offsets in [44..60, 70..76, 76..80] {
         let (entry, content) = object_of(LeaderEpoch(3), offsets);
-        folder.put(&entry, content).await.unwrap();
+        folder.put_object(&entry, content).await.unwrap();
     }
 
     let own = folder.entries(&manifest, 0).await.unwrap();
     let bytes = own.iter().map(|it| it.bytes).sum();
-    let retraced = folder.retrace(0..80, bytes, 5).await.unwrap();
+    let retraced = folder.rebuild_exact(0..80, bytes, 5).await.unwrap();
     assert_eq!(retraced.map(|it| it.objects), Some(own));
 }

@@ -148,7 +148,7 @@ impl ConnectionPool {
     }
 
     /// Opens a connection to the server of `url`, with TLS for `https`. Limits the kernel's send buffer, so that the socket's counters show the progress of an upload.
-    async fn connect_to(&self, url: &Uri) -> Result<Connection, web::Failure> {
+    async fn connect_to(&self, url: &Uri) -> Result<Connection, web::HttpError> {
         let PoolState { plain_env, tls_env, .. } = &*self.0;
         let env = match url.scheme_str() {
             Some("https") => tls_env.get_or_init(|| env_with_tls(plain_env, None)).clone()?,
@@ -167,25 +167,25 @@ impl ConnectionPool {
 async fn send_request(
     connection: &mut Connection,
     request: HttpRequest,
-) -> Result<HttpResponse, web::Failure> {
+) -> Result<HttpResponse, web::HttpError> {
     let (head, body) = request.into_parts();
     // The connection adds the host itself.
     let headers = head.headers.iter().filter(|(name, _)| *name != "host");
     let headers = headers
         .map(|(name, value)| Ok((name.as_str(), str::from_utf8(value.as_bytes())?)))
-        .collect::<Result<Vec<_>, web::Failure>>()?;
+        .collect::<Result<Vec<_>, web::HttpError>>()?;
     let body = body.collect().await?.to_bytes();
 
     let response = connection.send(head.method.clone(), &head.uri, &headers, body).await?;
     let (head, body) = response.into_parts();
-    let body = web::body(Response::new(body), RESPONSE_BYTES_MAX).await?;
+    let body = web::read_body(Response::new(body), RESPONSE_BYTES_MAX).await?;
     let body = HttpResponseBody::new(Full::new(body).map_err(|never| match never {}));
     Ok(Response::from_parts(head, body))
 }
 
 /// Decides whether a failed connection is worth a retry. A rejected TLS handshake, as for a bad certificate, is permanent, and shows as `InvalidData`. Every other failure is transient.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn classify_connection_error(failure: web::Failure) -> AttemptError {
+fn classify_connection_error(failure: web::HttpError) -> AttemptError {
     let causes =
         std::iter::successors(Some(&*failure as &dyn Error), |root_cause| (*root_cause).source());
     let root_cause = sanitize_message(&causes.last().map(ToString::to_string).unwrap_or_default());

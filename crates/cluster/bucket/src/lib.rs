@@ -25,24 +25,21 @@ use crate::store::{AttemptError, AttemptFuture, STALL_TIMEOUT, Store, WriteMode}
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// How long a request is retried by default. A node then reports the failure on its health page, and tries again in its next cycle.
-#[deprecated = "RN:pub:8336939:SHORT_PATIENCE:DEFAULT_RETRY_TIMEOUT"]
-pub const SHORT_PATIENCE: Duration = Duration::from_secs(1);
+pub const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Objects in one request to delete, which is the limit of S3.
 const DELETE_BATCH_MAX: usize = 1_000;
 
 /// Counters of the traffic with a bucket since the process started.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:3649980:Traffic:BucketTraffic"]
-pub struct Traffic {
+pub struct BucketTraffic {
     /// The size of the stored objects.
     pub bytes_written: AtomicU64,
     /// The size of the objects that were read.
     pub bytes_read: AtomicU64,
     /// Attempts that have failed.
     pub failures: AtomicU64,
-    /// The cause of the latest failed attempt, if its request has waited for longer than [`SHORT_PATIENCE`].
-    #[deprecated = "RN:pub:685690:waiting_for:slow_request_cause"]
-    pub waiting_for: Mutex<Option<String>>,
+    /// The cause of the latest failed attempt, if its request has waited for longer than [`DEFAULT_RETRY_TIMEOUT`].
+    pub slow_request_cause: Mutex<Option<String>>,
 }
 
 /// An object store. The names of objects are paths with `/` as the separator. Cheap to clone.
@@ -50,7 +47,7 @@ pub struct Traffic {
 pub struct Bucket {
     store: Arc<dyn Store>,
     url: Arc<str>,
-    traffic: Arc<Traffic>,
+    traffic: Arc<BucketTraffic>,
     env: Env,
     retry_timeout: Duration,
 }
@@ -83,14 +80,13 @@ impl Bucket {
             url: url.trim_end_matches('/').into(),
             traffic: Arc::default(),
             env: env.clone(),
-            retry_timeout: SHORT_PATIENCE,
+            retry_timeout: DEFAULT_RETRY_TIMEOUT,
         })
     }
 
     /// A handle to this bucket that retries a request for `retry_timeout` after its first failure.
     #[must_use]
-    #[deprecated = "RN:pub:4834156:with_patience:with_retry_timeout"]
-    pub fn with_patience(&self, retry_timeout: Duration) -> Bucket {
+    pub fn with_retry_timeout(&self, retry_timeout: Duration) -> Bucket {
         Bucket { retry_timeout, ..self.clone() }
     }
 
@@ -103,8 +99,7 @@ impl Bucket {
 
     /// How long a request is retried after its first failure.
     #[must_use]
-    #[deprecated = "RN:pub:8425629:patience:retry_timeout"]
-    pub fn patience(&self) -> Duration {
+    pub fn retry_timeout(&self) -> Duration {
         self.retry_timeout
     }
 
@@ -116,7 +111,7 @@ impl Bucket {
 
     /// Its counters.
     #[must_use]
-    pub fn traffic(&self) -> &Traffic {
+    pub fn traffic(&self) -> &BucketTraffic {
         &self.traffic
     }
 
@@ -149,8 +144,7 @@ impl Bucket {
 
     /// Stores an object whose name does not follow from its content. Returns false if a different object already has the name.
     #[env::boxed]
-    #[deprecated = "RN:pub:1105199:put_new:put_if_absent"]
-    pub async fn put_new(&self, name: &str, content: Bytes) -> Result<bool, BucketError> {
+    pub async fn put_if_absent(&self, name: &str, content: Bytes) -> Result<bool, BucketError> {
         let bytes = content.len() as u64;
         self.with_retries(&|| self.store.put(name, content.clone(), WriteMode::KeepExisting))
             .await?;
@@ -210,8 +204,10 @@ impl Bucket {
             let backoff = backoff.get_or_insert_with(|| {
                 Backoff::new(&self.env, BACKOFF_MIN, BACKOFF_MAX, self.retry_timeout)
             });
-            if has_stalled || self.retry_timeout.saturating_sub(backoff.left()) > SHORT_PATIENCE {
-                *self.traffic.waiting_for.lock() = Some(cause.clone());
+            if has_stalled
+                || self.retry_timeout.saturating_sub(backoff.time_left()) > DEFAULT_RETRY_TIMEOUT
+            {
+                *self.traffic.slow_request_cause.lock() = Some(cause.clone());
             }
             if !is_transient {
                 return Err(BucketError::Failed(cause));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use config::{BucketConfig, BucketLogin};
+use config::{BucketConfig, BucketCredentials};
 use env::Env;
 use futures_util::StreamExt;
 use hyper::{StatusCode, Uri};
@@ -85,9 +85,9 @@ impl S3 {
             None => builder,
         };
 
-        let connections = ConnectionPool::new(env, config.authorities.as_deref())?;
+        let connections = ConnectionPool::new(env, config.ca_file.as_deref())?;
         let mut builder = builder.with_http_connector(connections.clone());
-        let settings = credential_settings(&config.login, &env_var)?;
+        let settings = credential_settings(&config.credentials, &env_var)?;
         if let Some(url) = container_url_without_token_file(&settings) {
             let token =
                 env_var("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(|token| token.trim().to_owned());
@@ -275,7 +275,7 @@ fn normalize_endpoint(text: &str) -> Result<String, String> {
 
 /// Returns the credential settings for the `object_store` library: the configured keys, or the AWS environment variables of the chosen source, which `env_var` reads. Fails if keys are incomplete, because the library would then fall back to the machine's role.
 pub(crate) fn credential_settings(
-    source: &BucketLogin,
+    source: &BucketCredentials,
     env_var: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Vec<(Key, String)>, String> {
     let read_variables = |variables: &[EnvSetting]| {
@@ -285,17 +285,17 @@ pub(crate) fn credential_settings(
     };
 
     let settings = match source {
-        BucketLogin::Keys(id, secret) if id.is_empty() || secret.expose().is_empty() => {
+        BucketCredentials::Keys(id, secret) if id.is_empty() || secret.expose().is_empty() => {
             return Err("S3 needs remote.storage.access.key.id and remote.storage.secret.access.key, or another source in \
                         remote.storage.credentials".to_owned());
         }
-        BucketLogin::Keys(id, secret) => {
+        BucketCredentials::Keys(id, secret) => {
             vec![
                 (Key::AccessKeyId, id.clone()),
                 (Key::SecretAccessKey, String::from_utf8_lossy(secret.expose()).into_owned()),
             ]
         }
-        BucketLogin::Environment => {
+        BucketCredentials::Environment => {
             // Each of these sources needs both of its variables.
             let complete_source = [ACCESS_KEY_VARIABLES, WEB_IDENTITY_VARIABLES]
                 .into_iter()
@@ -304,7 +304,7 @@ pub(crate) fn credential_settings(
             let message = "S3 needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN";
             [complete_source.ok_or(message)?, read_variables(&OPTIONAL_VARIABLES)].concat()
         }
-        BucketLogin::Instance => read_variables(&INSTANCE_VARIABLES),
+        BucketCredentials::Instance => read_variables(&INSTANCE_VARIABLES),
     };
 
     // The library panics on a value that no header can hold.

@@ -1,7 +1,7 @@
 //! The settings of a bucket, and the directory. `compat/tools/tiers` has a real S3 server.
 
 use access::Secret;
-use config::BucketLogin;
+use config::BucketCredentials;
 use env::sim::{CrashLoss, Sim};
 
 use super::*;
@@ -9,8 +9,8 @@ use super::*;
 mod stores;
 
 fn config(url: &str) -> BucketConfig {
-    let login = BucketLogin::Keys("id".to_owned(), Secret::new("secret"));
-    BucketConfig { login, ..BucketConfig::at(url) }
+    let login = BucketCredentials::Keys("id".to_owned(), Secret::new("secret"));
+    BucketConfig { credentials: login, ..BucketConfig::from_url(url) }
 }
 
 #[test]
@@ -47,12 +47,16 @@ fn half_a_login_never_leads_to_the_metadata_address() {
         "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     ] {
         let variable = |name: &str| Some(if name == given { "x" } else { " " }.to_owned());
-        assert!(s3::credential_settings(&BucketLogin::Environment, &variable).is_err(), "{given}");
+        assert!(
+            s3::credential_settings(&BucketCredentials::Environment, &variable).is_err(),
+            "{given}"
+        );
     }
     assert!(
-        s3::credential_settings(&BucketLogin::Keys(String::new(), Secret::default()), &|_| Some(
-            "x".to_owned()
-        ))
+        s3::credential_settings(
+            &BucketCredentials::Keys(String::new(), Secret::default()),
+            &|_| Some("x".to_owned())
+        )
         .is_err()
     );
 }

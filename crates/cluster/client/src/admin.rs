@@ -61,7 +61,7 @@ impl Admin {
     /// The cluster's id, controller and brokers, read from the cluster and not from the cache.
     #[env::boxed]
     pub async fn describe_cluster(&self) -> Result<ClusterInfo, ClientError> {
-        self.cluster.refresh().await?;
+        self.cluster.refresh_brokers().await?;
         Ok(self.cluster.info())
     }
 
@@ -76,8 +76,7 @@ impl Admin {
 
     /// Like [`Admin::list_offsets`], but without retries: a partition that cannot answer now
     /// returns its error.
-    #[deprecated = "RN:pub:3715609:list_offsets_now:try_list_offsets"]
-    pub async fn list_offsets_now(
+    pub async fn try_list_offsets(
         &self,
         isolation: Isolation,
         lookups: &[(TopicPartition, OffsetSpec)],
@@ -88,12 +87,12 @@ impl Admin {
     /// Returns a connection to the node that `target` stands for.
     async fn connect_to(&self, target: TargetNode<'_>) -> Result<Connection, ClientError> {
         match target {
-            TargetNode::Controller => self.cluster.controller().await,
-            TargetNode::Any => self.cluster.any().await,
-            TargetNode::Node(id) => self.cluster.node(id).await,
+            TargetNode::Controller => self.cluster.connect_to_controller().await,
+            TargetNode::Any => self.cluster.connect_to_any().await,
+            TargetNode::Node(id) => self.cluster.connect_to_node(id).await,
             TargetNode::GroupCoordinator(group) => {
                 let kind = crate::cluster::CoordinatorKind::Group;
-                self.cluster.coordinator(kind, group).await
+                self.cluster.connect_to_coordinator(kind, group).await
             }
         }
     }
@@ -119,13 +118,14 @@ impl Admin {
 
             match target {
                 TargetNode::GroupCoordinator(group) => {
-                    self.cluster.forget_coordinator(crate::cluster::CoordinatorKind::Group, group);
+                    self.cluster
+                        .invalidate_coordinator(crate::cluster::CoordinatorKind::Group, group);
                 }
                 // Another node may be the controller now.
                 TargetNode::Controller => {
                     self.cluster.suspect_stale_metadata();
                     // If the refresh fails, the next attempt uses the old metadata.
-                    drop(self.cluster.refresh().await);
+                    drop(self.cluster.refresh_brokers().await);
                 }
                 TargetNode::Any => self.cluster.suspect_stale_metadata(),
                 TargetNode::Node(_) => {}
@@ -164,5 +164,5 @@ fn check_error_code<R: Request>(
 
 /// The error for a response to `R` that has no entry for `subject`.
 fn missing_in_response<R: Request>(subject: impl Into<String>) -> ClientError {
-    ClientError::Missing { api: R::KEY.name(), subject: subject.into() }
+    ClientError::MissingInResponse { api: R::KEY.name(), subject: subject.into() }
 }

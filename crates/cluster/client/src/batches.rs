@@ -33,26 +33,24 @@ pub struct AppendError {
     /// The cause.
     pub error: ClientError,
     /// The records that the broker has rejected: the index in the batch, and the reason.
-    #[deprecated = "RN:pub:9717994:blamed:record_errors"]
-    pub blamed: Vec<(usize, String)>,
+    pub record_errors: Vec<(usize, String)>,
 }
 
 impl From<ClientError> for AppendError {
     fn from(error: ClientError) -> AppendError {
-        AppendError { error, blamed: Vec::new() }
+        AppendError { error, record_errors: Vec::new() }
     }
 }
 
 impl Cluster {
     /// Requests a new producer id and epoch from any broker, for an idempotent producer. Does not retry.
     #[env::boxed]
-    #[deprecated = "RN:pub:752809:new_producer:init_producer_id"]
-    pub async fn new_producer(&self) -> Result<(ProducerId, ProducerEpoch), ClientError> {
+    pub async fn init_producer_id(&self) -> Result<(ProducerId, ProducerEpoch), ClientError> {
         let request = InitProducerIdRequest {
             transaction_timeout_ms: i32::MAX,
             ..InitProducerIdRequest::default()
         };
-        let response = self.any().await?.send(&request).await?;
+        let response = self.connect_to_any().await?.send(&request).await?;
         let api = InitProducerIdRequest::KEY.name();
         let code = ErrorCode::from_wire(response.error_code);
         code.ok()
@@ -63,8 +61,7 @@ impl Cluster {
 
     /// Sends one batch to the leader of a partition in a Produce request, without retries. With a `topic_id`, a topic that was recreated under the same name counts as unknown.
     #[env::boxed]
-    #[deprecated = "RN:pub:6337461:append:produce_batch"]
-    pub async fn append(
+    pub async fn produce_batch(
         &self,
         topic_partition: &TopicPartition,
         topic_id: Option<Uuid>,
@@ -79,7 +76,7 @@ impl Cluster {
             );
         }
 
-        let connection = self.node(node).await?;
+        let connection = self.connect_to_node(node).await?;
         let max_version = connection.version::<ProduceRequest>()?;
         let version = if topic.id.is_some() {
             max_version
@@ -106,7 +103,7 @@ impl Cluster {
         };
         // The broker sends no response with acks=0.
         if acks == Acks::None {
-            connection.send_unanswered(&request).await?;
+            connection.send_without_response(&request).await?;
             return Ok(Appended { base_offset: None, append_time: None });
         }
 
@@ -119,7 +116,7 @@ impl Cluster {
 
         match partition_response {
             Some(partition_response) => parse_produce_response(partition_response, topic_partition),
-            None => Err(ClientError::Missing {
+            None => Err(ClientError::MissingInResponse {
                 api: ProduceRequest::KEY.name(),
                 subject: topic_partition.to_string(),
             }
@@ -141,11 +138,14 @@ impl Cluster {
             partition_indexes: vec![topic_partition.partition],
         };
         let request = DescribeProducersRequest { topics: vec![topic] };
-        let response = self.node(leader.node).await?.send(&request).await?;
+        let response = self.connect_to_node(leader.node).await?.send(&request).await?;
         let Some(partition_response) =
             response.topics.first().and_then(|topic| topic.partitions.first())
         else {
-            return Err(ClientError::Missing { api, subject: topic_partition.to_string() });
+            return Err(ClientError::MissingInResponse {
+                api,
+                subject: topic_partition.to_string(),
+            });
         };
 
         let code = ErrorCode::from_wire(partition_response.error_code);
@@ -184,7 +184,7 @@ fn parse_produce_response(
             });
             let error =
                 ClientError::broker(api, format!("records to {topic_partition}"), code, message);
-            Err(AppendError { error, blamed: record_errors.collect() })
+            Err(AppendError { error, record_errors: record_errors.collect() })
         }
     }
 }
@@ -192,8 +192,7 @@ fn parse_produce_response(
 impl ClientError {
     /// Whether the broker has lost the idempotent producer's id, epoch or sequence, or has different ones. The producer then needs a new id.
     #[must_use]
-    #[deprecated = "RN:pub:8794991:is_identity_lost:is_producer_state_lost"]
-    pub fn is_identity_lost(&self) -> bool {
+    pub fn is_producer_state_lost(&self) -> bool {
         matches!(
             self.code(),
             Some(

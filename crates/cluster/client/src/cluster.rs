@@ -1,9 +1,9 @@
 //! A cluster as a client sees it: connections to its nodes, and cached metadata.
 //!
 //! Owns one connection per node, opened on first use and reopened after it broke, and a cache of
-//! topics and coordinators. Handles with their own connections ([`Cluster::with_own_connections`])
-//! share the cache. A caller that finds a stale entry removes it ([`Cluster::forget_topic`],
-//! [`Cluster::forget_coordinator`]), and the next use reads it again.
+//! topics and coordinators. Handles with their own connections ([`Cluster::with_separate_connections`])
+//! share the cache. A caller that finds a stale entry removes it ([`Cluster::invalidate_topic`],
+//! [`Cluster::invalidate_coordinator`]), and the next use reads it again.
 //!
 //! Locks: `cache` and `connections` are held for map operations only, never across an await. A slot's lock is held while its connection opens, so that many callers open only one.
 
@@ -105,7 +105,7 @@ impl Cluster {
         let cache = Mutex::default();
         let inner = Arc::new(Inner { env: env.clone(), options, bootstrap, cache });
         let cluster = Cluster { inner, connections: Arc::default() };
-        cluster.refresh().await?;
+        cluster.refresh_brokers().await?;
         Ok(cluster)
     }
 
@@ -115,8 +115,7 @@ impl Cluster {
     /// design (a fetch for records, a join for other members) blocks all requests behind it.
     /// Producers and consumers therefore have their own connections.
     #[must_use]
-    #[deprecated = "RN:pub:5875366:with_own_connections:with_separate_connections"]
-    pub fn with_own_connections(&self) -> Self {
+    pub fn with_separate_connections(&self) -> Self {
         Cluster { inner: self.inner.clone(), connections: Arc::default() }
     }
 
@@ -139,14 +138,12 @@ impl Cluster {
     }
 
     /// Reads the cluster's brokers again.
-    #[deprecated = "RN:pub:4440766:refresh:refresh_brokers"]
-    pub async fn refresh(&self) -> Result<(), ClientError> {
+    pub async fn refresh_brokers(&self) -> Result<(), ClientError> {
         self.request_metadata(Some(&[]), AutoCreate::No).await.map(drop)
     }
 
     /// Returns a connection to the first broker or bootstrap server that can be reached. It starts with the one that was used last, so that the client sees its own changes.
-    #[deprecated = "RN:pub:9063290:any:connect_to_any"]
-    pub async fn any(&self) -> Result<Connection, ClientError> {
+    pub async fn connect_to_any(&self) -> Result<Connection, ClientError> {
         let addresses = {
             let mut cache = self.inner.cache.lock();
             let mut addresses =
@@ -180,8 +177,7 @@ impl Cluster {
     }
 
     /// Returns a connection to the broker with this id, at the address in the cached metadata.
-    #[deprecated = "RN:pub:3199025:node:connect_to_node"]
-    pub async fn node(&self, id: i32) -> Result<Connection, ClientError> {
+    pub async fn connect_to_node(&self, id: i32) -> Result<Connection, ClientError> {
         let address = {
             let cache = self.inner.cache.lock();
             cache
@@ -198,15 +194,14 @@ impl Cluster {
     }
 
     /// Returns a connection to the controller. Falls back on any broker if the controller is unknown or cannot be reached.
-    #[deprecated = "RN:pub:8532258:controller:connect_to_controller"]
-    pub async fn controller(&self) -> Result<Connection, ClientError> {
+    pub async fn connect_to_controller(&self) -> Result<Connection, ClientError> {
         let controller = self.inner.cache.lock().info.controller;
         match controller {
-            Some(id) => match self.node(id).await {
-                Err(error) if error.is_retriable() => self.any().await,
+            Some(id) => match self.connect_to_node(id).await {
+                Err(error) if error.is_retriable() => self.connect_to_any().await,
                 result => result,
             },
-            None => self.any().await,
+            None => self.connect_to_any().await,
         }
     }
 
@@ -216,7 +211,7 @@ impl Cluster {
         let mut connections = Vec::with_capacity(ids.len());
         let mut last_error = None;
         for id in ids {
-            match self.node(id).await {
+            match self.connect_to_node(id).await {
                 Ok(connection) => connections.push((id, connection)),
                 // The cluster needs a moment to notice that a node is gone.
                 Err(error) => last_error = Some(error),
@@ -292,8 +287,7 @@ impl Cluster {
     }
 
     /// Removes a topic from the cache because its metadata is stale.
-    #[deprecated = "RN:pub:7311721:forget_topic:invalidate_topic"]
-    pub fn forget_topic(&self, name: &str) {
+    pub fn invalidate_topic(&self, name: &str) {
         self.uncache_topic(name);
         self.suspect_stale_metadata();
     }
@@ -304,13 +298,12 @@ impl Cluster {
     }
 
     /// Removes a coordinator from the cache because another node may have taken over.
-    #[deprecated = "RN:pub:6289488:forget_coordinator:invalidate_coordinator"]
-    pub fn forget_coordinator(&self, kind: CoordinatorKind, key: &str) {
+    pub fn invalidate_coordinator(&self, kind: CoordinatorKind, key: &str) {
         self.inner.cache.lock().coordinators.remove(&(kind, key.to_owned()));
         self.suspect_stale_metadata();
     }
 
-    /// Records a failure that stale metadata would explain. If such failures continue, [`Cluster::any`] switches to another node.
+    /// Records a failure that stale metadata would explain. If such failures continue, [`Cluster::connect_to_any`] switches to another node.
     pub(crate) fn suspect_stale_metadata(&self) {
         self.inner
             .cache
@@ -371,7 +364,10 @@ impl Cluster {
         let Some(response_topic) =
             response.topics.iter().find(|topic| topic.name.as_deref() == Some(name))
         else {
-            return Err(ClientError::Missing { api: "Metadata", subject: name.to_owned() });
+            return Err(ClientError::MissingInResponse {
+                api: "Metadata",
+                subject: name.to_owned(),
+            });
         };
         match Topic::from_wire(response_topic) {
             Ok(topic) if topic.partitions.is_empty() => {
@@ -409,7 +405,7 @@ impl Cluster {
             allow_auto_topic_creation: auto_create == AutoCreate::Yes,
             ..MetadataRequest::default()
         };
-        let response = self.any().await?.send(&request).await?;
+        let response = self.connect_to_any().await?.send(&request).await?;
         let code = ErrorCode::from_wire(response.error_code);
         code.ok().map_err(|code| ClientError::broker("Metadata", "the cluster", code, None))?;
 
@@ -435,7 +431,7 @@ impl Cluster {
         match partition.leader {
             Some(node) => Ok(Leader { node, topic, partition }),
             None => {
-                self.forget_topic(&topic.name);
+                self.invalidate_topic(&topic.name);
                 Err(ClientError::NoLeader {
                     topic: topic.name.to_string(),
                     partition: partition_index,
@@ -446,8 +442,7 @@ impl Cluster {
 
     /// Returns a connection to the coordinator of the group or transactional id `key`. After a retriable error, looks the coordinator up again until the request timeout.
     #[env::boxed]
-    #[deprecated = "RN:pub:4412584:coordinator:connect_to_coordinator"]
-    pub async fn coordinator(
+    pub async fn connect_to_coordinator(
         &self,
         kind: CoordinatorKind,
         key: &str,
@@ -457,12 +452,12 @@ impl Cluster {
             let cached_node =
                 self.inner.cache.lock().coordinators.get(&(kind, key.to_owned())).copied();
             let result = match cached_node {
-                Some(node) => self.node(node).await,
+                Some(node) => self.connect_to_node(node).await,
                 None => self.find_coordinator(kind, key).await,
             };
             match result {
                 Err(error) if error.is_retriable() => {
-                    self.forget_coordinator(kind, key);
+                    self.invalidate_coordinator(kind, key);
                     if !backoff.wait().await {
                         return Err(error);
                     }
@@ -478,7 +473,7 @@ impl Cluster {
         kind: CoordinatorKind,
         key: &str,
     ) -> Result<Connection, ClientError> {
-        let connection = self.any().await?;
+        let connection = self.connect_to_any().await?;
         let takes_key_list =
             connection.version::<FindCoordinatorRequest>()? >= BATCHED_FIND_COORDINATOR_MIN_VERSION;
         let mut request = FindCoordinatorRequest {
@@ -494,7 +489,7 @@ impl Cluster {
         let response = connection.send(&request).await?;
         let (code, message, node) = if takes_key_list {
             let Some(coordinator) = response.coordinators.into_iter().next() else {
-                return Err(ClientError::Missing {
+                return Err(ClientError::MissingInResponse {
                     api: FindCoordinatorRequest::KEY.name(),
                     subject: key.to_owned(),
                 });
@@ -510,11 +505,11 @@ impl Cluster {
         })?;
         self.inner.cache.lock().coordinators.insert((kind, key.to_owned()), node);
 
-        match self.node(node).await {
+        match self.connect_to_node(node).await {
             // The broker may have joined after the last metadata response.
             Err(ClientError::UnknownNode { .. }) => {
-                self.refresh().await?;
-                self.node(node).await
+                self.refresh_brokers().await?;
+                self.connect_to_node(node).await
             }
             result => result,
         }

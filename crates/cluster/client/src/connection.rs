@@ -111,12 +111,11 @@ impl Connection {
 
     /// Sends a request in the highest version that both sides speak, and waits for the response.
     pub async fn send<R: Request>(&self, request: &R) -> Result<R::Response, ClientError> {
-        self.send_within(request, self.0.link.request_timeout).await
+        self.send_with_timeout(request, self.0.link.request_timeout).await
     }
 
     /// Like [`Connection::send`], with a longer deadline for requests that wait on the server.
-    #[deprecated = "RN:pub:1463394:send_within:send_with_timeout"]
-    pub async fn send_within<R: Request>(
+    pub async fn send_with_timeout<R: Request>(
         &self,
         request: &R,
         timeout: Duration,
@@ -136,8 +135,7 @@ impl Connection {
     }
 
     /// Sends a request that gets no response: Produce with acks=0.
-    #[deprecated = "RN:pub:3004210:send_unanswered:send_without_response"]
-    pub async fn send_unanswered<R: Request>(&self, request: &R) -> Result<(), ClientError> {
+    pub async fn send_without_response<R: Request>(&self, request: &R) -> Result<(), ClientError> {
         let version = self.version::<R>()?;
         let (_, frame) = self.0.link.encode(request, version)?;
         self.0.link.enqueue(OutgoingRequest { frame, waiter: None }).await

@@ -53,7 +53,7 @@ impl Consumer {
     #[must_use]
     pub fn new(cluster: &Cluster, options: ConsumerOptions) -> Self {
         // A fetch waits at the broker, so it must not block a connection that others use.
-        let cluster = cluster.with_own_connections();
+        let cluster = cluster.with_separate_connections();
         Consumer { cluster, options, partitions: BTreeMap::new(), poll_count: 0 }
     }
 
@@ -70,14 +70,15 @@ impl Consumer {
         let past_end: Vec<_> = start_offsets
             .iter()
             .filter(|listed| listed.offset.is_none())
-            .map(|listed| (listed.place.clone(), OffsetSpec::Latest))
+            .map(|listed| (listed.topic_partition.clone(), OffsetSpec::Latest))
             .collect();
         let end_offsets = offsets::list_offsets(&self.cluster, isolation, &past_end).await?;
         self.partitions.clear();
 
         for listed in start_offsets.into_iter().chain(end_offsets) {
             if let Some(position) = listed.offset {
-                self.partitions.insert(listed.place, PartitionState::starting_at(position));
+                self.partitions
+                    .insert(listed.topic_partition, PartitionState::starting_at(position));
             }
         }
         Ok(())
@@ -135,8 +136,7 @@ impl Consumer {
 
     /// The partitions in which an open transaction blocks this `read_committed` consumer before the high watermark, each with its position. `None` while any partition has more to read.
     #[must_use]
-    #[deprecated = "RN:pub:8594721:held_up:blocked_by_transactions"]
-    pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
+    pub fn blocked_by_transactions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         let lagging = self.partitions.iter().filter(|(_, state)| state.lag() != Some(0));
         let is_blocked = |state: &PartitionState| {
             self.options.isolation == offsets::Isolation::ReadCommitted
@@ -187,7 +187,7 @@ impl Consumer {
             });
             if let Err(error) = result {
                 for (topic, _) in &request.topics {
-                    self.cluster.forget_topic(&topic.name);
+                    self.cluster.invalidate_topic(&topic.name);
                 }
                 last_error = Some(error);
             }
@@ -235,14 +235,14 @@ impl Consumer {
                 state.validated_epoch.filter(|validated_epoch| *validated_epoch < epoch)
                 && self.options.reset != OffsetReset::Fail
             {
-                let request = self.cluster.end_of_epoch(
+                let request = self.cluster.end_offset_for_epoch(
                     &topic_partition.topic,
                     topic_partition.partition,
                     checked_epoch,
                 );
                 let end = request
                     .await
-                    .inspect_err(|_| self.cluster.forget_topic(&topic_partition.topic))?;
+                    .inspect_err(|_| self.cluster.invalidate_topic(&topic_partition.topic))?;
                 if let Some(end) = end.filter(|end| *end < state.position) {
                     tracing::warn!(partition = %topic_partition, from = %state.position, to = %end, "the log has lost its end; going back");
                     state.position = end;
@@ -335,8 +335,8 @@ impl Consumer {
 
         for listed in offsets::list_offsets(&self.cluster, isolation, &lookups).await? {
             if let Some(position) = listed.offset {
-                tracing::info!(partition = %listed.place, %position, "position did not exist, moved");
-                self.seek(&listed.place, position);
+                tracing::info!(partition = %listed.topic_partition, %position, "position did not exist, moved");
+                self.seek(&listed.topic_partition, position);
             }
         }
         Ok(())
@@ -373,7 +373,7 @@ async fn fetch(
     request: &NodeFetch,
     max_wait: Duration,
 ) -> Result<FetchResponse, ClientError> {
-    let connection = cluster.node(node).await?;
+    let connection = cluster.connect_to_node(node).await?;
     let max_version = connection.version::<FetchRequest>()?;
     let by_id = request.topics.iter().all(|(topic, _)| topic.id.is_some());
     let version = if by_id { max_version } else { max_version.min(FETCH_TOPIC_NAMES_MAX_VERSION) };

@@ -160,8 +160,7 @@ pub enum ClientError {
     },
     /// The response leaves out what was asked about.
     #[error("the response to {api} does not mention {subject}")]
-    #[deprecated = "RN:pub:6011337:Missing:MissingInResponse"]
-    Missing {
+    MissingInResponse {
         /// Name of the request.
         api: &'static str,
         /// Topic, group or partition that is missing.
@@ -237,7 +236,7 @@ impl ClientError {
             | ClientError::Encode { .. }
             | ClientError::UnknownTopic { .. }
             | ClientError::UnknownPartition { .. }
-            | ClientError::Missing { .. }
+            | ClientError::MissingInResponse { .. }
             | ClientError::RecordTooLarge { .. }
             | ClientError::BadBatch { .. }
             | ClientError::DamagedRecords { .. }

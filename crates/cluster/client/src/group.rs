@@ -119,11 +119,10 @@ impl GroupConsumer {
         self.membership.is_member() && self.consumer.is_at_end()
     }
 
-    /// Like [`Consumer::held_up`], but `None` while this consumer is not a member of its group.
+    /// Like [`Consumer::blocked_by_transactions`], but `None` while this consumer is not a member of its group.
     #[must_use]
-    #[deprecated = "RN:pub:6314194:held_up:blocked_by_transactions"]
-    pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
-        self.consumer.held_up().filter(|_| self.membership.is_member())
+    pub fn blocked_by_transactions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
+        self.consumer.blocked_by_transactions().filter(|_| self.membership.is_member())
     }
 
     /// The member id, once the member has joined.
@@ -180,7 +179,7 @@ impl GroupConsumer {
                 (None, OffsetReset::Fail) => {
                     let api = "OffsetFetch";
                     let subject = format!("{topic_partition} in group {}", self.options.group);
-                    return Err(ClientError::Missing { api, subject });
+                    return Err(ClientError::MissingInResponse { api, subject });
                 }
             };
             positions.push((topic_partition, start));

@@ -44,7 +44,9 @@ pub use error::ClientError;
 pub use group::options::GroupOptions;
 pub use group::{GroupConsumer, Subscriber, range_assignment};
 pub use metadata::{Broker, ClusterInfo, Partition, Topic, TopicPartition};
-pub use node::{ReplicaFault, ReplicaPart, ReplicaPosition, ReplicaRecords, open_node_stream};
+pub use node::{
+    ReplicaFetchError, ReplicaPartitionResponse, ReplicaPosition, ReplicaRecords, open_node_stream,
+};
 pub use offsets::{Isolation, ListedOffset, OffsetSpec};
 pub use options::{ClientOptions, Login, PendingToken, Pipes, TokenSource};
 pub use producer::Producer;

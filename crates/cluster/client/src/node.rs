@@ -45,14 +45,13 @@ pub struct ReplicaPosition {
 
 /// A leader's response to a follower for one partition.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:7279976:ReplicaPart:ReplicaPartitionResponse"]
-pub struct ReplicaPart {
+pub struct ReplicaPartitionResponse {
     /// The topic.
     pub topic_id: Uuid,
     /// The partition.
     pub partition: i32,
     /// The batches from the follower's position on, or why there are none.
-    pub outcome: Result<ReplicaRecords, ReplicaFault>,
+    pub outcome: Result<ReplicaRecords, ReplicaFetchError>,
 }
 
 /// Batches for a follower.
@@ -71,8 +70,7 @@ pub struct ReplicaRecords {
 
 /// Why a leader returned no batches of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:6817555:ReplicaFault:ReplicaFetchError"]
-pub enum ReplicaFault {
+pub enum ReplicaFetchError {
     /// The node does not lead the partition, or in another epoch than the follower knows.
     NotLeader,
     /// The leader's log starts after the follower's position.

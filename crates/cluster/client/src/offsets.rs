@@ -20,8 +20,7 @@ use crate::metadata::TopicPartition;
 impl Cluster {
     /// Requests from a partition's leader the end offset of an earlier leader epoch (KIP-320). `None` if its log does not know the epoch.
     #[env::boxed]
-    #[deprecated = "RN:pub:7507815:end_of_epoch:end_offset_for_epoch"]
-    pub async fn end_of_epoch(
+    pub async fn end_offset_for_epoch(
         &self,
         topic: &str,
         partition: i32,
@@ -31,7 +30,7 @@ impl Cluster {
             OffsetForLeaderPartition { partition, current_leader_epoch: -1, leader_epoch: epoch.0 };
         let topics =
             vec![OffsetForLeaderTopic { topic: topic.into(), partitions: vec![request_partition] }];
-        let connection = self.node(self.leader(topic, partition).await?.node).await?;
+        let connection = self.connect_to_node(self.leader(topic, partition).await?.node).await?;
         let response =
             connection.send(&OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
         let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
@@ -82,8 +81,7 @@ pub enum OffsetSpec {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedOffset {
     /// Topic and partition.
-    #[deprecated = "RN:pub:3245243:place:topic_partition"]
-    pub place: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The offset. `None` if there is no such record.
     pub offset: Option<Offset>,
     /// Timestamp of the record, for lookups by time.
@@ -159,7 +157,7 @@ fn result_slots(
 ) -> Vec<Option<Result<ListedOffset, ClientError>>> {
     let slot = |(topic_partition, spec): &(TopicPartition, OffsetSpec)| match *spec {
         OffsetSpec::Exact(offset) => Some(Ok(ListedOffset {
-            place: topic_partition.clone(),
+            topic_partition: topic_partition.clone(),
             offset: Some(offset),
             timestamp: None,
             leader_epoch: None,
@@ -204,7 +202,7 @@ async fn fill_empty_slots(
             };
             if !matches!(result, Some(Ok(_))) {
                 // The leader may have moved.
-                cluster.forget_topic(topic);
+                cluster.invalidate_topic(topic);
             }
             if let Some(slot) = slots.get_mut(*index) {
                 *slot = result;
@@ -245,7 +243,7 @@ async fn list_offsets_on_node(
         ..ListOffsetsRequest::default()
     };
 
-    let response = cluster.node(node).await?.send(&request).await?;
+    let response = cluster.connect_to_node(node).await?.send(&request).await?;
     let result_of = |(_, (topic_partition, _)): &(usize, &(TopicPartition, OffsetSpec))| {
         let entry = response
             .topics
@@ -257,7 +255,7 @@ async fn list_offsets_on_node(
             Some(partition_response) => parse_listed_offset(partition_response, topic_partition),
             None => {
                 let api = ListOffsetsRequest::KEY.name();
-                Err(ClientError::Missing { api, subject: topic_partition.to_string() })
+                Err(ClientError::MissingInResponse { api, subject: topic_partition.to_string() })
             }
         }
     };
@@ -273,7 +271,7 @@ fn parse_listed_offset(
         ClientError::broker(ListOffsetsRequest::KEY.name(), topic_partition.to_string(), code, None)
     })?;
     Ok(ListedOffset {
-        place: topic_partition.clone(),
+        topic_partition: topic_partition.clone(),
         offset: Some(Offset(response.offset)).filter(|offset| offset.0 >= 0),
         timestamp: Some(Timestamp(response.timestamp)).filter(|time| time.is_some()),
         leader_epoch: Some(LeaderEpoch(response.leader_epoch)).filter(|epoch| epoch.0 >= 0),

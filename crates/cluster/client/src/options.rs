@@ -28,8 +28,7 @@ pub struct ClientOptions {
     /// How to log in. TLS comes with the network of the `Env`.
     pub login: Option<Login>,
     /// An address that is reached without the network.
-    #[deprecated = "RN:pub:9327096:shortcut:in_process_broker"]
-    pub shortcut: Option<(String, Pipes)>,
+    pub in_process_broker: Option<(String, Pipes)>,
     /// Time limit for connecting, including version negotiation.
     pub connect_timeout: Duration,
     /// Time limit for a request that does not wait on the server by design.
@@ -53,7 +52,7 @@ impl Default for ClientOptions {
         ClientOptions {
             client_id: "walser".to_owned(),
             login: None,
-            shortcut: None,
+            in_process_broker: None,
             connect_timeout: Duration::from_secs(10),
             request_timeout: Duration::from_secs(30),
             frame_len_max: 128 * 1024 * 1024,
@@ -83,11 +82,9 @@ pub struct Login {
     /// The password, or the bearer token.
     pub password: Secret,
     /// Whether `user` and `password` are those of a delegation token.
-    #[deprecated = "RN:pub:9176295:is_token:is_delegation_token"]
-    pub is_token: bool,
+    pub is_delegation_token: bool,
     /// Gives the bearer token in place of `password`.
-    #[deprecated = "RN:pub:3166583:tokens:token_source"]
-    pub tokens: Option<Arc<dyn TokenSource>>,
+    pub token_source: Option<Arc<dyn TokenSource>>,
     /// The names and values that go with a bearer token (KIP-342).
     pub extensions: Vec<(String, String)>,
 }

@@ -54,7 +54,7 @@ impl Producer {
     pub fn new(cluster: &Cluster, options: ProducerOptions) -> Self {
         let buffer_bytes = usize::try_from(options.buffer_bytes).unwrap_or(Semaphore::MAX_PERMITS);
         Producer {
-            sender: Arc::new(Sender::new(cluster.with_own_connections(), options)),
+            sender: Arc::new(Sender::new(cluster.with_separate_connections(), options)),
             buffer_memory: Arc::new(Semaphore::new(buffer_bytes.min(Semaphore::MAX_PERMITS))),
             partitioner: Partitioner::default(),
             workers: Mutex::default(),

@@ -29,8 +29,7 @@ impl FrontEnd {
 
     /// The name of the setting that lets this protocol accept weaker authentication than the Kafka listeners, if there is one.
     #[must_use]
-    #[deprecated = "RN:pub:1227670:exemption:exemption_setting"]
-    pub fn exemption(self) -> Option<&'static str> {
+    pub fn exemption_setting(self) -> Option<&'static str> {
         Some(match self {
             FrontEnd::Http => "http.allow.weaker.login",
             FrontEnd::RocketMq => "rocketmq.allow.weaker.login",
@@ -44,32 +43,27 @@ impl FrontEnd {
 
 /// The weakest authentication that the Kafka listeners accept. The other front ends must not accept less.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:879461:Demands:AuthRequirements"]
-pub struct Demands {
+pub struct AuthRequirements {
     /// The name of a listener that requires a client certificate. `None` if any listener lets clients authenticate without one.
-    #[deprecated = "RN:pub:2634780:certificate:mtls_listener"]
-    pub certificate: Option<String>,
+    pub mtls_listener: Option<String>,
     /// The name of a listener on which a client certificate alone authenticates a client.
-    #[deprecated = "RN:pub:2963675:certificate_login:certificate_login_listener"]
-    pub certificate_login: Option<String>,
+    pub certificate_login_listener: Option<String>,
     /// Whether clients need a token instead of a password: no listener accepts a password, or only together with a certificate that
     /// other listeners do not require.
-    #[deprecated = "RN:pub:7281263:token:requires_token"]
-    pub token: bool,
+    pub requires_token: bool,
     /// The name of the listener whose OAuth tokens are accepted. It requires a certificate only if `certificate` is set.
-    #[deprecated = "RN:pub:8081263:issuer:oauth_listener"]
-    pub issuer: Option<String>,
+    pub oauth_listener: Option<String>,
     /// The front ends that may accept weaker authentication.
     pub exempt: Vec<FrontEnd>,
 }
 
-impl Demands {
+impl AuthRequirements {
     /// Derives the authentication that other protocols (front ends) must require, so that none is weaker than Kafka's. It looks at those Kafka listeners with authentication that the most clients can reach.
     pub(crate) fn read(
         reader: SettingsReader<'_>,
         listeners: &[ListenerSecurity],
         addresses: &[Listener],
-    ) -> Demands {
+    ) -> AuthRequirements {
         let inter_broker_name = reader.text("inter.broker.listener.name").unwrap_or_default();
         // Ranks a listener by how many clients reach it. One on loopback or between brokers counts only if there is no other.
         let exposure = |listener: &ListenerSecurity| {
@@ -78,7 +72,7 @@ impl Demands {
                 .any(|address| address.name == listener.name && address.is_loopback());
             (!is_local, !listener.name.eq_ignore_ascii_case(&inter_broker_name))
         };
-        let authenticating = || listeners.iter().filter(|listener| listener.has_login());
+        let authenticating = || listeners.iter().filter(|listener| listener.has_authentication());
         let max_exposure = authenticating().map(exposure).max();
         let most_exposed =
             || authenticating().filter(|listener| Some(exposure(listener)) == max_exposure);
@@ -98,16 +92,18 @@ impl Demands {
             .any(|mechanism| *mechanism != Mechanism::OauthBearer);
         let oauth_listener =
             usable().find(|listener| listener.mechanisms.contains(&Mechanism::OauthBearer));
-        Demands {
-            certificate: mtls_listener.map(|listener| listener.name.clone()),
-            certificate_login: most_exposed()
+        AuthRequirements {
+            mtls_listener: mtls_listener.map(|listener| listener.name.clone()),
+            certificate_login_listener: most_exposed()
                 .find(|listener| !listener.protocol.has_sasl())
                 .map(|listener| listener.name.clone()),
-            token: with_sasl().next().is_some() && !takes_passwords,
-            issuer: oauth_listener.map(|listener| listener.name.clone()),
+            requires_token: with_sasl().next().is_some() && !takes_passwords,
+            oauth_listener: oauth_listener.map(|listener| listener.name.clone()),
             exempt: FrontEnd::ALL
                 .into_iter()
-                .filter(|front_end| front_end.exemption().is_some_and(|key| reader.boolean(key)))
+                .filter(|front_end| {
+                    front_end.exemption_setting().is_some_and(|key| reader.boolean(key))
+                })
                 .collect(),
         }
     }

@@ -1,7 +1,7 @@
 //! The settings of the balancer, of slow nodes, of throttles between nodes, and of reads from followers.
 
 use super::key::ConfigKey;
-use super::key::Valid::{Any, OneOf, Range};
+use super::key::ValidValues::{Any, OneOf, Range};
 use super::key::ValueType::{Boolean, Int, Long, String as Text};
 
 const NO_BALANCER: &str = "Kafka moves replicas only when an operator reassigns them";

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::{At, ConfigError};
-use super::group::{self, GroupSettings, Migration};
-use super::key::{Scope, Update};
+use super::error::{ConfigError, ErrorLocation};
+use super::group::{self, GroupSettings, MigrationPolicy};
+use super::key::{Scope, UpdateMode};
 use super::list;
 use super::listener::Listener;
 use super::listeners;
@@ -55,8 +55,7 @@ pub struct BrokerConfig {
     /// stands for the port the listener got.
     pub advertised_listeners: Vec<Listener>,
     /// The listeners that have no host and are therefore bound to loopback, as the settings give them.
-    #[deprecated = "RN:pub:9121299:listeners_kept_local:loopback_only_listeners"]
-    pub listeners_kept_local: Vec<Listener>,
+    pub loopback_only_listeners: Vec<Listener>,
     /// TLS, logins and permissions.
     pub security: SecurityConfig,
     /// `log.dirs` or `log.dir`; never empty.
@@ -146,7 +145,7 @@ pub struct BrokerConfig {
     /// `group.consumer.assignors`: `uniform`, `range` or both. The first is the default.
     pub group_consumer_assignors: Vec<String>,
     /// `group.consumer.migration.policy`.
-    pub group_consumer_migration: Migration,
+    pub group_consumer_migration: MigrationPolicy,
     /// `group.share.max.share.sessions`.
     pub share_sessions_max: usize,
     /// `share.coordinator.write.timeout.ms`.
@@ -168,7 +167,7 @@ pub struct BrokerConfig {
     /// `balance....`, throttles, and reads from followers.
     pub balance: crate::balance::BalanceConfig,
     /// The bucket, and the uploads to it.
-    pub remote: crate::remote::RemoteConfig,
+    pub remote: crate::remote::RemoteStorageConfig,
     /// `mirror.sources.dir`.
     pub mirror_sources_dir: Option<String>,
     /// The settings of a group that sets none itself.
@@ -259,7 +258,7 @@ impl BrokerConfig {
             nats: NatsConfig::read(reader),
             notify: NotifyConfig::read(reader),
             balance: crate::balance::BalanceConfig::read(reader),
-            remote: crate::remote::RemoteConfig::read(reader),
+            remote: crate::remote::RemoteStorageConfig::read(reader),
             mirror_sources_dir: reader
                 .text("mirror.sources.dir")
                 .filter(|directory| !directory.is_empty()),
@@ -273,7 +272,7 @@ impl BrokerConfig {
             broker_rack: reader.text("broker.rack").filter(|rack| !rack.is_empty()),
             advertised_listeners: advertised,
             listeners,
-            listeners_kept_local: loopback_only,
+            loopback_only_listeners: loopback_only,
             security,
             metadata_log_dir: reader
                 .text("metadata.log.dir")
@@ -328,7 +327,7 @@ impl BrokerConfig {
             group_initial_rebalance_delay_ms: reader.int("group.initial.rebalance.delay.ms"),
             group_max_size: reader.size("group.max.size"),
             group_consumer_assignors: group::read_assignors(reader, &mut errors),
-            group_consumer_migration: Migration::read(reader),
+            group_consumer_migration: MigrationPolicy::read(reader),
             share_sessions_max: reader.size("group.share.max.share.sessions"),
             share_write_timeout: Duration::from_millis(
                 reader.ms("share.coordinator.write.timeout.ms"),
@@ -371,7 +370,7 @@ impl BrokerConfig {
             for (name, value) in overrides {
                 // An unknown key goes on to `set`, which judges it.
                 let is_dynamic = tables::lookup(Scope::Broker, name)
-                    .is_none_or(|key| key.update == Update::Live);
+                    .is_none_or(|key| key.update == UpdateMode::Live);
                 if is_dynamic {
                     errors.extend(settings.set(name, value, source.clone()).err());
                 }
@@ -407,7 +406,7 @@ impl BrokerConfig {
         let mut errors = Vec::new();
         let mut add_conflict = |key: &str, problem: String, fix: String| {
             let source = settings.explicit(key).first().map(|setting| setting.source.clone());
-            let location = At::from_source(source.unwrap_or(Source::Default));
+            let location = ErrorLocation::from_source(source.unwrap_or(Source::Default));
             errors.push(ConfigError::Conflict { problem, fix, at: location });
         };
 

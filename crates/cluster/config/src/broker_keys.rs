@@ -7,7 +7,9 @@ use std::sync::LazyLock;
 
 use super::group_keys::KEYS_FOR_GROUPS;
 use super::key::ConfigKey;
-use super::key::Valid::{Any, Directory, Id, Listeners, OneOf, Protocols, Range, RangeOrDefault};
+use super::key::ValidValues::{
+    Any, Directory, Id, Listeners, OneOf, Protocols, Range, RangeOrDefault,
+};
 use super::key::ValueType::{Boolean, Int, List, Long, String as Text};
 use super::log_keys::LOG_KEYS;
 use super::protocols;

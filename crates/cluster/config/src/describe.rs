@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::broker::BrokerConfig;
-use super::error::At;
+use super::error::ErrorLocation;
 use super::group;
-use super::key::{ConfigKey, Scope, Update, ValueType};
+use super::key::{ConfigKey, Scope, UpdateMode, ValueType};
 use super::source::Source;
 use super::tables;
 use super::value;
@@ -39,8 +39,7 @@ pub struct DescribedConfig {
 
 impl DescribedConfig {
     /// A read-only pseudo-setting with this broker's release. Kafka's protocol has no field for the release.
-    #[deprecated = "RN:pub:6597517:release:walser_version"]
-    pub fn release() -> DescribedConfig {
+    pub fn walser_version() -> DescribedConfig {
         DescribedConfig {
             name: "walser.version",
             value: Some(env!("CARGO_PKG_VERSION").to_owned()),
@@ -62,7 +61,7 @@ impl DescribedConfig {
             value: Some(expires_ms.to_string()),
             value_type: ValueType::Long,
             documentation: "When the first of this broker's certificates expires.",
-            ..DescribedConfig::release()
+            ..DescribedConfig::walser_version()
         }
     }
 }
@@ -81,7 +80,7 @@ pub struct DescribedSynonym {
 /// Whether Kafka's clients are told that they cannot change a setting.
 fn is_shown_read_only(key: &ConfigKey) -> bool {
     match key.scope {
-        Scope::Broker => key.update == Update::Restart,
+        Scope::Broker => key.update == UpdateMode::Restart,
         // MirrorMaker copies what is not read-only to clusters that know Kafka's settings alone,
         // and loses all settings of a topic when one is unknown there. It can be changed anyway.
         Scope::Topic => !key.in_kafka,
@@ -106,7 +105,7 @@ impl BrokerConfig {
     /// Describes every setting of a topic with `overrides`, for DescribeConfigs. Ignores unknown keys and invalid values in the map; they cannot have been set.
     #[must_use]
     pub fn describe_topic(&self, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
-        let location = At::from_source(Source::DynamicTopic);
+        let location = ErrorLocation::from_source(Source::DynamicTopic);
         let override_of = |key: &'static ConfigKey| {
             value::validate(key, overrides.get(key.name)?, &location).ok()
         };
@@ -152,8 +151,7 @@ impl BrokerConfig {
     /// Describes the settings that were changed at run time for all brokers. Kafka reports them for the
     /// broker with an empty name.
     #[must_use]
-    #[deprecated = "RN:pub:901620:describe_every_broker:describe_cluster_defaults"]
-    pub fn describe_every_broker(overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
+    pub fn describe_cluster_defaults(overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
         overrides
             .iter()
             .filter_map(|(name, value)| {

@@ -8,24 +8,25 @@ use super::source::Source;
 /// The file, variable or flag that gave an invalid setting, as the prefix of an error message. Empty for values that came over the
 /// network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:3087590:At:ErrorLocation"]
-pub struct At(Option<Source>);
+pub struct ErrorLocation(Option<Source>);
 
-impl At {
+impl ErrorLocation {
     /// The location to name in an error about a value from `source`. Defaults and dynamic configs have none.
-    pub(crate) fn from_source(source: Source) -> At {
+    pub(crate) fn from_source(source: Source) -> ErrorLocation {
         match source {
-            Source::File(..) | Source::Environment(_) | Source::Flag(_) => At(Some(source)),
+            Source::File(..) | Source::Environment(_) | Source::Flag(_) => {
+                ErrorLocation(Some(source))
+            }
             Source::Default
             | Source::DynamicDefaultBroker
             | Source::DynamicBroker
             | Source::DynamicTopic
-            | Source::DynamicGroup => At(None),
+            | Source::DynamicGroup => ErrorLocation(None),
         }
     }
 }
 
-impl fmt::Display for At {
+impl fmt::Display for ErrorLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Some(source) => write!(f, "{source}: "),
@@ -49,18 +50,17 @@ pub enum ConfigError {
         /// Another scope that has a key of this name.
         other_scope: Option<Scope>,
         /// Where it was given.
-        at: At,
+        at: ErrorLocation,
     },
     /// Kafka has the key, and it would change nothing here.
     #[error("{at}'{name}' is a {} setting of Kafka that has no effect in Walser", .scope.name())]
-    #[deprecated = "RN:pub:8713308:NotServed:Unsupported"]
-    NotServed {
+    Unsupported {
         /// Where keys were looked for.
         scope: Scope,
         /// The name that was given.
         name: String,
         /// Where it was given.
-        at: At,
+        at: ErrorLocation,
     },
     /// The value is not one the key takes.
     #[error("{at}{key} cannot be '{value}': it takes {expected}")]
@@ -72,7 +72,7 @@ pub enum ConfigError {
         /// What the key takes, in words.
         expected: String,
         /// Where it was given.
-        at: At,
+        at: ErrorLocation,
     },
     /// Two values contradict each other, or Walser cannot do what a value asks for.
     #[error("{at}{problem}; {fix}")]
@@ -82,7 +82,7 @@ pub enum ConfigError {
         /// What to do.
         fix: String,
         /// Where the value was given.
-        at: At,
+        at: ErrorLocation,
     },
     /// A line or file that cannot be parsed.
     #[error("{at}{problem}")]
@@ -90,7 +90,7 @@ pub enum ConfigError {
         /// What is wrong with it.
         problem: String,
         /// Where.
-        at: At,
+        at: ErrorLocation,
     },
     /// A running broker cannot change the key.
     #[error(

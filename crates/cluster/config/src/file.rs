@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use encoding_rs::{Encoding, UTF_8};
 
-use super::error::{At, ConfigError};
+use super::error::{ConfigError, ErrorLocation};
 use super::source::Source;
 
 /// How a configuration file is written.
@@ -27,8 +27,7 @@ pub enum Format {
 impl Format {
     /// The format a file name stands for: `.toml` is TOML, all else is properties.
     #[must_use]
-    #[deprecated = "RN:pub:801108:of:from_path"]
-    pub fn of(path: &std::path::Path) -> Format {
+    pub fn from_path(path: &std::path::Path) -> Format {
         match path.extension() {
             Some(extension) if extension.eq_ignore_ascii_case("toml") => Format::Toml,
             _ => Format::Properties,
@@ -108,7 +107,10 @@ fn decode_text(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static 
 }
 
 fn syntax_error(path: &Arc<str>, line: usize, problem: String) -> ConfigError {
-    ConfigError::Syntax { problem, at: At::from_source(Source::File(path.clone(), line)) }
+    ConfigError::Syntax {
+        problem,
+        at: ErrorLocation::from_source(Source::File(path.clone(), line)),
+    }
 }
 
 /// What Java takes for blanks.

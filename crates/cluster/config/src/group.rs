@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::{At, ConfigError};
+use super::error::{ConfigError, ErrorLocation};
 use super::key::{ConfigKey, Scope};
 use super::list;
 use super::settings::Settings;
@@ -93,19 +93,18 @@ pub struct TaskSettings {
 
 /// In which directions a group with members may change its protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5880642:Migration:MigrationPolicy"]
-pub struct Migration {
+pub struct MigrationPolicy {
     /// From the classic protocol to the consumer protocol.
     pub upgrade: bool,
     /// Back to the classic protocol.
     pub downgrade: bool,
 }
 
-impl Migration {
-    pub(crate) fn read(reader: SettingsReader<'_>) -> Migration {
+impl MigrationPolicy {
+    pub(crate) fn read(reader: SettingsReader<'_>) -> MigrationPolicy {
         let policy: String = reader.parsed("group.consumer.migration.policy");
         let allows = |direction| policy == direction || policy == "bidirectional";
-        Migration { upgrade: allows("upgrade"), downgrade: allows("downgrade") }
+        MigrationPolicy { upgrade: allows("upgrade"), downgrade: allows("downgrade") }
     }
 }
 
@@ -130,7 +129,7 @@ pub(crate) fn read_assignors(
         && let Some(setting) = reader.settings.explicit(key).first()
     {
         let expected = "uniform, range or both".to_owned();
-        let location = At::from_source(setting.source.clone());
+        let location = ErrorLocation::from_source(setting.source.clone());
         errors.push(ConfigError::Value { key, value, expected, at: location });
     }
     names
@@ -189,8 +188,7 @@ impl GroupSettings {
     }
 
     /// Checks a change of a group's dynamic configs: each new value against the broker's bounds, and the heartbeat intervals against the session timeouts.
-    #[deprecated = "RN:pub:509749:check:validate_change"]
-    pub fn check(
+    pub fn validate_change(
         settings: &Settings,
         before: &Overrides,
         after: &Overrides,
@@ -200,7 +198,7 @@ impl GroupSettings {
                 return Err(ConfigError::Conflict {
                     problem: format!("{name}={value} is beyond the broker's {bound}={limit}"),
                     fix: "change that setting first".to_owned(),
-                    at: At::from_source(Source::DynamicGroup),
+                    at: ErrorLocation::from_source(Source::DynamicGroup),
                 });
             }
         }
@@ -221,7 +219,7 @@ impl GroupSettings {
                          {prefix}{kind}.session.timeout.ms={timeout}"
                     ),
                     fix: "lower the first or raise the second".to_owned(),
-                    at: At::from_source(Source::Default),
+                    at: ErrorLocation::from_source(Source::Default),
                 });
             }
         }
@@ -260,9 +258,12 @@ pub(crate) fn override_value(
     key: &'static ConfigKey,
     overrides: &Overrides,
 ) -> Option<String> {
-    let value =
-        value::validate(key, overrides.get(key.name)?, &At::from_source(Source::DynamicGroup))
-            .ok()?;
+    let value = value::validate(
+        key,
+        overrides.get(key.name)?,
+        &ErrorLocation::from_source(Source::DynamicGroup),
+    )
+    .ok()?;
     Some(violated_bound(settings, key.name, &value).map_or(value, |(_, limit)| limit.to_string()))
 }
 

@@ -3,13 +3,13 @@
 //! The default of the group setting `KIND.NAME` is the broker setting `group.KIND.NAME`. The broker settings
 //! `group.KIND.min.NAME` and `group.KIND.max.NAME`, where they exist, bound what a group may set.
 
-use super::key::Valid::{Any, AnyCaseOf, OffsetReset, OneOf, Range, TopicOrEmpty};
+use super::key::ValidValues::{Any, AnyCaseOf, OffsetReset, OneOf, Range, TopicOrEmpty};
 use super::key::ValueType::{Boolean, Int, List, Long, String as Text};
-use super::key::{ConfigKey, Valid};
+use super::key::{ConfigKey, ValidValues};
 use super::topic_keys::synonym;
 
-const NOT_NEGATIVE: Valid = Range(0, i32::MAX as i64);
-const POSITIVE: Valid = Range(1, i32::MAX as i64);
+const NOT_NEGATIVE: ValidValues = Range(0, i32::MAX as i64);
+const POSITIVE: ValidValues = Range(1, i32::MAX as i64);
 
 /// Every group setting, sorted by name.
 pub static GROUP_KEYS: &[ConfigKey] = &[
@@ -46,12 +46,20 @@ macro_rules! default_of {
     }};
 }
 
-const fn lower_bound_key(name: &'static str, default: &'static str, valid: Valid) -> ConfigKey {
+const fn lower_bound_key(
+    name: &'static str,
+    default: &'static str,
+    valid: ValidValues,
+) -> ConfigKey {
     let doc = "The lowest value that a group may set for itself.";
     ConfigKey::broker(name, Int, Some(default), valid, doc).low().live()
 }
 
-const fn upper_bound_key(name: &'static str, default: &'static str, valid: Valid) -> ConfigKey {
+const fn upper_bound_key(
+    name: &'static str,
+    default: &'static str,
+    valid: ValidValues,
+) -> ConfigKey {
     ConfigKey {
         doc: "The highest value that a group may set for itself.",
         ..lower_bound_key(name, default, valid)

@@ -32,8 +32,7 @@ impl GroupSettingsTable {
 
     /// The settings of a group, which need not exist.
     #[must_use]
-    #[deprecated = "RN:pub:5653209:of:for_group"]
-    pub fn of(&self, group: &str) -> Arc<GroupSettings> {
+    pub fn for_group(&self, group: &str) -> Arc<GroupSettings> {
         self.overridden.read().get(group).cloned().unwrap_or_else(|| self.defaults.load_full())
     }
 

@@ -24,8 +24,7 @@ pub enum ValueType {
 impl ValueType {
     /// Its number in `DescribeConfigs`.
     #[must_use]
-    #[deprecated = "RN:pub:4283218:kafka_number:wire_code"]
-    pub fn kafka_number(self) -> i8 {
+    pub fn wire_code(self) -> i8 {
         match self {
             ValueType::Boolean => 1,
             ValueType::String => 2,
@@ -54,8 +53,7 @@ impl ValueType {
 
 /// Which values of its type a setting accepts.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[deprecated = "RN:pub:6819677:Valid:ValidValues"]
-pub enum Valid {
+pub enum ValidValues {
     /// All of them.
     Any,
     /// Whole numbers from the first to the second, both included.
@@ -63,8 +61,7 @@ pub enum Valid {
     /// Whole numbers from the first to the second, or -1 for the codec's own default.
     RangeOrDefault(i64, i64),
     /// Numbers from 0 to 1, both included.
-    #[deprecated = "RN:pub:7334882:Share:Fraction"]
-    Share,
+    Fraction,
     /// Numbers above 0.
     Positive,
     /// One of these words.
@@ -117,8 +114,7 @@ impl Scope {
 
 /// When a changed value takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:8812087:Update:UpdateMode"]
-pub enum Update {
+pub enum UpdateMode {
     /// At once.
     Live,
     /// When the broker starts again.
@@ -160,8 +156,7 @@ pub struct Synonym {
 impl Synonym {
     /// Converts a value of the broker setting to the unit of the topic setting. Negative numbers mean "no limit", and stay as they are.
     #[must_use]
-    #[deprecated = "RN:pub:3562609:scaled:convert_unit"]
-    pub fn scaled(&self, value: &str) -> String {
+    pub fn convert_unit(&self, value: &str) -> String {
         match value.parse::<i64>() {
             Ok(number) if self.factor != 1 && number >= 0 => {
                 number.saturating_mul(self.factor).to_string()
@@ -181,11 +176,11 @@ pub struct ConfigKey {
     /// The default; if `None`, [`doc`](Self::doc) says what happens.
     pub default: Option<&'static str>,
     /// Which values it accepts.
-    pub valid: Valid,
+    pub valid: ValidValues,
     /// What it belongs to.
     pub scope: Scope,
     /// When a changed value takes effect.
-    pub update: Update,
+    pub update: UpdateMode,
     /// How important it is.
     pub importance: Importance,
     /// For a topic or group setting, the broker settings that give its default, strongest first.
@@ -207,7 +202,7 @@ impl ConfigKey {
         name: &'static str,
         value_type: ValueType,
         default: Option<&'static str>,
-        valid: Valid,
+        valid: ValidValues,
         doc: &'static str,
     ) -> ConfigKey {
         ConfigKey {
@@ -216,7 +211,7 @@ impl ConfigKey {
             default,
             valid,
             scope: Scope::Broker,
-            update: Update::Restart,
+            update: UpdateMode::Restart,
             importance: Importance::Medium,
             synonyms: &[],
             differs: None,
@@ -230,7 +225,7 @@ impl ConfigKey {
     pub(crate) const fn topic(
         name: &'static str,
         value_type: ValueType,
-        valid: Valid,
+        valid: ValidValues,
         synonyms: &'static [Synonym],
         doc: &'static str,
     ) -> ConfigKey {
@@ -240,7 +235,7 @@ impl ConfigKey {
             default: None,
             valid,
             scope: Scope::Topic,
-            update: Update::Live,
+            update: UpdateMode::Live,
             importance: Importance::Medium,
             synonyms,
             differs: None,
@@ -254,7 +249,7 @@ impl ConfigKey {
     pub(crate) const fn group(
         name: &'static str,
         value_type: ValueType,
-        valid: Valid,
+        valid: ValidValues,
         synonyms: &'static [Synonym],
         doc: &'static str,
     ) -> ConfigKey {
@@ -272,7 +267,7 @@ impl ConfigKey {
 
     /// Makes a change of the key take effect at once.
     pub(crate) const fn live(mut self) -> ConfigKey {
-        self.update = Update::Live;
+        self.update = UpdateMode::Live;
         self
     }
 
@@ -293,7 +288,7 @@ impl ConfigKey {
         name: &'static str,
         value_type: ValueType,
         default: &'static str,
-        valid: Valid,
+        valid: ValidValues,
         doc: &'static str,
     ) -> ConfigKey {
         let mut key = ConfigKey::topic(name, value_type, valid, &[], doc).low();
@@ -323,47 +318,47 @@ impl ConfigKey {
 
     /// The environment variable that sets it, for broker keys.
     #[must_use]
-    #[deprecated = "RN:pub:3057467:variable:environment_variable"]
-    pub fn variable(&self) -> Option<String> {
+    pub fn environment_variable(&self) -> Option<String> {
         (self.scope == Scope::Broker)
             .then(|| format!("WALSER_{}", self.name.replace('.', "_").to_uppercase()))
     }
 
     /// Describes the values that this setting accepts, for error messages and the reference page.
     #[must_use]
-    #[deprecated = "RN:pub:867053:valid_words:describe_valid_values"]
-    pub fn valid_words(&self) -> String {
+    pub fn describe_valid_values(&self) -> String {
         match self.valid {
-            Valid::Any => match self.value_type {
+            ValidValues::Any => match self.value_type {
                 ValueType::Boolean => "true or false".to_owned(),
                 ValueType::Int | ValueType::Long => "a whole number".to_owned(),
                 ValueType::Double => "a number".to_owned(),
                 ValueType::List => "values with commas between them".to_owned(),
                 ValueType::String | ValueType::Password => "any text".to_owned(),
             },
-            Valid::Range(min, max) if self.is_unbounded(max) => {
+            ValidValues::Range(min, max) if self.is_unbounded(max) => {
                 format!("a whole number, {min} or more")
             }
-            Valid::Range(min, max) => format!("a whole number from {min} to {max}"),
-            Valid::RangeOrDefault(min, max) => {
+            ValidValues::Range(min, max) => format!("a whole number from {min} to {max}"),
+            ValidValues::RangeOrDefault(min, max) => {
                 format!("a whole number from {min} to {max}, or -1 for the codec's own default")
             }
-            Valid::Share => "a number from 0 to 1".to_owned(),
-            Valid::Positive => "a number above 0".to_owned(),
-            Valid::OneOf([word]) => format!("only {word}"),
-            Valid::TopicOrEmpty => "a topic name that does not begin with '__'".to_owned(),
-            Valid::OffsetReset => {
+            ValidValues::Fraction => "a number from 0 to 1".to_owned(),
+            ValidValues::Positive => "a number above 0".to_owned(),
+            ValidValues::OneOf([word]) => format!("only {word}"),
+            ValidValues::TopicOrEmpty => "a topic name that does not begin with '__'".to_owned(),
+            ValidValues::OffsetReset => {
                 "latest, earliest, or a time back such as by_duration:P1DT12H".to_owned()
             }
-            Valid::OneOf(words) | Valid::AnyCaseOf(words) => format!("one of {}", words.join(", ")),
-            Valid::EachOf(words) => {
+            ValidValues::OneOf(words) | ValidValues::AnyCaseOf(words) => {
+                format!("one of {}", words.join(", "))
+            }
+            ValidValues::EachOf(words) => {
                 format!("any of {}, with commas between them", words.join(", "))
             }
-            Valid::Listeners => "PLAINTEXT://HOST:PORT".to_owned(),
-            Valid::Protocols => "NAME:PROTOCOL, with commas between them".to_owned(),
-            Valid::Id => "1 to 64 letters, digits, '-' and '_'".to_owned(),
-            Valid::Directory => "the path of one directory".to_owned(),
-            Valid::Directories => "the paths of one or more directories".to_owned(),
+            ValidValues::Listeners => "PLAINTEXT://HOST:PORT".to_owned(),
+            ValidValues::Protocols => "NAME:PROTOCOL, with commas between them".to_owned(),
+            ValidValues::Id => "1 to 64 letters, digits, '-' and '_'".to_owned(),
+            ValidValues::Directory => "the path of one directory".to_owned(),
+            ValidValues::Directories => "the paths of one or more directories".to_owned(),
         }
     }
 

@@ -56,7 +56,7 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use auth_requirements::{Demands, FrontEnd};
+pub use auth_requirements::{AuthRequirements, FrontEnd};
 pub use balance::{BalanceConfig, ThrottledReplicas};
 pub use broker::{BrokerConfig, StateTopic};
 pub use broker_keys::BROKER_KEYS;
@@ -64,10 +64,10 @@ pub use describe::{DescribedConfig, DescribedSynonym, keys_not_written_back};
 pub use environment::RESERVED_VARIABLES;
 pub use error::ConfigError;
 pub use file::{Format, read_plain_properties, read_properties};
-pub use group::{GroupSettings, MemberSettings, Migration, QueueSettings, TaskSettings};
+pub use group::{GroupSettings, MemberSettings, MigrationPolicy, QueueSettings, TaskSettings};
 pub use group_keys::GROUP_KEYS;
 pub use group_table::GroupSettingsTable;
-pub use key::{ConfigKey, Importance, Scope, Synonym, Update, Valid, ValueType};
+pub use key::{ConfigKey, Importance, Scope, Synonym, UpdateMode, ValidValues, ValueType};
 pub use list::{list_append, list_subtract};
 pub use listener::Listener;
 pub use listener_security::{ClientAuth, ListenerSecurity, OauthSettings};
@@ -76,35 +76,34 @@ pub use offset_reset::OffsetReset;
 pub use protocols::Protocol;
 pub use protocols::amqp::AmqpConfig;
 pub use protocols::http::HttpConfig;
-pub use protocols::mqtt::{MqttConfig, Rule};
+pub use protocols::mqtt::{MqttConfig, MqttMappingRule};
 pub use protocols::nats::NatsConfig;
 pub use protocols::notify::NotifyConfig;
 pub use protocols::rocketmq::{ConsumeOrder, RocketMqConfig};
-pub use remote::{BucketConfig, BucketLogin, RemoteConfig};
+pub use remote::{BucketConfig, BucketCredentials, RemoteStorageConfig};
 pub use security::SecurityConfig;
 pub use settings::{Setting, Settings};
 pub use slow_nodes::SlowNodeConfig;
 pub use source::Source;
-pub use tables::{lookup, nearest};
-pub use tls::{Store, TlsSettings, jaas_options};
-pub use topic::{TopicConfig, acknowledgement, default_min_in_sync};
+pub use tables::{lookup, nearest_name};
+pub use tls::{KeyStoreSource, TlsSettings, jaas_options};
+pub use topic::{TopicConfig, default_min_in_sync, describe_acknowledgement};
 pub use topic_keys::{AMQP_ONLY, TOPIC_KEYS};
 
-use error::At;
+use error::ErrorLocation;
 
 /// Finds the definitions of the setting `name`, one for each scope (broker, topic, group) that has it. If none has, returns the more helpful of the broker's and the topic's errors.
-#[deprecated = "RN:pub:2204684:rows:find_in_all_scopes"]
-pub fn rows(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
+pub fn find_in_all_scopes(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
     let keys: Vec<_> = Scope::ALL.into_iter().filter_map(|scope| lookup(scope, name)).collect();
     if !keys.is_empty() {
         return Ok(keys);
     }
 
-    let location = At::from_source(Source::Default);
+    let location = ErrorLocation::from_source(Source::Default);
     let broker_result = tables::find(Scope::Broker, name, &location);
     match (broker_result, tables::find(Scope::Topic, name, &location)) {
         // Prefer the scope in which Kafka has the name, or one that has a similar name.
-        (Err(ConfigError::Unknown { .. }), Err(error @ ConfigError::NotServed { .. }))
+        (Err(ConfigError::Unknown { .. }), Err(error @ ConfigError::Unsupported { .. }))
         | (Err(ConfigError::Unknown { nearest: None, .. }), Err(error))
         | (Err(error), _) => Err(error),
         (Ok(key), _) => Ok(vec![key]),
@@ -113,22 +112,21 @@ pub fn rows(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
 
 /// Checks a value for a topic setting and returns it in its normal form.
 pub fn validate_topic_override(name: &str, value: &str) -> Result<String, ConfigError> {
-    let location = At::from_source(Source::DynamicTopic);
+    let location = ErrorLocation::from_source(Source::DynamicTopic);
     let key = tables::find(Scope::Topic, name, &location)?;
     value::validate(key, value, &location)
 }
 
 /// Checks a value for a group setting and returns it in its normal form.
 pub fn validate_group_override(name: &str, value: &str) -> Result<String, ConfigError> {
-    let location = At::from_source(Source::DynamicGroup);
+    let location = ErrorLocation::from_source(Source::DynamicGroup);
     value::validate(tables::find(Scope::Group, name, &location)?, value, &location)
 }
 
 /// Whether `name` is a topic setting of an older or newer Kafka release than the one that Walser follows. Mirrored topics bring such
 /// settings along. They are accepted and not stored. Returns false if the value sets a limit that would be lost.
 #[must_use]
-#[deprecated = "RN:pub:6787201:is_of_other_release:is_from_other_kafka_release"]
-pub fn is_of_other_release(name: &str, value: Option<&str>) -> bool {
+pub fn is_from_other_kafka_release(name: &str, value: Option<&str>) -> bool {
     if name == "message.timestamp.difference.max.ms" {
         return value.is_none_or(|limit| limit.trim().parse() == Ok(i64::MAX));
     }
@@ -144,14 +142,14 @@ pub fn is_without_effect(name: &str, value: &str) -> bool {
 
 /// Checks a value for a dynamic broker config and returns it in its normal form. Rejects keys that take effect only at the next start, also with a `listener.name.` prefix.
 pub fn validate_broker_override(name: &str, value: &str) -> Result<String, ConfigError> {
-    let location = At::from_source(Source::DynamicBroker);
+    let location = ErrorLocation::from_source(Source::DynamicBroker);
     let listener_setting = kafka_names::ListenerKey::parse(name)
         .and_then(|listener_key| lookup(Scope::Broker, listener_key.key));
-    let key = match listener_setting.filter(|key| key.update == Update::Restart) {
+    let key = match listener_setting.filter(|key| key.update == UpdateMode::Restart) {
         Some(key) => key,
         None => tables::find(Scope::Broker, name, &location)?,
     };
-    if key.update == Update::Restart {
+    if key.update == UpdateMode::Restart {
         return Err(ConfigError::NeedsRestart { key: key.name });
     }
     value::validate(key, value, &location)

@@ -61,8 +61,7 @@ impl Listener {
 
     /// Whether the host is empty or a wildcard address such as `0.0.0.0`. A client cannot connect to such an address.
     #[must_use]
-    #[deprecated = "RN:pub:1145196:is_every_address:is_wildcard"]
-    pub fn is_every_address(&self) -> bool {
+    pub fn is_wildcard(&self) -> bool {
         self.host.is_empty()
             || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use access::Secret;
 use access::scram::Mechanism;
-use metadata::Security;
+use metadata::SecurityProtocol;
 
-use crate::error::{At, ConfigError};
+use crate::error::{ConfigError, ErrorLocation};
 use crate::list;
 use crate::listener::Listener;
 use crate::reader::SettingsReader;
@@ -21,7 +21,7 @@ pub struct ListenerSecurity {
     /// The listener's name.
     pub name: String,
     /// Its protocol.
-    pub protocol: Security,
+    pub protocol: SecurityProtocol,
     /// Its key store and trust store.
     pub tls: TlsSettings,
     /// `ssl.client.auth`.
@@ -35,8 +35,7 @@ pub struct ListenerSecurity {
     /// How tokens are checked, if OAUTHBEARER is on.
     pub oauth: Option<OauthSettings>,
     /// `connections.max.reauth.ms`, if it is a limit.
-    #[deprecated = "RN:pub:2767854:session_ms_max:reauth_ms_max"]
-    pub session_ms_max: Option<i64>,
+    pub reauth_ms_max: Option<i64>,
 }
 
 /// Whether clients show a certificate.
@@ -70,16 +69,14 @@ pub struct OauthSettings {
 impl ListenerSecurity {
     /// Whether clients authenticate, with SASL or with a certificate.
     #[must_use]
-    #[deprecated = "RN:pub:9690190:has_login:has_authentication"]
-    pub fn has_login(&self) -> bool {
+    pub fn has_authentication(&self) -> bool {
         self.protocol.has_sasl() || self.client_auth != ClientAuth::None
     }
 
     /// Whether the cluster's own authority issues this listener's certificate.
     #[must_use]
-    #[deprecated = "RN:pub:2076640:is_managed:uses_cluster_ca"]
-    pub fn is_managed(&self) -> bool {
-        self.protocol.has_tls() && self.tls.keys.is_none()
+    pub fn uses_cluster_ca(&self) -> bool {
+        self.protocol.has_tls() && self.tls.keystore.is_none()
     }
 
     /// Reads the TLS and SASL settings of `listener`, including its `listener.name.NAME.` overrides. Adds what is invalid or unsafe to
@@ -87,7 +84,7 @@ impl ListenerSecurity {
     pub(crate) fn read(
         broker_settings: &Settings,
         listener: &Listener,
-        protocol: Security,
+        protocol: SecurityProtocol,
         errors: &mut Vec<ConfigError>,
     ) -> ListenerSecurity {
         let settings = &broker_settings.for_listener(&listener.name);
@@ -117,7 +114,7 @@ impl ListenerSecurity {
         };
 
         // A listener without a keystore uses the cluster's CA, which it also trusts.
-        if client_auth != ClientAuth::None && tls.keys.is_some() && tls.trust.is_none() {
+        if client_auth != ClientAuth::None && tls.keystore.is_some() && tls.truststore.is_none() {
             let problem = format!("{listener} asks for client certificates and trusts no CA");
             errors.push(conflict_error(
                 settings,
@@ -149,12 +146,13 @@ impl ListenerSecurity {
                 .contains(&Mechanism::OauthBearer)
                 .then(|| OauthSettings::read(reader, errors)),
             mechanisms,
-            session_ms_max: Some(reader.parsed("connections.max.reauth.ms")).filter(|ms| *ms > 0),
+            reauth_ms_max: Some(reader.parsed("connections.max.reauth.ms")).filter(|ms| *ms > 0),
         };
 
         // The default super user is `admin`, a name that an external issuer or CA could give to anybody.
-        let maps_foreign_names =
-            protocol.has_tls() && security.tls.trust.is_some() && security.mapping_rules.is_some();
+        let maps_foreign_names = protocol.has_tls()
+            && security.tls.truststore.is_some()
+            && security.mapping_rules.is_some();
         if (security.oauth.is_some() || maps_foreign_names)
             && broker_settings.explicit("super.users").is_empty()
         {
@@ -206,7 +204,7 @@ impl OauthSettings {
 /// mechanism that is unknown, unsafe or not configured.
 fn read_mechanisms(
     settings: &Settings,
-    protocol: Security,
+    protocol: SecurityProtocol,
     errors: &mut Vec<ConfigError>,
 ) -> Vec<Mechanism> {
     let reader = SettingsReader { settings };
@@ -231,11 +229,11 @@ fn read_mechanisms(
     };
 
     for name in list::items(&enabled) {
-        if let Some((problem, fix)) = problem_with(Mechanism::named(name)) {
+        if let Some((problem, fix)) = problem_with(Mechanism::from_name(name)) {
             errors.push(conflict_error(settings, MECHANISMS, format!("{name} {problem}"), fix));
         }
     }
-    list::items(&enabled).filter_map(Mechanism::named).collect()
+    list::items(&enabled).filter_map(Mechanism::from_name).collect()
 }
 
 /// Builds a conflict error that points to where `key` was set.
@@ -247,5 +245,5 @@ pub(crate) fn conflict_error(
 ) -> ConfigError {
     let source =
         settings.explicit(key).first().map_or(Source::Default, |setting| setting.source.clone());
-    ConfigError::Conflict { problem, fix: fix.to_owned(), at: At::from_source(source) }
+    ConfigError::Conflict { problem, fix: fix.to_owned(), at: ErrorLocation::from_source(source) }
 }

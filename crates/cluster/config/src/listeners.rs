@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use metadata::Security;
+use metadata::SecurityProtocol;
 
-use crate::error::{At, ConfigError};
+use crate::error::{ConfigError, ErrorLocation};
 use crate::list;
 use crate::listener::{Listener, parse_list};
 use crate::listener_security::ListenerSecurity;
@@ -34,7 +34,7 @@ pub(crate) fn set_port(
         return Err(ConfigError::Conflict {
             problem: "a port alone needs exactly one listener for clients".to_owned(),
             fix: "set listeners=NAME://HOST:PORT,...".to_owned(),
-            at: At::from_source(source.clone()),
+            at: ErrorLocation::from_source(source.clone()),
         });
     };
 
@@ -85,7 +85,7 @@ pub(crate) fn inter_broker_listener_name(
                     setting.value
                 ),
                 fix: format!("name one of listeners, such as {default_name}, or leave it out"),
-                at: At::from_source(setting.source.clone()),
+                at: ErrorLocation::from_source(setting.source.clone()),
             });
             default_name
         }
@@ -131,7 +131,7 @@ pub(crate) fn members_to_join(
                 problem: format!("'{item}' is not the address of a broker"),
                 fix: "name members of the cluster as HOST:PORT, with commas between them"
                     .to_owned(),
-                at: At::from_source(setting.source.clone()),
+                at: ErrorLocation::from_source(setting.source.clone()),
             });
             continue;
         };
@@ -176,7 +176,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
     let mut errors = Vec::new();
     let mut add_conflict = |key: &str, problem: String, fix: String| {
         let source = settings.explicit(key).first().map(|setting| setting.source.clone());
-        let location = At::from_source(source.unwrap_or(Source::Default));
+        let location = ErrorLocation::from_source(source.unwrap_or(Source::Default));
         errors.push(ConfigError::Conflict { problem, fix, at: location });
     };
     let read_listeners =
@@ -193,7 +193,8 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
     let mut resolved = Listeners::default();
     let mut security_errors = Vec::new();
     for mut listener in read_listeners("listeners").into_iter().filter(is_for_clients) {
-        let protocol = protocols.get(&listener.name).and_then(|name| Security::named(name));
+        let protocol =
+            protocols.get(&listener.name).and_then(|name| SecurityProtocol::from_name(name));
         if protocol.is_none() {
             add_conflict(
                 "listeners",
@@ -205,9 +206,9 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
             );
         }
 
-        let protocol = protocol.unwrap_or(Security::Plaintext);
+        let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
         let security = ListenerSecurity::read(settings, &listener, protocol, &mut security_errors);
-        let weakness = match (protocol.has_tls(), security.has_login()) {
+        let weakness = match (protocol.has_tls(), security.has_authentication()) {
             (true, true) => None,
             (true, false) => Some("no authentication"),
             (false, true) => Some("no encryption"),
@@ -266,7 +267,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
     for listener in &resolved.listeners {
         let explicit = advertised.iter().find(|other| other.name == listener.name);
         let advertised = explicit.unwrap_or(listener).clone();
-        if advertised.is_every_address() {
+        if advertised.is_wildcard() {
             add_conflict(
                 if explicit.is_some() { "advertised.listeners" } else { "listeners" },
                 format!("clients cannot be told to connect to {advertised}"),

@@ -1,7 +1,9 @@
 //! The broker settings whose names begin with `log.`, sorted by name.
 
 use super::key::ConfigKey;
-use super::key::Valid::{Any, Directories, Directory, EachOf, OneOf, Positive, Range, Share};
+use super::key::ValidValues::{
+    Any, Directories, Directory, EachOf, Fraction, OneOf, Positive, Range,
+};
 use super::key::ValueType::{Boolean, Double, Int, List, Long, String as Text};
 
 const INT_MAX: i64 = i32::MAX as i64;
@@ -44,7 +46,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         "log.cleaner.io.buffer.load.factor",
         Double,
         Some("0.9"),
-        Share,
+        Fraction,
         "How full the cleaner's memory for keys may get. A higher value is slower.",
     )
     .live(),
@@ -68,7 +70,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         "log.cleaner.min.cleanable.ratio",
         Double,
         Some("0.5"),
-        Share,
+        Fraction,
         "Default of the topic setting min.cleanable.dirty.ratio.",
     )
     .live(),

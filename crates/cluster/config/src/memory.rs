@@ -29,7 +29,7 @@ mod tests {
 
     fn config(limit_mib: u64, assignments: &[&str]) -> BrokerConfig {
         let mut settings = Settings::new();
-        settings.fit_defaults_into(limit_mib << 20);
+        settings.set_memory_limit(limit_mib << 20);
         for assignment in assignments {
             settings.set_flag(assignment).unwrap();
         }

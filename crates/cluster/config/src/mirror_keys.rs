@@ -1,7 +1,7 @@
 //! The settings of mirrors.
 
 use super::key::ConfigKey;
-use super::key::Valid::Any;
+use super::key::ValidValues::Any;
 use super::key::ValueType::String as Text;
 
 #[rustfmt::skip]

@@ -1,7 +1,7 @@
 //! The settings that switch protocols on.
 
 use crate::key::ConfigKey;
-use crate::key::Valid::Any;
+use crate::key::ValidValues::Any;
 use crate::key::ValueType::List;
 
 pub(crate) const PROTOCOL_KEYS: &[ConfigKey] = &[

@@ -18,7 +18,7 @@ impl BrokerConfig {
     /// Whether the protocol's own `listeners` setting is given.
     #[must_use]
     pub fn has_listeners_of(&self, protocol: Protocol) -> bool {
-        !self.settings().explicit(&protocol.setting()).is_empty()
+        !self.settings().explicit(&protocol.listeners_setting()).is_empty()
     }
 
     /// The addresses at which other machines can reach this node, each with its protocol, such as `mqtt 0.0.0.0:1883`.
@@ -28,10 +28,10 @@ impl BrokerConfig {
         let mut addresses = Vec::from_iter(kafka.map(ToString::to_string));
 
         for protocol in Protocol::ALL.into_iter().chain([Protocol::NATS_WEBSOCKET]) {
-            let listeners = match self.beside_kafka(protocol) {
+            let listeners = match self.derived_listener(protocol) {
                 Some((listener, _)) => listener.host_and_port(),
                 None => SettingsReader { settings: self.settings() }
-                    .text(&protocol.setting())
+                    .text(&protocol.listeners_setting())
                     .unwrap_or_default(),
             };
             for item in list::items(&listeners) {
@@ -50,8 +50,7 @@ impl BrokerConfig {
     ///
     /// `None` if `protocols` does not name the protocol, or if the protocol has its own `listeners` setting or no usual port.
     #[must_use]
-    #[deprecated = "RN:pub:8919231:beside_kafka:derived_listener"]
-    pub fn beside_kafka(&self, protocol: Protocol) -> Option<(Listener, bool)> {
+    pub fn derived_listener(&self, protocol: Protocol) -> Option<(Listener, bool)> {
         // `all` opens no interface for administration, and leaves the default protocols on loopback.
         let is_in_all = !protocol.is_on_by_default
             && ![Protocol::AMQP_MANAGEMENT, Protocol::AMQP_METRICS].contains(&protocol);
@@ -104,7 +103,7 @@ mod tests {
         ] {
             let mut settings = Settings::new();
             assert_eq!(settings.add_file("file", Format::Properties, file), []);
-            let found = BrokerConfig::from_settings(settings).unwrap().beside_kafka(protocol);
+            let found = BrokerConfig::from_settings(settings).unwrap().derived_listener(protocol);
             let found = found.map(|(listener, has_tls)| (listener.host_and_port(), has_tls));
             assert_eq!(
                 found,

@@ -81,8 +81,7 @@ impl Protocol {
 
     /// The name of its own `listeners` setting.
     #[must_use]
-    #[deprecated = "RN:pub:129651:setting:listeners_setting"]
-    pub fn setting(self) -> String {
+    pub fn listeners_setting(self) -> String {
         format!("{}.listeners", self.name.replace('-', "."))
     }
 }

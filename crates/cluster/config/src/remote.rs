@@ -9,8 +9,7 @@ use crate::reader::SettingsReader;
 
 /// Where the credentials for S3 come from. No source falls back to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:3151978:BucketLogin:BucketCredentials"]
-pub enum BucketLogin {
+pub enum BucketCredentials {
     /// The id and the secret of an access key. Either may be empty.
     Keys(String, Secret),
     /// AWS's variables.
@@ -33,34 +32,30 @@ pub struct BucketConfig {
     /// `remote.storage.checksum`, unless that is `none`.
     pub checksum: Option<String>,
     /// `remote.storage.ca.file`.
-    #[deprecated = "RN:pub:7066766:authorities:ca_file"]
-    pub authorities: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     /// `remote.storage.credentials`.
-    #[deprecated = "RN:pub:5789805:login:credentials"]
-    pub login: BucketLogin,
+    pub credentials: BucketCredentials,
 }
 
 impl BucketConfig {
     /// An object store at `url` without further settings, which is enough for a `file:` URL.
     #[must_use]
-    #[deprecated = "RN:pub:3947047:at:from_url"]
-    pub fn at(url: &str) -> BucketConfig {
+    pub fn from_url(url: &str) -> BucketConfig {
         BucketConfig {
             url: url.to_owned(),
             endpoint: None,
             region: None,
             is_virtual_hosted: None,
             checksum: None,
-            authorities: None,
-            login: BucketLogin::Environment,
+            ca_file: None,
+            credentials: BucketCredentials::Environment,
         }
     }
 }
 
 /// The settings in [`REMOTE_KEYS`](crate::remote_keys::REMOTE_KEYS).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:615599:RemoteConfig:RemoteStorageConfig"]
-pub struct RemoteConfig {
+pub struct RemoteStorageConfig {
     /// `None` without a URL.
     pub bucket: Option<BucketConfig>,
     /// `remote.storage.cache.bytes`.
@@ -78,29 +73,28 @@ pub struct RemoteConfig {
     /// `remote.storage.owner.id`.
     pub owner_id: String,
     /// `remote.storage.ahead.found.ms`.
-    #[deprecated = "RN:pub:4762718:ahead_found_ms:unknown_uploads_found_ms"]
-    pub ahead_found_ms: i64,
+    pub unknown_uploads_found_ms: i64,
     /// `log.retention.hold`.
     pub holds_retention: bool,
     /// `remote.storage.read.only`.
     pub is_read_only: bool,
 }
 
-impl RemoteConfig {
+impl RemoteStorageConfig {
     /// Reads the settings of tiered storage. There is a bucket only if `remote.storage.url` is set.
-    pub(crate) fn read(reader: SettingsReader<'_>) -> RemoteConfig {
+    pub(crate) fn read(reader: SettingsReader<'_>) -> RemoteStorageConfig {
         let text = |name: &str| {
             reader.text(&format!("remote.storage.{name}")).filter(|value| !value.is_empty())
         };
         let credentials = match text("credentials").as_deref() {
-            Some("environment") => BucketLogin::Environment,
-            Some("instance") => BucketLogin::Instance,
-            _ => BucketLogin::Keys(
+            Some("environment") => BucketCredentials::Environment,
+            Some("instance") => BucketCredentials::Instance,
+            _ => BucketCredentials::Keys(
                 text("access.key.id").unwrap_or_default(),
                 Secret::new(text("secret.access.key").unwrap_or_default()),
             ),
         };
-        RemoteConfig {
+        RemoteStorageConfig {
             bucket: text("url").map(|url| BucketConfig {
                 url,
                 endpoint: text("endpoint"),
@@ -109,8 +103,8 @@ impl RemoteConfig {
                     .filter(|style| style != "auto")
                     .map(|style| style == "virtual"),
                 checksum: text("checksum").filter(|algorithm| algorithm != "none"),
-                authorities: text("ca.file").map(PathBuf::from),
-                login: credentials,
+                ca_file: text("ca.file").map(PathBuf::from),
+                credentials,
             }),
             cache_bytes: reader.parsed("remote.storage.cache.bytes"),
             upload_rate: reader.parsed("remote.log.manager.copy.max.bytes.per.second"),
@@ -119,7 +113,7 @@ impl RemoteConfig {
             delete_grace_ms: reader.parsed("remote.storage.delete.grace.ms"),
             owner_id: reader.text("remote.storage.owner.id").unwrap_or_default(),
             is_delete_paused: reader.boolean("remote.storage.delete.paused"),
-            ahead_found_ms: reader.parsed("remote.storage.ahead.found.ms"),
+            unknown_uploads_found_ms: reader.parsed("remote.storage.ahead.found.ms"),
             holds_retention: reader.boolean("log.retention.hold"),
             is_read_only: reader.boolean("remote.storage.read.only"),
         }

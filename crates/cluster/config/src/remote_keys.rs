@@ -1,7 +1,7 @@
 //! The settings of the bucket, and of the uploads to it.
 
 use super::key::ConfigKey;
-use super::key::Valid::{Any, OneOf, Range};
+use super::key::ValidValues::{Any, OneOf, Range};
 use super::key::ValueType::{Boolean, Long, Password, String as Text};
 
 const PLUG_IN: &str = "Kafka leaves object storage to a plug-in";

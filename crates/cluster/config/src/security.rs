@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use access::Secret;
 
-use super::auth_requirements::Demands;
+use super::auth_requirements::AuthRequirements;
 use super::error::ConfigError;
 use super::list;
 use super::listener::Listener;
@@ -21,11 +21,9 @@ pub struct SecurityConfig {
     /// `allow.insecure.listeners`.
     pub allows_insecure: bool,
     /// `allow.start.without.login`.
-    #[deprecated = "RN:pub:9469590:may_drop_logins:may_start_without_authentication"]
-    pub may_drop_logins: bool,
+    pub may_start_without_authentication: bool,
     /// Whether permissions are checked.
-    #[deprecated = "RN:pub:3863586:is_enforced:enforces_acls"]
-    pub is_enforced: bool,
+    pub enforces_acls: bool,
     /// `super.users`.
     pub super_users: Vec<String>,
     /// `allow.everyone.if.no.acl.found`.
@@ -49,8 +47,7 @@ pub struct SecurityConfig {
     /// `max.connection.creation.rate`, if it is a limit.
     pub connections_per_second: Option<i32>,
     /// `audit.log.enable`.
-    #[deprecated = "RN:pub:9204744:audits:has_audit_log"]
-    pub audits: bool,
+    pub has_audit_log: bool,
     /// `cluster.node.hosts`.
     pub node_hosts: Vec<String>,
     /// `proxy.protocol.addresses`.
@@ -58,8 +55,7 @@ pub struct SecurityConfig {
     /// `proxy.protocol.ports`.
     pub proxied_ports: Vec<u16>,
     /// The authentication that the other protocols must require.
-    #[deprecated = "RN:pub:5295693:demands:auth_requirements"]
-    pub demands: Demands,
+    pub auth_requirements: AuthRequirements,
 }
 
 impl SecurityConfig {
@@ -81,7 +77,7 @@ impl SecurityConfig {
             .collect();
 
         let is_enforced = text("authorizer.class.name").is_some()
-            || listeners.iter().any(ListenerSecurity::has_login);
+            || listeners.iter().any(ListenerSecurity::has_authentication);
         if is_enforced
             && super_users
                 .iter()
@@ -125,9 +121,9 @@ impl SecurityConfig {
         }
 
         SecurityConfig {
-            may_drop_logins: reader.boolean("allow.start.without.login"),
+            may_start_without_authentication: reader.boolean("allow.start.without.login"),
             allows_insecure: reader.boolean("allow.insecure.listeners"),
-            is_enforced,
+            enforces_acls: is_enforced,
             super_users,
             allows_without_acl: reader.boolean("allow.everyone.if.no.acl.found"),
             admin_password: text("admin.password").map(Secret::new),
@@ -142,28 +138,26 @@ impl SecurityConfig {
             ),
             connections_per_second: Some(reader.parsed("max.connection.creation.rate"))
                 .filter(|rate| (1..i32::MAX).contains(rate)),
-            audits: reader.boolean("audit.log.enable"),
+            has_audit_log: reader.boolean("audit.log.enable"),
             node_hosts: list::items(&text("cluster.node.hosts").unwrap_or_default())
                 .map(str::to_owned)
                 .collect(),
             proxies,
             proxied_ports: ports.iter().filter_map(|port| port.parse().ok()).collect(),
-            demands: Demands::read(reader, &listeners, addresses),
+            auth_requirements: AuthRequirements::read(reader, &listeners, addresses),
             listeners,
         }
     }
 
     /// Whether clients log in at some listener. An authorizer alone checks permissions without that.
     #[must_use]
-    #[deprecated = "RN:pub:521549:has_login:has_authentication"]
-    pub fn has_login(&self) -> bool {
-        self.listeners.iter().any(ListenerSecurity::has_login)
+    pub fn has_authentication(&self) -> bool {
+        self.listeners.iter().any(ListenerSecurity::has_authentication)
     }
 
     /// The first super user whose name is not the subject of a certificate.
     #[must_use]
-    #[deprecated = "RN:pub:2459412:admin:admin_user"]
-    pub fn admin(&self) -> Option<&str> {
+    pub fn admin_user(&self) -> Option<&str> {
         let mut names =
             self.super_users.iter().filter_map(|principal| principal.strip_prefix("User:"));
         names.find(|name| !name.contains('=') && *name != "ANONYMOUS")

@@ -4,7 +4,7 @@
 //! [`super::security`] checks them there.
 
 use super::key::ConfigKey;
-use super::key::Valid::{Any, Range};
+use super::key::ValidValues::{Any, Range};
 use super::key::ValueType::{self, Boolean, Int, List, Long, Password, String as Text};
 
 const fn without_default(

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::environment::{self, NamingConvention};
-use super::error::{At, ConfigError};
+use super::error::{ConfigError, ErrorLocation};
 use super::file::{self, Format};
 use super::kafka_names::{self, Compatibility, ListenerKey};
 use super::key::{ConfigKey, Scope};
@@ -48,7 +48,7 @@ impl Settings {
 
     /// Validates a value and sets it for a broker key, which may have a `listener.name.NAME.` prefix. The same source a second time replaces its earlier value. A setting of Kafka that Walser does not have is accepted unless it asks for something Walser does not do.
     pub fn set(&mut self, name: &str, value: &str, source: Source) -> Result<(), ConfigError> {
-        let location = At::from_source(source.clone());
+        let location = ErrorLocation::from_source(source.clone());
         let name = name.trim();
         if let Some(ListenerKey { listener, mechanism, key }) = ListenerKey::parse(name)
             && SECURITY_KEYS.iter().any(|definition| definition.name == key)
@@ -124,7 +124,7 @@ impl Settings {
         name: &str,
         value: &str,
         compatibility: Compatibility,
-        location: At,
+        location: ErrorLocation,
     ) -> Result<(), ConfigError> {
         match compatibility {
             Compatibility::Satisfied => {}
@@ -168,7 +168,7 @@ impl Settings {
             Some((name, value)) => self.set(name, value, source),
             None => Err(ConfigError::Syntax {
                 problem: "a setting is given as KEY=VALUE".to_owned(),
-                at: At::from_source(source),
+                at: ErrorLocation::from_source(source),
             }),
         }
     }
@@ -267,8 +267,7 @@ impl Settings {
     }
 
     /// Lowers the defaults of budgets and caches, so that they fit into a memory limit. Values that are set stay as they are.
-    #[deprecated = "RN:pub:9033649:fit_defaults_into:set_memory_limit"]
-    pub fn fit_defaults_into(&mut self, memory_limit_bytes: u64) {
+    pub fn set_memory_limit(&mut self, memory_limit_bytes: u64) {
         self.memory_limit_bytes = Some(memory_limit_bytes);
     }
 

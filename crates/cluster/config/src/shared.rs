@@ -1,16 +1,18 @@
 //! A node's side of the settings that have one value for the whole cluster ([`SHARED_SETTINGS`]).
 
-use metadata::{ConfigResource, Image, LEFT_OUT, NodeId, SHARED_SETTINGS, SharedValues};
+use metadata::{
+    ConfigResource, Image, NodeId, OMITTED_SETTINGS_KEY, SHARED_SETTINGS, SharedValues,
+};
 
 use super::broker::BrokerConfig;
 use super::error::ConfigError;
-use super::key::{Scope, Update};
+use super::key::{Scope, UpdateMode};
 use super::settings::Settings;
 use super::tables;
 use crate::reader::inherited_default;
 
 impl BrokerConfig {
-    /// This node's values of the settings that must be the same on all nodes, such as the default retention. The entry [`LEFT_OUT`] lists those that nobody has set here.
+    /// This node's values of the settings that must be the same on all nodes, such as the default retention. The entry [`OMITTED_SETTINGS_KEY`] lists those that nobody has set here.
     #[must_use]
     pub fn shared_values(&self) -> SharedValues {
         let local_entry =
@@ -19,7 +21,7 @@ impl BrokerConfig {
 
         let names = SHARED_SETTINGS.into_iter().map(|(name, _)| name);
         let unset = Vec::from_iter(names.filter(|name| !is_set_explicitly(self.settings(), name)));
-        values.insert(LEFT_OUT.to_owned(), unset.join(","));
+        values.insert(OMITTED_SETTINGS_KEY.to_owned(), unset.join(","));
         values
     }
 
@@ -27,8 +29,7 @@ impl BrokerConfig {
     ///
     /// A value that contradicts the start settings is left out, and the errors say why. The others still count, so that a conflict about a timeout cannot bring this node's own retention back.
     #[must_use]
-    #[deprecated = "RN:pub:4710242:in_cluster:with_cluster_configs"]
-    pub fn in_cluster(&self, image: &Image) -> (BrokerConfig, Vec<ConfigError>) {
+    pub fn with_cluster_configs(&self, image: &Image) -> (BrokerConfig, Vec<ConfigError>) {
         let errors = match self.with_selected_configs(image, |_| true) {
             Ok(config) => return (config, Vec::new()),
             Err(errors) => errors,
@@ -87,14 +88,14 @@ impl BrokerConfig {
 
             // A setting that needs a restart gets whichever value retains more data, the local one or the cluster's, because the cluster may agree on the local one next.
             let value = match key.update {
-                Update::Restart => {
-                    retention_order.most(&[cluster_value, &local_value]).unwrap_or(cluster_value)
+                UpdateMode::Restart => {
+                    retention_order.choose(&[cluster_value, &local_value]).unwrap_or(cluster_value)
                 }
                 // One node can suspend its retention before the others have agreed.
-                Update::Live if name == "log.retention.hold" && local_value == "true" => {
+                UpdateMode::Live if name == "log.retention.hold" && local_value == "true" => {
                     &local_value
                 }
-                Update::Live => cluster_value,
+                UpdateMode::Live => cluster_value,
             };
             if value != local_value {
                 // An empty `min.insync.replicas` means that it depends on the number of replicas.

@@ -27,8 +27,7 @@ pub enum Source {
 impl Source {
     /// The code for this config source in a DescribeConfigs response.
     #[must_use]
-    #[deprecated = "RN:pub:7445578:kafka_number:wire_code"]
-    pub fn kafka_number(&self) -> i8 {
+    pub fn wire_code(&self) -> i8 {
         match self {
             Source::DynamicTopic => 1,
             Source::DynamicBroker => 2,

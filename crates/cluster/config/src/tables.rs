@@ -1,7 +1,7 @@
 //! Finds the row of a setting by its scope and name, and suggests a name for a misspelled one.
 
 use crate::broker_keys::BROKER_KEYS;
-use crate::error::{At, ConfigError};
+use crate::error::{ConfigError, ErrorLocation};
 use crate::group_keys::GROUP_KEYS;
 use crate::kafka_names;
 use crate::key::{ConfigKey, Scope};
@@ -29,8 +29,7 @@ pub fn lookup(scope: Scope, name: &str) -> Option<&'static ConfigKey> {
 
 /// Suggests the setting whose name is closest to a misspelled `name`, if any is close: one edit, plus one for every five characters.
 #[must_use]
-#[deprecated = "RN:pub:2025548:nearest:nearest_name"]
-pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
+pub fn nearest_name(scope: Scope, name: &str) -> Option<&'static str> {
     let name = name.to_lowercase().replace(['_', '-'], ".");
     let kafka_only_names: &[&str] = match scope {
         Scope::Broker => kafka_names::WITHOUT_EFFECT,
@@ -47,16 +46,16 @@ pub fn nearest(scope: Scope, name: &str) -> Option<&'static str> {
 pub(crate) fn find(
     scope: Scope,
     name: &str,
-    location: &At,
+    location: &ErrorLocation,
 ) -> Result<&'static ConfigKey, ConfigError> {
     lookup(scope, name).ok_or_else(|| {
         if scope == Scope::Broker && kafka_names::classify_setting(name, "").is_some() {
-            return ConfigError::NotServed { scope, name: name.to_owned(), at: location.clone() };
+            return ConfigError::Unsupported { scope, name: name.to_owned(), at: location.clone() };
         }
         ConfigError::Unknown {
             scope,
             name: name.to_owned(),
-            nearest: nearest(scope, name),
+            nearest: nearest_name(scope, name),
             other_scope: Scope::ALL.into_iter().find(|other| lookup(*other, name).is_some()),
             at: location.clone(),
         }

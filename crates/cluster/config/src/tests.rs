@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use log::{Cleanup, Compression, Durability};
+use log::{CleanupPolicy, Compression, Durability};
 use records::Codec;
 
-use super::error::At;
+use super::error::ErrorLocation;
 use super::*;
 
 mod groups;
@@ -77,7 +77,7 @@ fn every_row_is_complete() {
         );
 
         if let Some(default) = key.default {
-            let at = At::from_source(Source::Default);
+            let at = ErrorLocation::from_source(Source::Default);
             assert_eq!(value::validate(key, default, &at).as_deref(), Ok(default), "{}", key.name);
         }
     }
@@ -182,7 +182,7 @@ fn topic_overrides_win_over_the_broker() {
     .unwrap();
 
     assert_eq!(topic.log.retention_ms, None);
-    assert_eq!(topic.log.cleanup, Cleanup { delete: true, compact: true });
+    assert_eq!(topic.log.cleanup, CleanupPolicy { delete: true, compact: true });
     assert_eq!(topic.log.durability, Durability::Relaxed);
     assert_eq!(topic.log.compression, Compression::Codec(Codec::Zstd, Some(3)));
     assert_eq!(TopicConfig::resolve(&config, &map(&[])).unwrap(), config.topic_defaults);
@@ -204,7 +204,7 @@ fn one_setting_that_is_not_understood_does_not_cost_a_topic_the_others() {
         map(&[("cleanup.policy", "compact"), ("from.the.future", "1"), ("segment.ms", "soon")]);
     let config = BrokerConfig::default();
     let topic = TopicConfig::resolve(&config, &stored).unwrap();
-    assert_eq!(topic.log.cleanup, Cleanup { delete: false, compact: true });
+    assert_eq!(topic.log.cleanup, CleanupPolicy { delete: false, compact: true });
     assert_eq!(topic.log.segment_ms, config.topic_defaults.log.segment_ms);
 }
 
@@ -402,13 +402,10 @@ fn topics_are_described_with_their_sources() {
     let config = broker(&["log.retention.hours=1"]);
     let found = topic_described(&config, &[("retention.ms", "5")], "retention.ms");
     assert_eq!(found.value.as_deref(), Some("5"));
-    assert_eq!((found.source.kafka_number(), found.is_default, found.read_only), (1, false, false));
+    assert_eq!((found.source.wire_code(), found.is_default, found.read_only), (1, false, false));
 
-    let synonyms: Vec<(&str, Option<&str>, i8)> = found
-        .synonyms
-        .iter()
-        .map(|s| (s.name, s.value.as_deref(), s.source.kafka_number()))
-        .collect();
+    let synonyms: Vec<(&str, Option<&str>, i8)> =
+        found.synonyms.iter().map(|s| (s.name, s.value.as_deref(), s.source.wire_code())).collect();
     assert_eq!(
         synonyms,
         [
@@ -419,14 +416,14 @@ fn topics_are_described_with_their_sources() {
     );
 
     let found = topic_described(&config, &[], "retention.ms");
-    assert_eq!((found.value.as_deref(), found.source.kafka_number()), (Some("3600000"), 4));
+    assert_eq!((found.value.as_deref(), found.source.wire_code()), (Some("3600000"), 4));
     let found = topic_described(&config, &[], "segment.bytes");
-    assert_eq!((found.source.kafka_number(), found.is_default), (5, true));
+    assert_eq!((found.source.wire_code(), found.is_default), (5, true));
 
     let changed =
         config.with_dynamic(&map(&[("log.segment.bytes", "1048576")]), &map(&[])).unwrap();
     let found = topic_described(&changed, &[], "segment.bytes");
-    assert_eq!((found.value.as_deref(), found.source.kafka_number()), (Some("1048576"), 3));
+    assert_eq!((found.value.as_deref(), found.source.wire_code()), (Some("1048576"), 3));
     assert_eq!(changed.topic_defaults.log.segment_bytes, 1_048_576);
 }
 
@@ -438,16 +435,16 @@ fn brokers_are_described() {
 
     let find = |name: &str| all.iter().find(|found| found.name == name).unwrap();
     assert_eq!(find("node.id").value.as_deref(), Some("5"));
-    assert_eq!((find("node.id").source.kafka_number(), find("node.id").read_only), (4, true));
+    assert_eq!((find("node.id").source.wire_code(), find("node.id").read_only), (4, true));
     assert_eq!(
         (find("log.retention.ms").value.as_deref(), find("log.retention.ms").is_default),
         (None, true)
     );
     assert!(!find("num.partitions").read_only);
 
-    let every = BrokerConfig::describe_every_broker(&map(&[("num.partitions", "2")]));
+    let every = BrokerConfig::describe_cluster_defaults(&map(&[("num.partitions", "2")]));
     assert_eq!(every.len(), 1);
-    assert_eq!(every[0].source.kafka_number(), 3);
+    assert_eq!(every[0].source.wire_code(), 3);
 }
 
 #[test]
@@ -487,9 +484,10 @@ fn topic_settings_are_refused_by_value_and_not_by_name() {
         assert_eq!(found.value.as_deref(), Some(value), "{name} is kept");
     }
 
-    assert!(is_of_other_release("message.format.version", None));
-    assert!(!is_of_other_release("retention.ms", None));
-    let limit = |value| is_of_other_release("message.timestamp.difference.max.ms", Some(value));
+    assert!(is_from_other_kafka_release("message.format.version", None));
+    assert!(!is_from_other_kafka_release("retention.ms", None));
+    let limit =
+        |value| is_from_other_kafka_release("message.timestamp.difference.max.ms", Some(value));
     assert!(limit("9223372036854775807") && !limit("60000"));
 }
 
@@ -503,7 +501,7 @@ fn lists_grow_and_shrink() {
 
 #[test]
 fn near_names_are_found_and_far_ones_are_not() {
-    let near = |name: &str| nearest(Scope::Broker, name);
+    let near = |name: &str| nearest_name(Scope::Broker, name);
     assert_eq!(near("num.partitoins"), Some("num.partitions"));
     assert_eq!(near("listener"), Some("listeners"));
     assert_eq!(near("advertised-listeners"), Some("advertised.listeners"));

@@ -9,8 +9,7 @@ use super::list;
 
 /// Where keys or certificates are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:552287:Store:KeyStoreSource"]
-pub enum Store {
+pub enum KeyStoreSource {
     /// In a PEM or PKCS#12 file, which has this password.
     File(PathBuf, Secret),
     /// In this PEM text.
@@ -21,13 +20,11 @@ pub enum Store {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
     /// Its key and certificates.
-    #[deprecated = "RN:pub:2716411:keys:keystore"]
-    pub keys: Option<Store>,
+    pub keystore: Option<KeyStoreSource>,
     /// `ssl.key.password`.
     pub key_password: Secret,
     /// The authorities that it trusts.
-    #[deprecated = "RN:pub:3480165:trust:truststore"]
-    pub trust: Option<Store>,
+    pub truststore: Option<KeyStoreSource>,
     /// `ssl.enabled.protocols`; empty for all.
     pub versions: Vec<String>,
     /// `ssl.cipher.suites`; empty for all.
@@ -44,15 +41,15 @@ impl TlsSettings {
         let list = |name| list::items(&text(name).unwrap_or_default()).map(str::to_owned).collect();
         let file = |store: &str| {
             let path = text(&format!("ssl.{store}.location"))?;
-            Some(Store::File(path.into(), secret(&format!("ssl.{store}.password"))))
+            Some(KeyStoreSource::File(path.into(), secret(&format!("ssl.{store}.password"))))
         };
         let chain = text("ssl.keystore.certificate.chain").unwrap_or_default();
         let keys = text("ssl.keystore.key").map(|key| Secret::new(format!("{key}\n{chain}")));
         let trust = text("ssl.truststore.certificates").map(Secret::new);
         TlsSettings {
-            keys: keys.map(Store::Text).or_else(|| file("keystore")),
+            keystore: keys.map(KeyStoreSource::Text).or_else(|| file("keystore")),
             key_password: secret("ssl.key.password"),
-            trust: trust.map(Store::Text).or_else(|| file("truststore")),
+            truststore: trust.map(KeyStoreSource::Text).or_else(|| file("truststore")),
             versions: list("ssl.enabled.protocols"),
             suites: list("ssl.cipher.suites"),
             ignores_host: get("ssl.endpoint.identification.algorithm")

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use log::{Cleanup, Compression, Durability, LogConfig, Tiering};
+use log::{CleanupPolicy, Compression, Durability, LogConfig, Tiering};
 use records::{Codec, TimestampType};
 
 use super::settings::Settings;
@@ -12,8 +12,11 @@ use crate::topic_keys::TOPIC_KEYS;
 /// Describes what an acknowledgement means for a topic with these settings, as a continuation of
 /// "acknowledged". Takes the values that `DescribeConfigs` reports. `None` if the durability is unknown.
 #[must_use]
-#[deprecated = "RN:pub:9809724:acknowledgement:describe_acknowledgement"]
-pub fn acknowledgement(durability: &str, flush_messages: &str, flush_ms: &str) -> Option<String> {
+pub fn describe_acknowledgement(
+    durability: &str,
+    flush_messages: &str,
+    flush_ms: &str,
+) -> Option<String> {
     let parse_limit = |text: &str| text.parse::<i64>().ok().filter(|bound| *bound < i64::MAX);
     let messages = parse_limit(flush_messages);
     let ms = parse_limit(flush_ms);
@@ -51,11 +54,9 @@ pub struct TopicConfig {
     /// `delivery.delay`.
     pub delivery_delay: bool,
     /// `confluent.key.schema.validation`.
-    #[deprecated = "RN:pub:3359957:demands_key_schema:requires_key_schema"]
-    pub demands_key_schema: bool,
+    pub requires_key_schema: bool,
     /// `confluent.value.schema.validation`.
-    #[deprecated = "RN:pub:3290980:demands_value_schema:requires_value_schema"]
-    pub demands_value_schema: bool,
+    pub requires_value_schema: bool,
     /// `errors.deadletterqueue.group.enable`.
     pub dead_letter_enabled: bool,
     /// `leader.replication.throttled.replicas`.
@@ -70,7 +71,7 @@ const INDEXED_HEADERS: log::IndexedHeaders = &["rocketmq.id", "rocketmq.key"];
 /// `min.insync.replicas` of a topic that has not set it: of three copies, one may be missing.
 #[must_use]
 pub fn default_min_in_sync(replicas: usize) -> i32 {
-    i32::try_from(metadata::Defaults::min_in_sync_of(replicas)).unwrap_or(i32::MAX)
+    i32::try_from(metadata::ControllerDefaults::default_min_isr(replicas)).unwrap_or(i32::MAX)
 }
 
 impl TopicConfig {
@@ -124,8 +125,8 @@ impl TopicConfig {
                 local_limit.into_iter().chain(limit(total_key)).min()
             };
             Tiering {
-                local_ms: local("local.retention.ms", "retention.ms"),
-                local_bytes: local("local.retention.bytes", "retention.bytes"),
+                local_retention_ms: local("local.retention.ms", "retention.ms"),
+                local_retention_bytes: local("local.retention.bytes", "retention.bytes"),
                 is_uploading,
             }
         });
@@ -162,7 +163,10 @@ impl TopicConfig {
                 retention_ms: limit("retention.ms"),
                 retention_bytes: limit("retention.bytes"),
                 tiering,
-                cleanup: Cleanup { delete: has_item(text("cleanup.policy"), "delete"), compact },
+                cleanup: CleanupPolicy {
+                    delete: has_item(text("cleanup.policy"), "delete"),
+                    compact,
+                },
                 min_compaction_lag_ms: ms("min.compaction.lag.ms"),
                 max_compaction_lag_ms,
                 min_cleanable_dirty_ratio: double("min.cleanable.dirty.ratio"),
@@ -196,8 +200,8 @@ impl TopicConfig {
             },
             unclean_leader_election_enable: text("unclean.leader.election.enable") == "true",
             delivery_delay,
-            demands_key_schema: text("confluent.key.schema.validation") == "true",
-            demands_value_schema: text("confluent.value.schema.validation") == "true",
+            requires_key_schema: text("confluent.key.schema.validation") == "true",
+            requires_value_schema: text("confluent.value.schema.validation") == "true",
             dead_letter_enabled: text("errors.deadletterqueue.group.enable") == "true",
             throttled_leaders: crate::balance::ThrottledReplicas::parse(text(
                 "leader.replication.throttled.replicas",

@@ -3,7 +3,7 @@
 //! A topic key without a default of its own takes the value of its strongest broker
 //! synonym that is set, or of the first that has a default.
 
-use super::key::Valid::{Any, EachOf, OneOf, Range, RangeOrDefault, Share};
+use super::key::ValidValues::{Any, EachOf, Fraction, OneOf, Range, RangeOrDefault};
 use super::key::ValueType::{Boolean, Double, Int, List, Long, String as Text};
 use super::key::{ConfigKey, Synonym};
 
@@ -171,7 +171,7 @@ ConfigKey::topic("journal.enable", Boolean, Any, &[], "Whether records become du
     ConfigKey::topic(
         "min.cleanable.dirty.ratio",
         Double,
-        Share,
+        Fraction,
         &[synonym("log.cleaner.min.cleanable.ratio")],
         "The fraction of a partition that must be uncompacted before it is compacted. A lower value compacts more often and saves disk space.",
     ),

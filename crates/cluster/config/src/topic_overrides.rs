@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::broker::BrokerConfig;
-use crate::error::{At, ConfigError};
+use crate::error::{ConfigError, ErrorLocation};
 use crate::key::Scope;
 use crate::source::Source;
 use crate::tables;
@@ -15,8 +15,7 @@ impl TopicConfig {
     ///
     /// This cannot fail, and a setting that is not understood (another release may have stored it) counts as not set. Otherwise the topic would lose its other settings: a compacted one would lose records to the default policy.
     #[must_use]
-    #[deprecated = "RN:pub:9956964:in_force:effective"]
-    pub fn in_force(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
+    pub fn effective(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
         let mut config = TopicConfig::with_overrides(broker, overrides);
         let min = config.log.min_compaction_lag_ms;
         let max = config.log.max_compaction_lag_ms;
@@ -34,7 +33,7 @@ impl TopicConfig {
             return broker.topic_defaults.clone();
         }
 
-        let location = At::from_source(Source::DynamicTopic);
+        let location = ErrorLocation::from_source(Source::DynamicTopic);
         let mut valid_overrides = BTreeMap::new();
         for (name, value) in overrides {
             let result = tables::find(Scope::Topic, name, &location)
@@ -55,7 +54,7 @@ impl TopicConfig {
         overrides: &BTreeMap<String, String>,
     ) -> Result<TopicConfig, ConfigError> {
         let config = TopicConfig::with_overrides(broker, overrides);
-        let location = At::from_source(Source::DynamicTopic);
+        let location = ErrorLocation::from_source(Source::DynamicTopic);
         if overrides.is_empty() {
             return Ok(config);
         }
@@ -86,7 +85,8 @@ impl TopicConfig {
             })?;
         }
 
-        if config.dead_letter_enabled && (config.demands_key_schema || config.demands_value_schema)
+        if config.dead_letter_enabled
+            && (config.requires_key_schema || config.requires_value_schema)
         {
             return Err(ConfigError::Conflict {
                 problem:

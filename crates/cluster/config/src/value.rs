@@ -3,8 +3,8 @@
 //! A checked value is text in its normal form (trimmed, numbers without `+` or leading
 //! zeros, booleans in lower case, lists without blanks), which is what `DescribeConfigs` shows.
 
-use super::error::{At, ConfigError};
-use super::key::{ConfigKey, Valid, ValueType};
+use super::error::{ConfigError, ErrorLocation};
+use super::key::{ConfigKey, ValidValues, ValueType};
 use super::listener;
 use crate::list::items;
 use crate::offset_reset::OffsetReset;
@@ -13,13 +13,13 @@ use crate::offset_reset::OffsetReset;
 pub(crate) fn validate(
     key: &'static ConfigKey,
     value: &str,
-    location: &At,
+    location: &ErrorLocation,
 ) -> Result<String, ConfigError> {
     let value = value.trim();
     let invalid = || ConfigError::Value {
         key: key.name,
         value: if key.is_sensitive() { "(hidden)".to_owned() } else { value.to_owned() },
-        expected: key.valid_words(),
+        expected: key.describe_valid_values(),
         at: location.clone(),
     };
 
@@ -38,35 +38,41 @@ pub(crate) fn validate(
             }
             format_double(number)
         }
-        ValueType::String if matches!(key.valid, Valid::AnyCaseOf(_)) => value.to_ascii_lowercase(),
+        ValueType::String if matches!(key.valid, ValidValues::AnyCaseOf(_)) => {
+            value.to_ascii_lowercase()
+        }
         ValueType::String | ValueType::Password => value.to_owned(),
         ValueType::List => items(value).collect::<Vec<_>>().join(","),
     };
 
     let is_valid = match key.valid {
-        Valid::Any => true,
-        Valid::Range(min, max) => in_range(&normalized, min, max),
-        Valid::RangeOrDefault(min, max) => normalized == "-1" || in_range(&normalized, min, max),
-        Valid::Share => {
+        ValidValues::Any => true,
+        ValidValues::Range(min, max) => in_range(&normalized, min, max),
+        ValidValues::RangeOrDefault(min, max) => {
+            normalized == "-1" || in_range(&normalized, min, max)
+        }
+        ValidValues::Fraction => {
             normalized.parse::<f64>().is_ok_and(|fraction| (0.0..=1.0).contains(&fraction))
         }
-        Valid::Positive => normalized.parse::<f64>().is_ok_and(|number| number > 0.0),
-        Valid::TopicOrEmpty => {
+        ValidValues::Positive => normalized.parse::<f64>().is_ok_and(|number| number > 0.0),
+        ValidValues::TopicOrEmpty => {
             normalized.is_empty()
                 || (!normalized.starts_with("__")
                     && metadata::check_topic_name(&normalized).is_ok())
         }
-        Valid::OffsetReset => OffsetReset::parse(&normalized).is_some(),
-        Valid::OneOf(words) | Valid::AnyCaseOf(words) => words.contains(&normalized.as_str()),
-        Valid::EachOf(words) => items(&normalized).all(|item| words.contains(&item)),
-        Valid::Listeners => listener::parse_list(&normalized).is_some(),
-        Valid::Protocols => items(&normalized).all(|item| item.split(':').count() == 2),
-        Valid::Id => {
+        ValidValues::OffsetReset => OffsetReset::parse(&normalized).is_some(),
+        ValidValues::OneOf(words) | ValidValues::AnyCaseOf(words) => {
+            words.contains(&normalized.as_str())
+        }
+        ValidValues::EachOf(words) => items(&normalized).all(|item| words.contains(&item)),
+        ValidValues::Listeners => listener::parse_list(&normalized).is_some(),
+        ValidValues::Protocols => items(&normalized).all(|item| item.split(':').count() == 2),
+        ValidValues::Id => {
             (1..=64).contains(&normalized.len())
                 && normalized.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
         }
-        Valid::Directory => !normalized.is_empty() && items(&normalized).count() == 1,
-        Valid::Directories => items(&normalized).next().is_some(),
+        ValidValues::Directory => !normalized.is_empty() && items(&normalized).count() == 1,
+        ValidValues::Directories => items(&normalized).next().is_some(),
     };
     if is_valid { Ok(normalized) } else { Err(invalid()) }
 }

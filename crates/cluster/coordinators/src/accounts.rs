@@ -11,8 +11,7 @@ pub trait Accounts: Send + Sync {
     fn policy(&self) -> Arc<Policy>;
 
     /// Whether a principal may publish or read anything.
-    #[deprecated = "RN:pub:8135442:has_rights:has_permissions"]
-    fn has_rights(&self, principal: &str) -> bool;
+    fn has_permissions(&self, principal: &str) -> bool;
 }
 
 // As a supertrait, `Debug` would put the formatting of every part into the binary.

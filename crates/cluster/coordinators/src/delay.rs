@@ -1,10 +1,10 @@
 //! Delayed delivery: the timers of one partition, and the form in which waiting records are stored.
 //!
-//! A delayed record stays in its partition, hidden from consumers. When it is due, the leader appends a visible copy. The batch with the copy also holds a hidden [`Mark`] that says which timers are done, so no crash can separate the two.
+//! A delayed record stays in its partition, hidden from consumers. When it is due, the leader appends a visible copy. The batch with the copy also holds a hidden [`TimerCheckpoint`] that says which timers are done, so no crash can separate the two.
 //!
-//! [`hold`] converts a produced batch, [`reveal`] converts a stored one for a consumer, [`Timers`] knows where records wait, and a [`Round`] selects those to append again. [`Pending`] has the half records of transactional messages, and the recalls.
+//! [`hide_delayed_records`] converts a produced batch, [`strip_hidden_records`] converts a stored one for a consumer, [`DelayTimers`] knows where records wait, and a [`TimerSelection`] selects those to append again. [`PendingMessages`] has the half records of transactional messages, and the recalls.
 //!
-//! Not here: I/O and clocks. [`Timers`] and [`Round`] do not know what a record is.
+//! Not here: I/O and clocks. [`DelayTimers`] and [`TimerSelection`] do not know what a record is.
 
 mod intake;
 mod key;
@@ -18,12 +18,14 @@ mod timers;
 #[cfg(test)]
 mod tests;
 
-pub use self::intake::{HoldRefusal, hold};
-pub use self::key::Key;
-pub use self::pending::{End, Note, Pending};
-pub use self::selection::{Purpose, Round, SelectedTimer};
+pub use self::intake::{DelayError, hide_delayed_records};
+pub use self::key::FiringKey;
+pub use self::pending::{HalfOutcome, PendingMessageChange, PendingMessages};
+pub use self::selection::{SelectedTimer, TimerAction, TimerSelection};
 pub use self::stored::{
-    Content, DELIVER_AFTER, DELIVER_AT, Hidden, Unreadable, each_hidden, has_hidden,
-    is_delayed_until, mark_batch, next_batch, note_batch, reveal, select, snapshot_batch, stand_in,
+    BatchRewriteError, DELIVER_AFTER, DELIVER_AT, HiddenRecord, RecordContent, build_change_batch,
+    build_checkpoint_batch, build_next_batch, build_placeholder_batch, build_snapshot_batch,
+    filter_records, for_each_hidden_record, has_hidden_records, is_delayed_until,
+    strip_hidden_records,
 };
-pub use self::timers::{Mark, Timer, Timers};
+pub use self::timers::{DelayTimer, DelayTimers, TimerCheckpoint};

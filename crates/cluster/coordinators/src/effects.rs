@@ -8,16 +8,15 @@ use records::{ProducerEpoch, ProducerId};
 
 /// The driver's id of a request that is not answered yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[deprecated = "RN:pub:6174515:Token:RequestToken"]
-pub struct Token(pub u64);
+pub struct RequestToken(pub u64);
 
 /// The result of a request or of a tick.
 ///
 /// The driver appends `records` in order as one batch, and releases `replies` once that batch is
 /// durable. It may split a batch that is too large, such as the deletion of a group with very many
 /// offsets, at any record: every prefix can be replayed. If the append fails, the driver converts the
-/// replies with [`GroupReply::replaced_by`], closes the shard with
-/// [`GroupShard::failed`](crate::GroupShard::failed), and loads a new shard from the log.
+/// replies with [`GroupReply::into_error`], closes the shard with
+/// [`GroupShard::close_after_failure`](crate::GroupShard::failed), and loads a new shard from the log.
 #[derive(Debug, Default, PartialEq)]
 #[must_use = "dropped effects are lost records and unanswered requests"]
 pub struct Effects {
@@ -26,12 +25,11 @@ pub struct Effects {
     /// The records belong to this producer's transaction, so they are appended as its batch.
     pub transaction: Option<(ProducerId, ProducerEpoch)>,
     /// Replies to release once `records` are durable; at once if there are no records and `awaits_earlier_appends` is false.
-    pub replies: Vec<(Token, GroupReply)>,
+    pub replies: Vec<(RequestToken, GroupReply)>,
     /// The replies show state that earlier records wrote, such as an offset or an assignment. Hold them
     /// until all earlier appends of this shard are durable, else a client sees state that a crash may
     /// undo.
-    #[deprecated = "RN:pub:2124430:barrier:awaits_earlier_appends"]
-    pub barrier: bool,
+    pub awaits_earlier_appends: bool,
 }
 
 impl Effects {

@@ -30,12 +30,12 @@ use self::context::Context;
 use self::member::{ClassicMember, duration_ms, protocols_size};
 use self::protocol::Protocol;
 use self::state::CONSUMER_PROTOCOL_TYPE;
-use crate::effects::Token;
+use crate::effects::RequestToken;
 use crate::error::GroupError;
 use crate::managed::group::ManagedGroup;
 use crate::member_list::RocketMqMembers;
 use crate::offsets::GroupOffsets;
-use crate::reply::{GroupReply, JoinRefused};
+use crate::reply::{GroupReply, JoinError};
 use crate::schema::subscription;
 use crate::timers::{Timer, Timers};
 use records::Timestamp;
@@ -169,7 +169,8 @@ impl Group {
     pub(crate) fn commits_offsets_for(&self, topic: &str) -> bool {
         match &self.managed {
             Some(managed) => {
-                managed.group_type != crate::managed::Kind::Share && managed.is_subscribed(topic)
+                managed.group_type != crate::managed::GroupType::Share
+                    && managed.is_subscribed(topic)
             }
             None => {
                 self.active_rocketmq_members().is_some_and(|list| list.is_subscribed(topic))
@@ -322,7 +323,7 @@ impl Group {
 
             if let Some(token) = member.waiting_join.take() {
                 self.awaiting_join -= 1;
-                let join_error = JoinRefused { error, member_id: "".into() };
+                let join_error = JoinError { error, member_id: "".into() };
                 context.reply(token, GroupReply::Join(Err(join_error)));
             }
 
@@ -377,11 +378,11 @@ impl Group {
     pub(crate) fn fail_waiting_requests(
         &mut self,
         error: GroupError,
-        replies: &mut Vec<(Token, GroupReply)>,
+        replies: &mut Vec<(RequestToken, GroupReply)>,
     ) {
         for member in self.members.values_mut() {
             if let Some(token) = member.waiting_join.take() {
-                let join_error = JoinRefused { error, member_id: Arc::clone(&member.id) };
+                let join_error = JoinError { error, member_id: Arc::clone(&member.id) };
                 replies.push((token, GroupReply::Join(Err(join_error))));
             }
             if let Some(token) = member.waiting_sync.take() {

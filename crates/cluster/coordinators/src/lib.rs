@@ -3,7 +3,7 @@
 //! One [`GroupShard`] owns all groups that hash to one partition of `__consumer_offsets`
 //! ([`partition_for`]). A driver passes it requests and the time. The shard returns [`Effects`]:
 //! records to append to that partition, and replies to release once those records are durable. The
-//! shard parks requests that have to wait under the driver's [`Token`]: a join waits for the other
+//! shard parks requests that have to wait under the driver's [`RequestToken`]: a join waits for the other
 //! members, a sync for the leader's assignment.
 //!
 //! Invariants:
@@ -41,15 +41,15 @@ mod timers;
 pub mod transactions;
 
 pub use config::GroupConfig;
-pub use effects::{CoordinatorRecord, Effects, Token};
+pub use effects::{CoordinatorRecord, Effects, RequestToken};
 pub use error::GroupError;
 pub use group::GroupState;
 pub use hash::partition_for;
 pub use managed::{ShareChange, ShareTopic, ShareTopics};
 pub use reply::{
     CommittedOffset, DescribedMember, FetchedPartition, FetchedTopic, GroupDescription, GroupReply,
-    GroupSubscriptions, JoinRefused, Joined, JoinedMember, LeftMember, ListedGroup,
-    PartitionResult, SubscriptionMismatch, Synced, TopicResult,
+    GroupSubscriptions, JoinError, JoinResponse, JoinedMember, LeftMember, ListedGroup,
+    PartitionResult, SubscriptionMismatch, SyncResponse, TopicResult,
 };
 pub use request::{
     Assignment, CommitOffsets, CommitPartition, CommitTopic, DeleteOffsets, FetchOffsets,

@@ -36,12 +36,13 @@ mod streams;
 mod target;
 mod topology;
 
-pub use cluster::{Assignor, Cluster, Rules, TopicShape, Topics};
-pub use description::{Description, MemberDescription};
-pub use error::Refused;
-pub use kind::Kind;
+pub use cluster::{Assignor, AssignorTopicInfo, Cluster, ManagedGroupConfig, Topics};
+pub use description::{ManagedGroupDescription, MemberDescription};
+pub use error::DetailedGroupError;
+pub use kind::GroupType;
 pub use member::{
-    Classic, Endpoint, Process, Profile, Source, Subscription, TaskOffsets, Unit, Units,
+    AssignmentUnit, AssignmentUnits, ClassicMetadata, Endpoint, MemberProfile, Process,
+    Subscription, TaskOffsets, UnitSource,
 };
 pub use messages::{EndpointPartitions, Heartbeat, HeartbeatReply, StreamsHeartbeat, StreamsReply};
 pub use share_topics::{ShareChange, ShareTopic, ShareTopics};

@@ -17,7 +17,10 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::calls::{Answer, Attendance, Call, Commit, Filter, Filters, Member, Queue, Queues};
+pub use self::calls::{
+    Commit, Filter, Filters, Member, MemberListRequest, MemberListResponse, MemberRegistration,
+    Queues, RocketMqQueue,
+};
 pub(crate) use self::stored::MemberListKey;
 use self::stored::{Entry, entry_record, entry_tombstone};
 use crate::effects::record::CoordinatorRecord;
@@ -26,7 +29,7 @@ use crate::limits::{
     MEMBER_FILTER_BYTES_MAX, MEMBER_LIST_FILTER_BYTES_MAX, MEMBER_LIST_LOCKS_MAX,
     MEMBER_LIST_MEMBERS_MAX,
 };
-use crate::schema::cursor::Malformed;
+use crate::schema::cursor::MalformedRecord;
 use crate::timers::Timer;
 
 /// How often a node renews the membership of each of its clients.
@@ -55,7 +58,7 @@ pub(crate) enum MemberRole {
 #[derive(Debug, Default)]
 pub(crate) struct RocketMqMembers {
     members: BTreeMap<Arc<str>, MemberEntry>,
-    locks: BTreeMap<Queue, Lock>,
+    locks: BTreeMap<RocketMqQueue, Lock>,
     pub(crate) timer: Timer,
 }
 
@@ -136,17 +139,11 @@ impl RocketMqMembers {
         &mut self,
         group: &str,
         now: Duration,
-        registration: Attendance,
+        registration: MemberRegistration,
         records: &mut Records,
     ) -> Result<(), GroupError> {
-        let Attendance {
-            member,
-            queues,
-            mut filters,
-            connection,
-            is_renewal,
-            is_guest: is_observer,
-        } = registration;
+        let MemberRegistration { member, queues, mut filters, connection, is_renewal, is_observer } =
+            registration;
         let existing = self.members.get(&member.id);
 
         // Ignore a renewal for an old connection that nobody has closed: the member has moved to a newer one.
@@ -222,9 +219,9 @@ impl RocketMqMembers {
         group: &str,
         now: Duration,
         client: &Arc<str>,
-        mut queues: Vec<Queue>,
+        mut queues: Vec<RocketMqQueue>,
         records: &mut Records,
-    ) -> Vec<Queue> {
+    ) -> Vec<RocketMqQueue> {
         queues.retain(|queue| {
             let current = self.locks.get(queue);
             let is_holder = current.is_some_and(|lock| lock.holder == *client);
@@ -250,7 +247,7 @@ impl RocketMqMembers {
         &mut self,
         group: &str,
         client: &str,
-        queues: Vec<Queue>,
+        queues: Vec<RocketMqQueue>,
         records: &mut Records,
     ) {
         for queue in queues {
@@ -269,7 +266,11 @@ impl RocketMqMembers {
     }
 
     /// Applies a stored member or lock while the shard loads. A missing `value` is a tombstone, which removes the entry. The expiry times are set when the replay ends.
-    pub(crate) fn replay(&mut self, entry: Entry, value: Option<&[u8]>) -> Result<(), Malformed> {
+    pub(crate) fn replay(
+        &mut self,
+        entry: Entry,
+        value: Option<&[u8]>,
+    ) -> Result<(), MalformedRecord> {
         let expires_at = Duration::ZERO;
         match (entry, value) {
             (Entry::Member(id), Some(value)) => {

@@ -1,7 +1,7 @@
 //! Queues: many consumers share the records of a partition, and acknowledge (settle) each record individually.
 //!
-//! A [`Queue`] runs at the partition's leader, one for each group. It knows offsets, and neither records nor
-//! protocols. A [`StateShard`] stores the progress of queues in one partition of `__share_group_state`.
+//! A [`SharePartition`] runs at the partition's leader, one for each group. It knows offsets, and neither records nor
+//! protocols. A [`ShareStateShard`] stores the progress of queues in one partition of `__share_group_state`.
 //!
 //! Invariants:
 //! - at most one consumer holds a record at a time;
@@ -26,13 +26,14 @@ mod shard;
 mod terms;
 
 pub use dead_letters::DeadLetterBatch;
-pub use engine::Queue;
-pub use key_order::Line;
-pub use progress::unfinished;
-pub use shard::{StateEffects, StateRequest, StateShard};
+pub use engine::SharePartition;
+pub use key_order::OrderingKeyHash;
+pub use progress::count_unfinished;
+pub use shard::{ShareStateShard, StateEffects, StateRequest};
 pub use terms::{
-    Allowance, Cause, DeadRange, Delivery, Extension, Holder, LastAttempt, Lease, NotHeld,
-    OpenRecordState, QueueExcerpt, Rules, Settlement, Tally, Verdict,
+    AcknowledgeType, AcknowledgedRange, ConsumerId, DeadLetterCause, DeadRange, Delivery,
+    FetchBudget, InFlightCounts, InFlightSnapshot, InFlightState, LastAttempt, Lease,
+    LeaseExtension, NotAcquired, QueueConfig,
 };
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use crate::error::GroupError;
 use crate::group::state::GroupState;
-use crate::managed::description::Description;
-use crate::managed::error::Refused;
+use crate::managed::description::ManagedGroupDescription;
+use crate::managed::error::DetailedGroupError;
 use crate::managed::messages::HeartbeatReply;
 use crate::managed::share_topics::ShareTopics;
 use crate::member_list;
@@ -14,9 +14,9 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupReply {
     /// To a join.
-    Join(Result<Joined, JoinRefused>),
+    Join(Result<JoinResponse, JoinError>),
     /// To a sync.
-    Sync(Result<Synced, GroupError>),
+    Sync(Result<SyncResponse, GroupError>),
     /// To a heartbeat.
     Heartbeat(Result<(), GroupError>),
     /// To a leave: one outcome per named member, in their order.
@@ -34,19 +34,18 @@ pub enum GroupReply {
     /// To the deletion of offsets.
     DeleteOffsets(Result<Vec<TopicResult>, GroupError>),
     /// To a heartbeat in a managed group.
-    ManagedHeartbeat(Result<HeartbeatReply, Refused>),
+    ManagedHeartbeat(Result<HeartbeatReply, DetailedGroupError>),
     /// To the describe of a managed group.
-    DescribeManaged(Result<Description, Refused>),
+    DescribeManaged(Result<ManagedGroupDescription, DetailedGroupError>),
     /// To a request about the topics of a share group.
     ShareTopics(Result<ShareTopics, GroupError>),
     /// To a call to a member list.
-    MemberList(Result<member_list::Answer, GroupError>),
+    MemberList(Result<member_list::MemberListResponse, GroupError>),
 }
 
 /// A member joined a generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2692446:Joined:JoinResponse"]
-pub struct Joined {
+pub struct JoinResponse {
     /// The generation.
     pub generation: i32,
     /// The group's protocol type.
@@ -76,8 +75,7 @@ pub struct JoinedMember {
 
 /// A join that was rejected, or has to be repeated with the given member id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2975169:JoinRefused:JoinError"]
-pub struct JoinRefused {
+pub struct JoinError {
     /// The reason.
     pub error: GroupError,
     /// The member id for the response: a new one with `MemberIdRequired`, else that of the request.
@@ -86,8 +84,7 @@ pub struct JoinRefused {
 
 /// A member's part of the assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:450499:Synced:SyncResponse"]
-pub struct Synced {
+pub struct SyncResponse {
     /// The group's protocol type.
     pub protocol_type: Option<Arc<str>>,
     /// The protocol of this generation.
@@ -156,8 +153,7 @@ pub struct ListedGroup {
     /// The number of its members.
     pub members: usize,
     /// Empty unless the filter has asked for them.
-    #[deprecated = "RN:pub:8685111:interests:subscriptions"]
-    pub interests: GroupSubscriptions,
+    pub subscriptions: GroupSubscriptions,
 }
 
 /// What the members of a group subscribe to.
@@ -166,8 +162,7 @@ pub struct GroupSubscriptions {
     /// The topics that any member names, in order.
     pub topics: Vec<Arc<str>>,
     /// How the members differ.
-    #[deprecated = "RN:pub:2761786:mixture:mismatch"]
-    pub mixture: Option<SubscriptionMismatch>,
+    pub mismatch: Option<SubscriptionMismatch>,
     /// The topics and the texts of their filters.
     pub filters: Vec<(Arc<str>, String)>,
 }
@@ -235,8 +230,7 @@ pub struct CommittedOffset {
     /// The leader epoch of the last record read, `LeaderEpoch::NONE` if unknown.
     pub leader_epoch: LeaderEpoch,
     /// The epoch that the partition was in at the commit, `LeaderEpoch::NONE` if unknown. Clients never see it.
-    #[deprecated = "RN:pub:107439:committed_in:commit_leader_epoch"]
-    pub committed_in: LeaderEpoch,
+    pub commit_leader_epoch: LeaderEpoch,
     /// The client's metadata string.
     pub metadata: Box<str>,
     /// When it was committed.
@@ -250,11 +244,10 @@ pub struct CommittedOffset {
 impl GroupReply {
     /// Replaces a successful outcome by `error`, because the request's records could not be made durable. An outcome that is an error already stays.
     #[must_use]
-    #[deprecated = "RN:pub:2880759:replaced_by:into_error"]
-    pub fn replaced_by(self, error: GroupError) -> Self {
+    pub fn into_error(self, error: GroupError) -> Self {
         match self {
             Self::Join(Ok(joined)) => {
-                Self::Join(Err(JoinRefused { error, member_id: joined.member_id }))
+                Self::Join(Err(JoinError { error, member_id: joined.member_id }))
             }
             Self::Sync(Ok(_)) => Self::Sync(Err(error)),
             Self::Heartbeat(Ok(())) => Self::Heartbeat(Err(error)),

@@ -4,11 +4,11 @@
 use crate::error::GroupError;
 pub use crate::group::protocol::Protocol;
 use crate::group::state::GroupState;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::managed::messages::Heartbeat;
 use crate::managed::share_topics::ShareChange;
 use crate::member_list;
-use crate::reply::{GroupDescription, GroupReply, JoinRefused, PartitionResult, TopicResult};
+use crate::reply::{GroupDescription, GroupReply, JoinError, PartitionResult, TopicResult};
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub enum GroupRequest {
         /// The group.
         group_id: String,
         /// The type that it must have.
-        kind: Kind,
+        kind: GroupType,
     },
     /// Reads or changes the topics of a share group.
     ShareTopics {
@@ -62,7 +62,7 @@ pub enum GroupRequest {
         /// The group.
         group_id: String,
         /// The request.
-        call: Box<member_list::Call>,
+        call: Box<member_list::MemberListRequest>,
     },
 }
 
@@ -162,8 +162,7 @@ pub struct ListFilter {
     /// Group types: `classic`, `consumer`, `share` or `streams`.
     pub types: Vec<String>,
     /// Whether to fill in what the members subscribe to.
-    #[deprecated = "RN:pub:2704935:has_interests:includes_subscriptions"]
-    pub has_interests: bool,
+    pub includes_subscriptions: bool,
 }
 
 /// OffsetCommit and TxnOffsetCommit.
@@ -273,7 +272,9 @@ impl GroupRequest {
             Self::ShareTopics { change, .. } => !matches!(change, ShareChange::None),
             Self::MemberList { call, .. } => !matches!(
                 **call,
-                member_list::Call::Members | member_list::Call::Filters | member_list::Call::Guests
+                member_list::MemberListRequest::Members
+                    | member_list::MemberListRequest::Filters
+                    | member_list::MemberListRequest::Observers
             ),
             Self::Heartbeat(_)
             | Self::Describe { .. }
@@ -292,10 +293,9 @@ impl GroupRequest {
 
     /// The reply that rejects the request with `error`. It is also used while the coordinator is loading or closed.
     #[must_use]
-    #[deprecated = "RN:pub:2993150:refuse:error_reply"]
-    pub fn refuse(&self, error: GroupError) -> GroupReply {
+    pub fn error_reply(&self, error: GroupError) -> GroupReply {
         match self {
-            Self::Join(request) => GroupReply::Join(Err(JoinRefused {
+            Self::Join(request) => GroupReply::Join(Err(JoinError {
                 error,
                 member_id: request.member_id.as_str().into(),
             })),

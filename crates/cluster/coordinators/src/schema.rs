@@ -16,7 +16,7 @@ pub(crate) mod group_metadata;
 pub(crate) mod offset_commit;
 pub(crate) mod subscription;
 
-pub use cursor::Malformed;
+pub use cursor::MalformedRecord;
 pub use group_metadata::{GroupMetadata, MemberMetadata, group_key};
 pub use offset_commit::{OffsetKey, decode_offset, encode_offset, offset_key};
 pub use subscription::subscribed_topics;
@@ -38,7 +38,7 @@ pub enum Key {
 ///
 /// # Errors
 /// The key has a known version and is malformed.
-pub fn decode_key(bytes: &[u8]) -> Result<Key, Malformed> {
+pub fn decode_key(bytes: &[u8]) -> Result<Key, MalformedRecord> {
     let mut reader = Reader::new(bytes);
     match reader.i16()? {
         0 | 1 => Ok(Key::Offset(OffsetKey {

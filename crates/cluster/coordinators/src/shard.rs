@@ -2,7 +2,7 @@
 //!
 //! The driver replays the log into a shard, marks it as loaded, and then passes it requests and ticks.
 //! The state changes before the records are durable; replies wait for the records (see [`Effects`]).
-//! Nothing is undone: when an append fails, the driver closes the shard ([`GroupShard::failed`]), which
+//! Nothing is undone: when an append fails, the driver closes the shard ([`GroupShard::close_after_failure`]), which
 //! answers all parked requests, and replays the log into a new one.
 //!
 //! The driver guards a shard with one lock.
@@ -17,7 +17,7 @@ mod replay;
 
 use crate::config::GroupConfig;
 use crate::effects::record::{CoordinatorRecord, records_size};
-use crate::effects::{Effects, Token};
+use crate::effects::{Effects, RequestToken};
 use crate::error::GroupError;
 use crate::group::Group;
 use crate::group::context::Context;
@@ -59,21 +59,20 @@ pub struct GroupShard {
 
 impl GroupShard {
     /// For each consumer group that reads a partition, the first offset that it has not committed, and the partition's leader epoch at that commit. A group that subscribes to the topic and has no commit yet is at offset zero.
-    #[deprecated = "RN:pub:9539834:unread:consumer_positions"]
-    pub fn unread(
+    pub fn consumer_positions(
         &self,
         topic: &str,
         partition: i32,
     ) -> impl Iterator<Item = (records::Offset, records::LeaderEpoch)> {
         self.groups.values().filter_map(move |group| match group.offsets.get(topic, partition) {
-            Some(committed) => Some((committed.offset, committed.committed_in)),
+            Some(committed) => Some((committed.offset, committed.commit_leader_epoch)),
             None => group
                 .commits_offsets_for(topic)
                 .then_some((records::Offset::ZERO, records::LeaderEpoch::NONE)),
         })
     }
 
-    /// An empty shard, to replay a log into. Rejects requests until [`GroupShard::loaded`] is called.
+    /// An empty shard, to replay a log into. Rejects requests until [`GroupShard::finish_loading`] is called.
     #[must_use]
     pub fn new(config: GroupConfig) -> Self {
         Self {
@@ -92,15 +91,13 @@ impl GroupShard {
 
     /// Sets where managed groups find topics and their settings. Without it they see no topics.
     #[must_use]
-    #[deprecated = "RN:pub:4529255:in_cluster:with_cluster"]
-    pub fn in_cluster(self, cluster: Arc<dyn Cluster>) -> Self {
+    pub fn with_cluster(self, cluster: Arc<dyn Cluster>) -> Self {
         Self { cluster, ..self }
     }
 
     /// Sets by how many milliseconds the wall clock may be behind. Records get the latest possible time, and offsets expire by
     /// the earliest.
-    #[deprecated = "RN:pub:3252239:doubt_time:set_clock_uncertainty"]
-    pub fn doubt_time(&mut self, ms: i64) {
+    pub fn set_clock_uncertainty(&mut self, ms: i64) {
         self.clock_uncertainty_ms = ms;
     }
 
@@ -111,7 +108,7 @@ impl GroupShard {
         &mut self,
         now: Duration,
         wall_time: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: GroupRequest,
     ) -> Effects {
         let wall_time = wall_time.plus_ms(self.clock_uncertainty_ms);
@@ -122,7 +119,7 @@ impl GroupShard {
             ShardState::Closed(error) => Some(error),
         };
         if let Some(error) = rejection {
-            effects.replies.push((token, request.refuse(error)));
+            effects.replies.push((token, request.error_reply(error)));
             return effects;
         }
 
@@ -139,7 +136,7 @@ impl GroupShard {
 
         // The members' eviction has written a record. A commit may clear the records of its effects or put them into a transaction, which must not happen to that one.
         if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
-            effects.replies.push((token, request.refuse(GroupError::UnknownMemberId)));
+            effects.replies.push((token, request.error_reply(GroupError::UnknownMemberId)));
             return effects;
         }
 
@@ -160,11 +157,11 @@ impl GroupShard {
                 Some(GroupReply::Leave(self.leave(now, wall_time, request, &mut effects)))
             }
             GroupRequest::Describe { group_id } => {
-                effects.barrier = true;
+                effects.awaits_earlier_appends = true;
                 Some(GroupReply::Describe(self.describe(group_id)))
             }
             GroupRequest::List(filter) => {
-                effects.barrier = true;
+                effects.awaits_earlier_appends = true;
                 Some(GroupReply::List(Ok(self.list(&filter))))
             }
             GroupRequest::Delete { group_id } => {
@@ -174,7 +171,7 @@ impl GroupShard {
                 Some(GroupReply::CommitOffsets(self.commit(now, wall_time, &request, &mut effects)))
             }
             GroupRequest::FetchOffsets(request) => {
-                effects.barrier = true;
+                effects.awaits_earlier_appends = true;
                 Some(GroupReply::FetchOffsets(self.fetch(request)))
             }
             GroupRequest::ManagedHeartbeat(request) => {
@@ -182,16 +179,16 @@ impl GroupShard {
                 Some(GroupReply::ManagedHeartbeat(outcome))
             }
             GroupRequest::DescribeManaged { group_id, kind } => {
-                effects.barrier = true;
+                effects.awaits_earlier_appends = true;
                 Some(GroupReply::DescribeManaged(self.describe_managed(&group_id, kind)))
             }
             GroupRequest::ShareTopics { group_id, change } => {
-                effects.barrier = true;
+                effects.awaits_earlier_appends = true;
                 let outcome = self.share_topics((now, wall_time), &group_id, change, &mut effects);
                 Some(GroupReply::ShareTopics(outcome))
             }
             GroupRequest::MemberList { group_id, call } => {
-                effects.barrier = true;
+                effects.awaits_earlier_appends = true;
                 Some(GroupReply::MemberList(self.handle_member_list_request(
                     now,
                     wall_time,
@@ -299,14 +296,13 @@ impl GroupShard {
     /// requests with `CoordinatorNotAvailable`. Clients then look for the coordinator again, and find the
     /// new shard that the driver loads from the log.
     ///
-    /// The driver converts the replies of the failed append with [`GroupReply::replaced_by`].
-    #[deprecated = "RN:pub:5271111:failed:close_after_failure"]
-    pub fn failed(&mut self) -> Vec<(Token, GroupReply)> {
+    /// The driver converts the replies of the failed append with [`GroupReply::into_error`].
+    pub fn close_after_failure(&mut self) -> Vec<(RequestToken, GroupReply)> {
         self.close(GroupError::CoordinatorNotAvailable)
     }
 
     /// Closes the shard, and returns the replies that fail all waiting requests with `error`. All later requests fail with it too. It is `NotCoordinator` if the partition has moved.
-    pub fn close(&mut self, error: GroupError) -> Vec<(Token, GroupReply)> {
+    pub fn close(&mut self, error: GroupError) -> Vec<(RequestToken, GroupReply)> {
         let mut replies = Vec::new();
         for group in self.groups.values_mut() {
             group.fail_waiting_requests(error, &mut replies);

@@ -1,7 +1,7 @@
 //! [`Deadlines`] that are cheap to postpone, for the members and transactions of one shard.
 //!
 //! Every heartbeat postpones a deadline, and few deadlines expire. Postponing therefore only writes the
-//! new deadline into its [`Timer`]. The map keeps the earlier entry; when that comes due, it is inserted
+//! new deadline into its [`DelayTimer`]. The map keeps the earlier entry; when that comes due, it is inserted
 //! again at the new deadline. Cancelling removes the entry at once, so the map never has more than one
 //! entry per timer.
 
@@ -77,13 +77,13 @@ impl<K> Timers<K> {
         }
     }
 
-    /// The earliest time at which [`Timers::pop`] can return an entry.
+    /// The earliest time at which [`DelayTimers::pop`] can return an entry.
     pub(crate) fn next(&self) -> Option<Duration> {
         self.entries.first().map(|(scheduled, _)| scheduled)
     }
 
     /// Takes the earliest entry that is due at `now`. Its timer must go through
-    /// [`Timers::confirm_due`] next.
+    /// [`DelayTimers::confirm_due`] next.
     pub(crate) fn pop(&mut self, now: Duration) -> Option<K> {
         self.entries.pop_due(now).map(|(_, key)| key)
     }

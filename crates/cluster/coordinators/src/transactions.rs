@@ -3,7 +3,7 @@
 //! One [`TransactionShard`] owns all transactional ids that hash to one partition of `__transaction_state`
 //! ([`partition_for`](crate::partition_for)). A driver passes it requests and the time, as it does with a
 //! [`GroupShard`](crate::GroupShard). The shard returns [`TransactionEffects`]: records to append, replies,
-//! and [`Ending`]s, which are transactions whose end markers the driver has to write.
+//! and [`MarkerWrite`]s, which are transactions whose end markers the driver has to write.
 //!
 //! Invariants:
 //! - every request is answered by its own effects; none is parked;
@@ -30,15 +30,18 @@ mod shard;
 mod state;
 
 pub use config::TransactionConfig;
-pub use effects::{Ending, TransactionEffects};
+pub use effects::{MarkerWrite, TransactionEffects};
 pub use error::TransactionError;
 pub use reply::{ListedTransaction, TransactionDescription, TransactionList, TransactionReply};
 pub use request::{
     AddPartitionsRequest, EndRequest, GATEWAY_PREFIX, IdPattern, InitRequest, ListRequest,
-    MarkersWritten, TransactionRequest, is_of_gateway,
+    MarkersWritten, TransactionRequest, is_gateway_id,
 };
 pub use shard::TransactionShard;
-pub use state::{Phase, Producer, Start, Starts, State, TopicPartition, TransactionState};
+pub use state::{
+    Producer, TopicPartition, TransactionMetadata, TransactionPhase, TransactionStart,
+    TransactionStarts, TransactionState,
+};
 
 #[cfg(test)]
 mod tests;

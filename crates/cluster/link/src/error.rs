@@ -7,19 +7,18 @@ use serde::{Deserialize, Serialize};
 pub enum CallError {
     /// The request has not left this node.
     #[error(transparent)]
-    NotSent(Cause),
+    NotSent(FailureCause),
     /// The request was rejected before its handler began.
     #[error(transparent)]
     Rejected(Rejection),
     /// The handler may have run, wholly or in part.
     #[error(transparent)]
-    OutcomeUnknown(Cause),
+    OutcomeUnknown(FailureCause),
 }
 
 /// Why a request was not sent, or has no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[deprecated = "RN:pub:4335413:Cause:FailureCause"]
-pub enum Cause {
+pub enum FailureCause {
     /// No process listens at the node's address.
     #[error("{0}")]
     NoListener(String),
@@ -75,7 +74,9 @@ impl CallError {
             CallError::NotSent(cause) | CallError::OutcomeUnknown(cause) => {
                 CallError::OutcomeUnknown(cause)
             }
-            CallError::Rejected(rejection) => CallError::OutcomeUnknown(Cause::Aborted(rejection)),
+            CallError::Rejected(rejection) => {
+                CallError::OutcomeUnknown(FailureCause::Aborted(rejection))
+            }
         }
     }
 }

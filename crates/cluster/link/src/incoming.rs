@@ -63,7 +63,7 @@ impl Link {
         let replaced = Arc::new(Notify::new());
         // The quorum's connections replace none. A node of another cluster may have the same id,
         // and Raft's terms order their messages.
-        if !hello.class.is_of_quorum() {
+        if !hello.class.is_quorum_traffic() {
             let previous =
                 self.incoming.lock().insert((incoming.sender, hello.class), replaced.clone());
             previous.inspect(|previous| previous.notify_one());
@@ -83,7 +83,7 @@ impl Link {
         let is_for_this_node = hello.from.is_some()
             && hello.to == self.node
             && hello.cluster_id == self.membership.cluster_id();
-        let is_rejected = !is_for_this_node && !hello.class.is_of_quorum();
+        let is_rejected = !is_for_this_node && !hello.class.is_quorum_traffic();
         is_rejected.then(|| "another node, or one of another cluster, listens there".to_owned())
     }
 }
@@ -136,7 +136,7 @@ impl IncomingConnection<'_> {
     /// Acts on the frames that have arrived from the other node: starts requests, cancels them, and passes signals (messages without a response) to their readers.
     fn process_frames(&mut self) -> io::Result<()> {
         let mut readers = BTreeMap::<MessageKind, Option<SignalReader>>::new();
-        while let Some(frame) = self.socket.input.take()? {
+        while let Some(frame) = self.socket.input.take_frame()? {
             let (head, payload) = postcard::take_from_bytes(&frame).map_err(io::Error::other)?;
             match head {
                 DialerFrame::Request(header) => match self.start_request(&header, payload) {

@@ -25,10 +25,10 @@ mod request;
 mod socket;
 mod validity;
 
-pub use error::{CallError, Cause, Rejection};
+pub use error::{CallError, FailureCause, Rejection};
 pub use frames::{Hello, OPEN_LINK};
 pub use handlers::SignalReader;
-pub use link::{Link, Members};
+pub use link::{ClusterMembership, Link};
 pub use request::{Effect, Request, Signal, TrafficClass};
 pub use socket::FrameReader;
 pub use validity::{NodeEpoch, NodeId, Validity};

@@ -14,7 +14,7 @@ use env::clock::{Deadline, timeout_at};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::error::{CallError, Cause, Rejection};
+use crate::error::{CallError, FailureCause, Rejection};
 use crate::frames::Hello;
 use crate::handlers::{HandlerFuture, Handlers, SignalReader};
 use crate::outgoing::OutgoingConnection;
@@ -22,8 +22,7 @@ use crate::request::{AnyRequest, AnyResponse, MessageKind, Request, Signal, Traf
 use crate::validity::{NodeEpoch, NodeId, Validity};
 
 /// What the link has to know about the cluster. The metadata provides it.
-#[deprecated = "RN:pub:3942337:Members:ClusterMembership"]
-pub trait Members: Send + Sync + 'static {
+pub trait ClusterMembership: Send + Sync + 'static {
     /// The id of this node's cluster. Empty while it knows none.
     fn cluster_id(&self) -> String;
     /// Where a node takes connections of a class.
@@ -40,7 +39,7 @@ pub struct Link {
     env: Env,
     /// `None` while this node looks for its cluster.
     pub(crate) node: Option<NodeId>,
-    pub(crate) membership: Arc<dyn Members>,
+    pub(crate) membership: Arc<dyn ClusterMembership>,
     pub(crate) handlers: Handlers,
     /// The zero of the clock that other nodes see.
     pub(crate) clock_origin: Deadline,
@@ -66,14 +65,18 @@ impl UntypedResponse {
             }
             UntypedResponse::Encoded(bytes) => postcard::from_bytes(&bytes).ok(),
         };
-        response.ok_or(CallError::OutcomeUnknown(Cause::Malformed))
+        response.ok_or(CallError::OutcomeUnknown(FailureCause::Malformed))
     }
 }
 
 impl Link {
     /// Creates this node's end of the RPC between nodes. It serves nothing yet, and connects to a node on the first call.
     #[must_use]
-    pub fn new(env: Env, node: Option<NodeId>, membership: Arc<dyn Members>) -> Arc<Link> {
+    pub fn new(
+        env: Env,
+        node: Option<NodeId>,
+        membership: Arc<dyn ClusterMembership>,
+    ) -> Arc<Link> {
         Arc::new(Link {
             env,
             node,
@@ -100,8 +103,7 @@ impl Link {
     }
 
     /// Receives the signals (messages without a response) with this [`Signal::NAME`]. `new_reader` makes a reader for those that arrive together from a node.
-    #[deprecated = "RN:pub:74476:receive:receive_signals"]
-    pub fn receive(
+    pub fn receive_signals(
         &self,
         name: &str,
         new_reader: impl Fn(NodeId) -> Option<SignalReader> + Send + Sync + 'static,
@@ -156,7 +158,7 @@ impl Link {
         validity: Validity,
     ) -> Result<R::Response, CallError> {
         let outcome = timeout_at(validity.deadline, self.send(to, request, validity)).await;
-        outcome.unwrap_or(Err(CallError::OutcomeUnknown(Cause::TimedOut)))
+        outcome.unwrap_or(Err(CallError::OutcomeUnknown(FailureCause::TimedOut)))
     }
 
     /// Sends a request to a node and waits for the response, for a caller that has a timer of its own. This future may wait beyond the deadline in `validity`. Dropping it cancels the request.
@@ -193,7 +195,7 @@ impl Link {
         let future = self.handlers.start_handler(request.duplicate(), validity);
         match self.run_while_valid(future.map_err(CallError::Rejected)?, &validity).await {
             Ok(response) => Ok(UntypedResponse::Local(response)),
-            Err(rejection) => Err(CallError::OutcomeUnknown(Cause::Aborted(rejection))),
+            Err(rejection) => Err(CallError::OutcomeUnknown(FailureCause::Aborted(rejection))),
         }
     }
 
@@ -210,8 +212,7 @@ impl Link {
     }
 
     /// Sends a request to whichever node listens at `address`, on a connection of its own.
-    #[deprecated = "RN:pub:3301368:call_at:call_address"]
-    pub async fn call_at<R: Request>(
+    pub async fn call_address<R: Request>(
         &self,
         address: &str,
         request: &R,
@@ -233,14 +234,18 @@ impl Link {
             }
         };
         let outcome = timeout_at(validity.deadline, Box::pin(calling)).await;
-        let bytes = outcome.unwrap_or(Err(CallError::OutcomeUnknown(Cause::TimedOut)))?;
+        let bytes = outcome.unwrap_or(Err(CallError::OutcomeUnknown(FailureCause::TimedOut)))?;
         UntypedResponse::Encoded(bytes).into_typed::<R>()
     }
 
     /// Queues a signal, unless more than `backlog_max` bytes of signals would then wait for that
     /// node. Returns how many bytes wait, or `None` if the signal is dropped.
-    #[deprecated = "RN:pub:822499:signal:send_signal"]
-    pub fn signal<S: Signal>(&self, to: NodeId, signal: &S, backlog_max: usize) -> Option<usize> {
+    pub fn send_signal<S: Signal>(
+        &self,
+        to: NodeId,
+        signal: &S,
+        backlog_max: usize,
+    ) -> Option<usize> {
         let payload = postcard::to_stdvec(signal).ok()?;
         let connection = self.get_or_connect((to, TrafficClass::Data)).ok()?;
         connection.queue_signal(const { MessageKind::from_name(S::NAME) }, payload, backlog_max)
@@ -262,14 +267,14 @@ impl Link {
             .as_mut()
             .and_then(|connections| connections.remove(&(node, class)));
         if let Some(connection) = connection {
-            connection
-                .close(&Cause::Unreachable(format!("the connection to node {node} was given up")));
+            connection.close(&FailureCause::Unreachable(format!(
+                "the connection to node {node} was given up"
+            )));
         }
     }
 
     /// Closes the connections to `node` that lead to an address that it no longer has.
-    #[deprecated = "RN:pub:8735659:follow_address:close_stale_connections"]
-    pub fn follow_address(&self, node: NodeId) {
+    pub fn close_stale_connections(&self, node: NodeId) {
         // This range covers all traffic classes.
         let routes = (node, TrafficClass::Heartbeat)..=(node, TrafficClass::Background);
         let node_connections: Vec<(TrafficClass, Arc<OutgoingConnection>)> =
@@ -295,7 +300,7 @@ impl Link {
     }
 
     /// The open connection to a node for a traffic class, or a new one that connects in the background. Fails if the node has no known address, or if this node is stopping.
-    fn get_or_connect(&self, route: Route) -> Result<Arc<OutgoingConnection>, Cause> {
+    fn get_or_connect(&self, route: Route) -> Result<Arc<OutgoingConnection>, FailureCause> {
         let find_open = |connections: &BTreeMap<Route, Arc<OutgoingConnection>>| {
             connections.get(&route).filter(|connection| !connection.is_closed()).cloned()
         };
@@ -304,7 +309,7 @@ impl Link {
         }
 
         let (node, class) = route;
-        let no_address = || Cause::Unreachable(format!("node {node} has no known address"));
+        let no_address = || FailureCause::Unreachable(format!("node {node} has no known address"));
         let address = self.membership.address(node, class).ok_or_else(no_address)?;
         let hello = self.hello(Some(node), class);
 
@@ -328,8 +333,8 @@ impl Link {
     }
 }
 
-fn node_stopping() -> Cause {
-    Cause::Unreachable("this node stops".to_owned())
+fn node_stopping() -> FailureCause {
+    FailureCause::Unreachable("this node stops".to_owned())
 }
 
 impl Drop for Link {

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use wire::ErrorCode;
 
 use crate::clock_offset::{ClockOffset, ms_since, now_ms};
-use crate::error::{CallError, Cause};
+use crate::error::{CallError, FailureCause};
 use crate::frames::{AcceptorEvent, AcceptorFrame, DialerFrame, Hello, RequestHeader, RequestId};
 use crate::request::{AnyRequest, MessageKind, TrafficClass};
 use crate::socket::{Socket, SocketProgress};
@@ -71,7 +71,7 @@ struct State {
     next_id: RequestId,
     signal_bytes: usize,
     /// Why the connection has ended.
-    close_cause: Option<Cause>,
+    close_cause: Option<FailureCause>,
 }
 
 /// A caller that waits for its response.
@@ -135,7 +135,8 @@ impl OutgoingConnection {
             drop(payload);
             let space = self.free_bytes.clone().acquire_many_owned(len).await;
             payload = encode(request)?;
-            space.map_err(|error| CallError::NotSent(Cause::Unreachable(error.to_string())))?
+            space
+                .map_err(|error| CallError::NotSent(FailureCause::Unreachable(error.to_string())))?
         };
 
         let (sender, outcome) = oneshot::channel();
@@ -160,7 +161,7 @@ impl OutgoingConnection {
         self.queued.notify_one();
 
         let _cancel = CancelOnDrop { connection: self, id };
-        outcome.await.unwrap_or(Err(CallError::OutcomeUnknown(Cause::TimedOut)))
+        outcome.await.unwrap_or(Err(CallError::OutcomeUnknown(FailureCause::TimedOut)))
     }
 
     /// Queues a signal (a message without a response), unless the connection is closed, or more than `backlog_max` bytes of signals would then wait. Returns how many bytes wait, or `None` if the signal is dropped.
@@ -194,7 +195,7 @@ impl OutgoingConnection {
     }
 
     /// Fails all calls with `cause`, and ends the connection's task. The outcome is unknown for the requests that were sent.
-    pub(crate) fn close(&self, cause: &Cause) {
+    pub(crate) fn close(&self, cause: &FailureCause) {
         let mut state = self.state.lock();
         if state.close_cause.is_some() {
             return;
@@ -225,7 +226,10 @@ impl OutgoingConnection {
                 Err(cause) => return cause,
             };
             let Err(error) = self.exchange(&mut stream, hello.class.silence_timeout()).await;
-            Cause::Unreachable(format!("the connection to {} has ended: {error}", self.address))
+            FailureCause::Unreachable(format!(
+                "the connection to {} has ended: {error}",
+                self.address
+            ))
         };
         tokio::select! {
             biased;
@@ -235,21 +239,21 @@ impl OutgoingConnection {
     }
 
     /// Opens a stream to the other node and sends `hello`. The error tells a node that is down from one that is unreachable or too old.
-    async fn dial(&self, env: &Env, hello: &Hello) -> Result<Stream, Cause> {
+    async fn dial(&self, env: &Env, hello: &Hello) -> Result<Stream, FailureCause> {
         let address = &self.address;
         let opening = client::open_node_stream(&env.net, address, CLIENT_ID, hello.encode());
         let opened = timeout(hello.class.silence_timeout(), Box::pin(opening)).await;
-        let timed_out = || Cause::Unreachable(format!("{address} accepts no connection"));
+        let timed_out = || FailureCause::Unreachable(format!("{address} accepts no connection"));
 
         opened.ok_or_else(timed_out)?.map_err(|error| match error {
             ClientError::Connect { kind: ErrorKind::ConnectionRefused, .. } => {
-                Cause::NoListener(error.to_string())
+                FailureCause::NoListener(error.to_string())
             }
             // Release 1.0.0 and older ones respond with this error to any message that they do not know.
             _ if error.code() == Some(ErrorCode::InvalidRequest) => {
-                Cause::OldRelease(address.clone())
+                FailureCause::OldRelease(address.clone())
             }
-            _ => Cause::Unreachable(error.to_string()),
+            _ => FailureCause::Unreachable(error.to_string()),
         })
     }
 
@@ -351,7 +355,7 @@ impl OutgoingConnection {
         clock_offset: &mut ClockOffset,
     ) -> io::Result<()> {
         let now_ms = now_ms(self.clock_origin);
-        while let Some(frame) = socket.input.take()? {
+        while let Some(frame) = socket.input.take_frame()? {
             let (AcceptorFrame { clock_ms, event }, payload) =
                 postcard::take_from_bytes(&frame).map_err(io::Error::other)?;
             clock_offset.apply_lower_bound(clock_ms, now_ms);
@@ -362,7 +366,7 @@ impl OutgoingConnection {
                 AcceptorEvent::Response(id) => (id, Ok(frame.slice_ref(payload))),
                 AcceptorEvent::Rejected(id, rejection) => (id, Err(CallError::Rejected(rejection))),
                 AcceptorEvent::Aborted(id, rejection) => {
-                    (id, Err(CallError::OutcomeUnknown(Cause::Aborted(rejection))))
+                    (id, Err(CallError::OutcomeUnknown(FailureCause::Aborted(rejection))))
                 }
             };
             let caller = self.state.lock().callers.remove(&id);
@@ -378,6 +382,6 @@ impl OutgoingConnection {
 
 fn encode(request: &dyn AnyRequest) -> Result<Vec<u8>, CallError> {
     let mut payload = Vec::with_capacity(REQUEST_BYTES_USUAL);
-    request.encode(&mut payload).map_err(|_| CallError::NotSent(Cause::Malformed))?;
+    request.encode(&mut payload).map_err(|_| CallError::NotSent(FailureCause::Malformed))?;
     Ok(payload)
 }

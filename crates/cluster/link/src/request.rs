@@ -75,8 +75,7 @@ pub enum TrafficClass {
 impl TrafficClass {
     /// Whether the quorum uses this class. It also talks to nodes that are no members yet.
     #[must_use]
-    #[deprecated = "RN:pub:8586138:is_of_quorum:is_quorum_traffic"]
-    pub fn is_of_quorum(self) -> bool {
+    pub fn is_quorum_traffic(self) -> bool {
         matches!(self, TrafficClass::Heartbeat | TrafficClass::Consensus)
     }
 }

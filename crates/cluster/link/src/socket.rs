@@ -27,8 +27,7 @@ pub struct FrameReader {
 impl FrameReader {
     /// A reader that fails on a frame with more than `len_max` bytes.
     #[must_use]
-    #[deprecated = "RN:pub:6496488:up_to:with_limit"]
-    pub fn up_to(len_max: usize) -> FrameReader {
+    pub fn with_limit(len_max: usize) -> FrameReader {
         FrameReader { buffer: BytesMut::new(), len_max }
     }
 
@@ -39,7 +38,7 @@ impl FrameReader {
         stream: &mut Stream,
     ) -> Poll<io::Result<Bytes>> {
         loop {
-            if let Some(frame) = self.take()? {
+            if let Some(frame) = self.take_frame()? {
                 return Poll::Ready(Ok(frame));
             }
             ready!(self.poll_read(context, stream))?;
@@ -63,8 +62,7 @@ impl FrameReader {
     }
 
     /// Removes the next frame from the buffer, and returns it without its length prefix. `None` until all of it has arrived. Fails if it declares more than `len_max` bytes.
-    #[deprecated = "RN:pub:5895147:take:take_frame"]
-    pub fn take(&mut self) -> io::Result<Option<Bytes>> {
+    pub fn take_frame(&mut self) -> io::Result<Option<Bytes>> {
         let Some(len) = self.next_len() else { return Ok(None) };
         if len > self.len_max {
             return Err(ErrorKind::InvalidData.into());
@@ -106,7 +104,12 @@ pub(crate) struct Socket<'a> {
 
 impl Socket<'_> {
     pub(crate) fn new(stream: &mut Stream) -> Socket<'_> {
-        Socket { stream, input: FrameReader::up_to(usize::MAX), output: Vec::new(), written: 0 }
+        Socket {
+            stream,
+            input: FrameReader::with_limit(usize::MAX),
+            output: Vec::new(),
+            written: 0,
+        }
     }
 
     /// Whether nothing waits to be written.
@@ -170,9 +173,9 @@ mod tests {
 
     #[test]
     fn a_frame_above_the_limit_is_refused_before_it_has_arrived() {
-        let mut frames = FrameReader::up_to(10);
+        let mut frames = FrameReader::with_limit(10);
         frames.buffer.extend([0, 0, 0, 1, 7, 0, 0, 0, 11]);
-        assert_eq!(frames.take().unwrap().unwrap(), [7][..]);
-        assert!(frames.take().is_err());
+        assert_eq!(frames.take_frame().unwrap().unwrap(), [7][..]);
+        assert!(frames.take_frame().is_err());
     }
 }

@@ -27,7 +27,7 @@ struct Metadata {
     epochs: Mutex<BTreeMap<NodeId, NodeEpoch>>,
 }
 
-impl Members for Metadata {
+impl ClusterMembership for Metadata {
     fn cluster_id(&self) -> String {
         self.cluster_id.lock().clone()
     }
@@ -245,7 +245,10 @@ async fn a_handler_takes_no_step_after_the_epoch_of_its_sender() {
         sleep(SECOND).await;
         pair.set_epoch(NodeEpoch::default().ended());
     });
-    assert_eq!(outcome, Err(CallError::OutcomeUnknown(Cause::Aborted(Rejection::StaleEpoch))));
+    assert_eq!(
+        outcome,
+        Err(CallError::OutcomeUnknown(FailureCause::Aborted(Rejection::StaleEpoch)))
+    );
     assert!(pair.log.lock().is_empty());
 }
 
@@ -266,7 +269,7 @@ async fn a_request_on_a_silent_connection_does_not_arrive_after_its_retry() {
     pair.hold().await;
     let outcome = pair.caller.call(SERVER, &append("late"), 60 * SECOND).await;
     assert!(
-        matches!(outcome, Err(CallError::OutcomeUnknown(Cause::Unreachable(_)))),
+        matches!(outcome, Err(CallError::OutcomeUnknown(FailureCause::Unreachable(_)))),
         "{outcome:?}"
     );
 
@@ -301,7 +304,7 @@ async fn a_node_rejects_a_request_or_a_condition_that_it_does_not_know() {
 async fn a_call_that_finds_no_member_is_not_sent() {
     let pair = Pair::new().await;
     let call = async |node| pair.caller.call(node, &append("x"), SECOND).await.unwrap_err();
-    assert!(matches!(call(NodeId(3)).await, CallError::NotSent(Cause::NoListener(_))));
+    assert!(matches!(call(NodeId(3)).await, CallError::NotSent(FailureCause::NoListener(_))));
 
     "other".clone_into(&mut pair.server_metadata.cluster_id.lock());
     let error = call(SERVER).await;
@@ -316,14 +319,15 @@ async fn a_call_that_finds_no_member_is_not_sent() {
 async fn signals_arrive_in_order_and_have_a_limit() {
     let pair = Pair::new().await;
     let log = pair.log.clone();
-    pair.server.receive(Note::NAME, move |sender| {
+    pair.server.receive_signals(Note::NAME, move |sender| {
         let log = log.clone();
         Some(Box::new(move |bytes| {
             log.lock().push(format!("{sender}: {}", postcard::from_bytes::<&str>(bytes).unwrap()));
         }))
     });
 
-    let backlogs = ["a", "b", "c"].map(|text| pair.caller.signal(SERVER, &Note(text.into()), 4));
+    let backlogs =
+        ["a", "b", "c"].map(|text| pair.caller.send_signal(SERVER, &Note(text.into()), 4));
     assert_eq!(backlogs, [Some(2), Some(4), None]);
     // The connection outlasts the limit on silence, although no response is due.
     assert_eq!(

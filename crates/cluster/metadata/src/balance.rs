@@ -12,22 +12,22 @@ mod model;
 pub(crate) mod moves;
 mod required_moves;
 
-pub use self::input::{DiskUse, Situation, Tolerance, Usage};
+pub use self::input::{BalancerInput, DiskReport, DiskUsage, Tolerance};
 use self::model::ClusterModel;
-pub use self::moves::{Plan, Running};
+pub use self::moves::{Plan, RunningMove};
 use crate::image::Image;
 
 /// Plans up to `moves_max` replica reassignments, the most urgent first: cancellations, replacements on leaving or dead brokers, relief of full disks, and then load balancing.
 #[must_use]
-pub fn plan(image: &Image, input: &Situation<'_>, moves_max: usize) -> Plan {
+pub fn plan(image: &Image, input: &BalancerInput<'_>, moves_max: usize) -> Plan {
     let mut model = ClusterModel::new(image, input, moves_max);
     required_moves::cancel_stuck_moves(&mut model);
     required_moves::replace_and_resize(&mut model);
-    if input.sheds {
+    if input.relieves_full_disks {
         required_moves::relieve_full_disks(&mut model);
     }
     // The load is not balanced while a broker is down or has not reported its disks.
-    if let Some(tolerance) = input.evening
+    if let Some(tolerance) = input.tolerance
         && !model.plan.waits_for_node
     {
         load_balancing::balance_load(&mut model, tolerance);

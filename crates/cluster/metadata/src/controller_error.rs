@@ -8,8 +8,7 @@ use crate::ids::{NodeId, TopicId};
 
 /// The reason one item was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[deprecated = "RN:pub:1001665:Refusal:ControllerError"]
-pub enum Refusal {
+pub enum ControllerError {
     /// A topic with this name exists.
     #[error("Topic '{name}' already exists.")]
     TopicExists {
@@ -169,36 +168,36 @@ fn leads(leader: Option<NodeId>) -> String {
     leader.map_or_else(|| "it has no leader".to_owned(), |leader| format!("broker {leader} does"))
 }
 
-impl Refusal {
+impl ControllerError {
     /// Whether the operation may succeed if the sender refreshes its metadata and tries again.
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         match self {
-            Refusal::UnknownTopic { .. }
-            | Refusal::UnknownTopicId { .. }
-            | Refusal::UnknownPartition { .. }
-            | Refusal::UnknownLeaderEpoch { .. }
-            | Refusal::InvalidUpdateVersion { .. }
-            | Refusal::NotLeader { .. }
-            | Refusal::PreferredLeaderNotAvailable
-            | Refusal::EligibleLeadersNotAvailable => true,
-            Refusal::TopicExists { .. }
-            | Refusal::InvalidTopicName { .. }
-            | Refusal::InvalidPartitions { .. }
-            | Refusal::InvalidReplicationFactor { .. }
-            | Refusal::InvalidReplicaAssignment { .. }
-            | Refusal::InvalidConfig { .. }
-            | Refusal::InvalidRequest { .. }
-            | Refusal::PolicyViolation { .. }
-            | Refusal::UnknownBroker { .. }
-            | Refusal::StaleBrokerEpoch { .. }
-            | Refusal::DuplicateBroker { .. }
-            | Refusal::FencedLeaderEpoch { .. }
-            | Refusal::IneligibleReplica { .. }
-            | Refusal::ElectionNotNeeded
-            | Refusal::NotMoving
-            | Refusal::FeatureUpdateFailed { .. }
-            | Refusal::ProducerIdsExhausted => false,
+            ControllerError::UnknownTopic { .. }
+            | ControllerError::UnknownTopicId { .. }
+            | ControllerError::UnknownPartition { .. }
+            | ControllerError::UnknownLeaderEpoch { .. }
+            | ControllerError::InvalidUpdateVersion { .. }
+            | ControllerError::NotLeader { .. }
+            | ControllerError::PreferredLeaderNotAvailable
+            | ControllerError::EligibleLeadersNotAvailable => true,
+            ControllerError::TopicExists { .. }
+            | ControllerError::InvalidTopicName { .. }
+            | ControllerError::InvalidPartitions { .. }
+            | ControllerError::InvalidReplicationFactor { .. }
+            | ControllerError::InvalidReplicaAssignment { .. }
+            | ControllerError::InvalidConfig { .. }
+            | ControllerError::InvalidRequest { .. }
+            | ControllerError::PolicyViolation { .. }
+            | ControllerError::UnknownBroker { .. }
+            | ControllerError::StaleBrokerEpoch { .. }
+            | ControllerError::DuplicateBroker { .. }
+            | ControllerError::FencedLeaderEpoch { .. }
+            | ControllerError::IneligibleReplica { .. }
+            | ControllerError::ElectionNotNeeded
+            | ControllerError::NotMoving
+            | ControllerError::FeatureUpdateFailed { .. }
+            | ControllerError::ProducerIdsExhausted => false,
         }
     }
 }

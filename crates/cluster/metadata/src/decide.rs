@@ -38,14 +38,14 @@ use records::Offset;
 use uuid::Uuid;
 
 use self::changes::DecisionContext;
-pub use self::defaults::Defaults;
+pub use self::defaults::ControllerDefaults;
 use self::elections::ElectionType;
 use self::mutant::{Mutant, is_injected};
 use self::pending_changes::PendingChanges;
 pub use self::placement_commands::may_leave;
-pub use self::restore::{restoring, was_secured};
+pub use self::restore::{restore_operations, was_secured};
 use self::topics::TopicPurpose;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
@@ -63,7 +63,7 @@ use crate::safety::Identity;
 pub fn decide(
     image: &Image,
     operation: &Operation,
-    defaults: &Defaults,
+    defaults: &ControllerDefaults,
     random: &dyn Random,
 ) -> (Vec<MetadataRecord>, Outcome) {
     let view = DecisionContext { image, defaults };
@@ -74,10 +74,10 @@ pub fn decide(
         replayed_count: 0,
     };
     let outcome = match operation {
-        Operation::As(login, operation) if login.check(&image.policy).is_ok() => {
+        Operation::AsUser(login, operation) if login.check(&image.policy).is_ok() => {
             return decide(image, operation, defaults, random);
         }
-        Operation::As(..) => Outcome::LoginEnded,
+        Operation::AsUser(..) => Outcome::LoginEnded,
         Operation::DryRun(operation) => {
             return (Vec::new(), decide(image, operation, defaults, random).1);
         }
@@ -89,14 +89,11 @@ pub fn decide(
                 ))))
             } else {
                 let holder_and_end = until_ms.map(|end_ms| (*holder, end_ms));
-                draft.append(vec![MetadataRecord::Lease {
-                    name: name.clone(),
-                    held: holder_and_end,
-                }]);
+                draft.append(vec![MetadataRecord::Lease { name: name.clone(), holder_and_end }]);
                 Outcome::Noted(Ok(()))
             }
         }
-        Operation::ReserveStop { node, now_ms, beside: stopping_nodes } => {
+        Operation::ReserveStop { node, now_ms, known_stopping: stopping_nodes } => {
             let reservation =
                 placement_commands::reserve_stop(image, *node, *now_ms, stopping_nodes);
             Outcome::Noted(reservation.map(|record| draft.append(vec![record])))
@@ -131,12 +128,12 @@ pub fn decide(
         }
         Operation::RegisterBroker {
             node,
-            previous,
+            previous_epoch: previous,
             incarnation,
             endpoints,
             rack,
             directories,
-            replaced,
+            replaced_directories: replaced,
             fenced,
         } => {
             let registration = brokers::Registration {
@@ -154,7 +151,7 @@ pub fn decide(
         Operation::FenceBroker { node, epoch } => {
             Outcome::BrokerFenced(draft.append_decision(brokers::fence(view, *node, *epoch)))
         }
-        Operation::HandOver { node, epoch } => Outcome::BrokerFenced(
+        Operation::ControlledShutdown { node, epoch } => Outcome::BrokerFenced(
             draft.append_decision(brokers::fence_for_shutdown(view, *node, *epoch)),
         ),
         Operation::UnfenceBroker { node, epoch } => {
@@ -177,7 +174,7 @@ pub fn decide(
         Operation::AlterPartitions { node, broker_epoch, changes } => {
             let results = changes.iter().map(|change| {
                 let decision = partitions::alter_isr(draft.context(), *node, *broker_epoch, change);
-                if let Err(Refusal::IneligibleReplica { node }) = decision {
+                if let Err(ControllerError::IneligibleReplica { node }) = decision {
                     let epoch_bump = partitions::invalidate_isr_change(draft.image(), change, node);
                     draft.append(epoch_bump.into_iter().collect());
                 }
@@ -211,7 +208,7 @@ pub fn decide(
                 policy::change_policy_as(&mut draft, login, administrators, changes, random);
             Outcome::PolicyChanged(results)
         }
-        Operation::Tend => {
+        Operation::Reconcile => {
             draft.append(reconcile::reconcile_partitions(view));
             Outcome::Tended
         }
@@ -221,7 +218,7 @@ pub fn decide(
             }
             Outcome::Noted(Ok(()))
         }
-        Operation::Announce(node, values) => {
+        Operation::AnnounceSettings(node, values) => {
             draft.append(crate::shared_settings::announce_settings(image, *node, values));
             if draft
                 .records
@@ -234,10 +231,10 @@ pub fn decide(
             }
             Outcome::Noted(Ok(()))
         }
-        Operation::ReportLoss { node, previous, loss } => Outcome::Noted(
+        Operation::ReportLoss { node, previous_epoch: previous, loss } => Outcome::Noted(
             draft.append_decision(brokers::report_loss(view, *node, *previous, loss)),
         ),
-        Operation::Dispute { node, broker_epoch, partitions } => {
+        Operation::DeposeLeaders { node, broker_epoch, partitions } => {
             Outcome::Noted(checks::check_broker_epoch(image, *node, *broker_epoch).map(|_| {
                 // A partition in a later epoch has another leader, which the follower judges again.
                 draft.decide_each_in_context(partitions, |view, partition| {
@@ -245,17 +242,17 @@ pub fn decide(
                 });
             }))
         }
-        Operation::RenewLeader(partition) => Outcome::Noted(
+        Operation::BumpLeaderEpoch(partition) => Outcome::Noted(
             elections::bump_leader_epoch(view, *partition).map(|records| draft.append(records)),
         ),
         Operation::ForceLeaders(choices) => {
             Outcome::LeadersElected(elections::force_leaders(&mut draft, choices))
         }
-        Operation::Settle(offsets) => {
+        Operation::RecordReplicatedOffsets(offsets) => {
             draft.decide_each_in_context(offsets, record_replicated_offset);
             Outcome::Noted(Ok(()))
         }
-        Operation::Steer(command) => {
+        Operation::ManagePlacement(command) => {
             Outcome::Noted(placement_commands::decide_placement_command(&mut draft, command))
         }
         Operation::Tier(tier) => Outcome::Noted(
@@ -267,7 +264,7 @@ pub fn decide(
         Operation::Mirror(request) => {
             Outcome::Noted(mirrors::decide_mirror_operation(&mut draft, request, random))
         }
-        Operation::Declare(pattern, mode) => {
+        Operation::DeclareService(pattern, mode) => {
             let validation = mode.iter().try_for_each(|mode| image.services().check(pattern, mode));
             if validation.is_ok() && image.services().get(pattern) != mode.as_ref() {
                 draft.append(vec![MetadataRecord::Declaration {
@@ -278,7 +275,7 @@ pub fn decide(
             Outcome::Noted(validation.map_err(checks::invalid_request))
         }
         Operation::ChangeCatalog(request) => {
-            let changes = image.catalog().decide(request).map_err(checks::invalid_request);
+            let changes = image.catalog().changes_for(request).map_err(checks::invalid_request);
             Outcome::Noted(changes.map(|changes| {
                 draft.append(
                     changes.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect(),
@@ -319,7 +316,7 @@ pub fn decide(
             directories::assign_directories(image, &mut records, directories.as_ref());
         }
         // The balancer chooses the directories for its own moves, by their free space.
-        Operation::Tend | Operation::Reassign { .. } | Operation::Mirror(_) => {
+        Operation::Reconcile | Operation::Reassign { .. } | Operation::Mirror(_) => {
             directories::assign_directories(image, &mut records, None);
         }
         _ => {}
@@ -345,11 +342,11 @@ fn may_lower_min_isr(alteration: &ConfigAlteration) -> bool {
 fn record_replicated_offset(
     view: DecisionContext<'_>,
     (partition_at_epoch, offset): &(PartitionAtEpoch, i64),
-) -> Result<(Vec<MetadataRecord>, ()), Refusal> {
+) -> Result<(Vec<MetadataRecord>, ()), ControllerError> {
     let (topic, partition) = elections::find_partition_at_epoch(view, *partition_at_epoch)?;
     let mut next = partition.clone();
-    if partition.is_whole() || is_injected(Mutant::SettlesWithoutAll) {
-        next.safety = next.safety.settled_at(Offset(*offset));
+    if partition.is_fully_in_sync() || is_injected(Mutant::SettlesWithoutAll) {
+        next.safety = next.safety.with_replicated_offset(Offset(*offset));
     }
     Ok((view.change_partition(topic, partition_at_epoch.partition, next, None), ()))
 }
@@ -376,19 +373,19 @@ fn allocate_producer_ids(
     image: &Image,
     node: NodeId,
     count: i32,
-) -> Result<(Vec<MetadataRecord>, ProducerIdBlock), Refusal> {
+) -> Result<(Vec<MetadataRecord>, ProducerIdBlock), ControllerError> {
     if image.broker(node).is_none() {
-        return Err(Refusal::UnknownBroker { node });
+        return Err(ControllerError::UnknownBroker { node });
     }
 
     if !(1..=PRODUCER_ID_BLOCK_MAX).contains(&count) {
-        return Err(Refusal::InvalidRequest {
+        return Err(ControllerError::InvalidRequest {
             reason: format!("A block has 1 to {PRODUCER_ID_BLOCK_MAX} producer ids, not {count}."),
         });
     }
 
     let first = image.next_producer_id;
-    let next = first.checked_add(i64::from(count)).ok_or(Refusal::ProducerIdsExhausted)?;
+    let next = first.checked_add(i64::from(count)).ok_or(ControllerError::ProducerIdsExhausted)?;
     Ok((vec![MetadataRecord::ProducerIds { next }], ProducerIdBlock { first, count }))
 }
 
@@ -397,9 +394,9 @@ fn update_feature(
     image: &Image,
     name: &str,
     level: i16,
-) -> Result<(Vec<MetadataRecord>, ()), Refusal> {
+) -> Result<(Vec<MetadataRecord>, ()), ControllerError> {
     if level < 0 {
-        return Err(Refusal::FeatureUpdateFailed {
+        return Err(ControllerError::FeatureUpdateFailed {
             reason: format!("Feature {name} cannot have level {level}."),
         });
     }

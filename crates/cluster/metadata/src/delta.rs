@@ -121,7 +121,7 @@ impl Delta {
 
         // Whether a slow broker is excluded from ISRs also depends on the state of the others.
         for node in after.demotions.keys() {
-            if before.is_kept_out_of_sync(*node) != after.is_kept_out_of_sync(*node)
+            if before.is_excluded_from_isr(*node) != after.is_excluded_from_isr(*node)
                 && !delta.brokers_changed.contains(node)
             {
                 delta.brokers_changed.push(*node);

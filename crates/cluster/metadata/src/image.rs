@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use access::Policy;
 use subjects::service::Services;
-use templates::Catalog;
+use templates::TemplateCatalog;
 use uuid::Uuid;
 
 use self::broker::{BrokerImage, Directory};
@@ -31,11 +31,11 @@ use self::topic::TopicImage;
 use crate::ids::{NodeId, TopicId};
 use crate::level::Level;
 use crate::mirrors::Mirror;
-use crate::placement_control::{Balancing, Placing, Service};
+use crate::placement_control::{BalancerState, PlacementMode, ServiceState};
 use crate::record::MetadataRecord;
-use crate::safety::{Identity, Safety};
+use crate::safety::{ElectionState, Identity};
 use crate::shared_map::SharedMap;
-use crate::tiers::{self, Generation};
+use crate::tiers::{self, TierGeneration};
 use crate::topology::state::Topology;
 
 /// The cluster's state; see the module documentation.
@@ -60,7 +60,7 @@ pub struct Image {
     pub(crate) directories: Arc<BTreeMap<NodeId, Vec<Directory>>>,
     pub(crate) configs: SharedMap<ConfigResource, Arc<BTreeMap<String, String>>>,
     /// The nodes that are drained or leaving.
-    pub(crate) service_states: Arc<BTreeMap<NodeId, Service>>,
+    pub(crate) service_states: Arc<BTreeMap<NodeId, ServiceState>>,
     /// The nodes with a log directory that is full or has failed.
     pub(crate) unwritable_directories: Arc<BTreeMap<NodeId, Vec<Uuid>>>,
     /// The damaged replicas of each node, as a sorted list of topic and partition.
@@ -72,15 +72,15 @@ pub struct Image {
     pub(crate) leases: Arc<BTreeMap<String, (u64, i64)>>,
     /// See [`MetadataRecord::StopReserved`].
     pub(crate) reserved_stops: Arc<BTreeMap<NodeId, (link::NodeEpoch, i64)>>,
-    pub(crate) balancer_state: Balancing,
+    pub(crate) balancer_state: BalancerState,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
     pub(crate) policy: Arc<Policy>,
     pub(crate) topology: Arc<Topology>,
     pub(crate) declared_services: Arc<Services>,
-    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) catalog: Arc<TemplateCatalog>,
     pub(crate) bucket_prefix: Option<Uuid>,
     pub(crate) backed_up_ms: Option<i64>,
-    pub(crate) discarded_generations: Arc<BTreeSet<Generation>>,
+    pub(crate) discarded_generations: Arc<BTreeSet<TierGeneration>>,
     pub(crate) mirrors: Arc<BTreeMap<String, Arc<Mirror>>>,
     pub(crate) next_producer_id: i64,
     pub(crate) version: u64,
@@ -108,8 +108,7 @@ impl Image {
 
     /// The nodes other than `node` that have reserved a shutdown, and are not back yet.
     #[must_use]
-    #[deprecated = "RN:pub:8816107:stopping_beside:other_stopping_nodes"]
-    pub fn stopping_beside(&self, node: NodeId, now_ms: i64) -> Vec<NodeId> {
+    pub fn other_stopping_nodes(&self, node: NodeId, now_ms: i64) -> Vec<NodeId> {
         let reservations = self.reserved_stops.iter().filter(|(other, (epoch, until_ms))| {
             **other != node && *epoch == self.node_epoch(**other) && now_ms < *until_ms
         });
@@ -226,14 +225,13 @@ impl Image {
 
     /// The applications and templates of notices.
     #[must_use]
-    pub fn catalog(&self) -> &Arc<Catalog> {
+    pub fn catalog(&self) -> &Arc<TemplateCatalog> {
         &self.catalog
     }
 
     /// The id of the key prefix under which the bucket has this cluster's objects, once a node has claimed one.
     #[must_use]
-    #[deprecated = "RN:pub:8407253:bucket_folder:bucket_prefix"]
-    pub fn bucket_folder(&self) -> Option<Uuid> {
+    pub fn bucket_prefix(&self) -> Option<Uuid> {
         self.bucket_prefix
     }
 
@@ -254,8 +252,7 @@ impl Image {
 
     /// The generations whose objects are still to be deleted.
     #[must_use]
-    #[deprecated = "RN:pub:6888719:discarded:discarded_generations"]
-    pub fn discarded(&self) -> &BTreeSet<Generation> {
+    pub fn discarded_generations(&self) -> &BTreeSet<TierGeneration> {
         &self.discarded_generations
     }
 
@@ -368,12 +365,15 @@ impl Image {
             records.push(MetadataRecord::NodeEpoch { node, epoch });
         }
         for (name, holder_and_end) in self.leases.iter() {
-            records.push(MetadataRecord::Lease { name: name.clone(), held: Some(*holder_and_end) });
+            records.push(MetadataRecord::Lease {
+                name: name.clone(),
+                holder_and_end: Some(*holder_and_end),
+            });
         }
         for (&node, &(epoch, until_ms)) in self.reserved_stops.iter() {
             records.push(MetadataRecord::StopReserved { node, epoch, until_ms });
         }
-        if self.balancer_state != Balancing::default() {
+        if self.balancer_state != BalancerState::default() {
             records.push(MetadataRecord::Balancing(self.balancer_state));
         }
         if self.next_producer_id > 0 {
@@ -385,7 +385,7 @@ impl Image {
         records.extend(
             self.discarded_generations
                 .iter()
-                .map(|&generation| MetadataRecord::Discarded { generation, is_left: true }),
+                .map(|&generation| MetadataRecord::Discarded { generation, has_objects: true }),
         );
 
         for topic in self.topics() {
@@ -394,25 +394,28 @@ impl Image {
                 name: topic.name.to_string(),
                 internal: topic.internal,
             });
-            if topic.fixed_factor {
+            if topic.has_fixed_replication_factor {
                 records.push(MetadataRecord::FixedFactor { topic: topic.id });
             }
             records.extend(topic.partition_increase_records());
-            if topic.placing != Placing::Free {
-                records.push(MetadataRecord::Placing { topic: topic.id, placing: topic.placing });
+            if topic.placement_mode != PlacementMode::Automatic {
+                records.push(MetadataRecord::Placing {
+                    topic: topic.id,
+                    placing: topic.placement_mode,
+                });
             }
 
-            if topic.generation > 0 {
-                records.push(MetadataRecord::Generation(Generation {
+            if topic.tier_generation > 0 {
+                records.push(MetadataRecord::Generation(TierGeneration {
                     topic: topic.id,
-                    number: topic.generation,
+                    number: topic.tier_generation,
                 }));
             }
 
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 records.push(MetadataRecord::partition(topic.id, partition_index, partition));
                 records.extend(partition.safety.change_records(
-                    &Safety::default(),
+                    &ElectionState::default(),
                     topic.id,
                     partition_index,
                 ));
@@ -429,7 +432,7 @@ impl Image {
                 records.push(MetadataRecord::Reassignment {
                     topic: topic.id,
                     partition,
-                    moving: reassignment,
+                    reassignment,
                 });
             }
 

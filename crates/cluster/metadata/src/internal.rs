@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use subjects::service::Mode;
 
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::image::Image;
 use crate::image::topic::TopicImage;
 
@@ -119,14 +119,13 @@ pub static INTERNAL_TOPICS: [InternalTopic; 7] = [
 impl InternalTopic {
     /// The row for a name.
     #[must_use]
-    #[deprecated = "RN:pub:5077943:named:from_name"]
-    pub fn named(name: &str) -> Option<&'static InternalTopic> {
+    pub fn from_name(name: &str) -> Option<&'static InternalTopic> {
         INTERNAL_TOPICS.iter().find(|topic| topic.name == name)
     }
 
     /// The definition of an internal topic. A topic that a user created under an earlier release has none, whatever its name.
     pub(crate) fn of(topic: &TopicImage) -> Option<&'static InternalTopic> {
-        if topic.internal { InternalTopic::named(&topic.name) } else { None }
+        if topic.internal { InternalTopic::from_name(&topic.name) } else { None }
     }
 
     fn all_fixed_settings(&self) -> impl Iterator<Item = Setting> {
@@ -134,8 +133,7 @@ impl InternalTopic {
     }
 
     /// Completes the `settings` of a new topic: adds the usual values where none is set, and enforces the fixed ones.
-    #[deprecated = "RN:pub:5711595:complete:apply_defaults"]
-    pub fn complete(&self, settings: &mut Overrides) {
+    pub fn apply_defaults(&self, settings: &mut Overrides) {
         for (key, value) in self.default_settings {
             settings.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
         }
@@ -156,7 +154,7 @@ impl InternalTopic {
         before: &Overrides,
         after: &Overrides,
         may_omit: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ControllerError> {
         let is_weakened = |(key, value): &Setting| match after.get(*key) {
             Some(new_value) => new_value != value && before.get(*key) != Some(new_value),
             None => !may_omit && before.contains_key(*key),
@@ -165,7 +163,7 @@ impl InternalTopic {
             after.contains_key(NO_UNCLEAN_ELECTION.0).then_some(NO_UNCLEAN_ELECTION);
         match self.all_fixed_settings().chain(election_setting).find(is_weakened) {
             None => Ok(()),
-            Some((key, value)) => Err(Refusal::InvalidConfig {
+            Some((key, value)) => Err(ControllerError::InvalidConfig {
                 reason: format!(
                     "The {key} of this topic cannot be changed: it holds {}, and needs {key}={value}.",
                     self.description
@@ -176,7 +174,7 @@ impl InternalTopic {
 }
 
 /// Rejects the deletion of an internal topic that holds state. The topics of actors and of notices may go once the metadata has no service or application that uses them.
-pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), Refusal> {
+pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), ControllerError> {
     let reason = match &*topic.name {
         ACTORS_TOPIC => {
             let actor_service =
@@ -195,5 +193,5 @@ pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), Re
             format!("The topic holds {}, and cannot be deleted.", internal_topic.description)
         }),
     };
-    reason.map_or(Ok(()), |reason| Err(Refusal::PolicyViolation { reason }))
+    reason.map_or(Ok(()), |reason| Err(ControllerError::PolicyViolation { reason }))
 }

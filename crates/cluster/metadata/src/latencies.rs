@@ -33,8 +33,7 @@ pub enum Symptom {
 impl Latencies {
     /// The figure that shows a symptom.
     #[must_use]
-    #[deprecated = "RN:pub:6502253:of:for_symptom"]
-    pub fn of(&self, symptom: Symptom) -> Duration {
+    pub fn for_symptom(&self, symptom: Symptom) -> Duration {
         match symptom {
             Symptom::HungDisk => self.stall,
             Symptom::SlowDisk => self.sync,
@@ -48,7 +47,8 @@ impl Latencies {
         [Symptom::HungDisk, Symptom::StarvedProcess, Symptom::SlowDisk, Symptom::SlowNetwork]
             .into_iter()
             .filter(move |symptom| {
-                !limits.of(*symptom).is_zero() && self.of(*symptom) >= limits.of(*symptom)
+                !limits.for_symptom(*symptom).is_zero()
+                    && self.for_symptom(*symptom) >= limits.for_symptom(*symptom)
             })
     }
 

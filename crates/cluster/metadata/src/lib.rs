@@ -51,13 +51,13 @@ mod tiers;
 mod topic_name;
 pub mod topology;
 
-pub use controller_error::Refusal;
-pub use decide::{Defaults, decide};
+pub use controller_error::ControllerError;
+pub use decide::{ControllerDefaults, decide};
 pub use delta::{Delta, PartitionRef};
 pub use feature::Feature;
 pub use ids::{IdError, NodeId, TopicId};
 pub use image::Image;
-pub use image::broker::{BrokerImage, Directory, Endpoint, Security};
+pub use image::broker::{BrokerImage, Directory, Endpoint, SecurityProtocol};
 pub use image::settings::{ConfigResource, SharedValues};
 pub use image::topic::{PartitionImage, Reassignment, TopicImage};
 pub use internal::{ACTORS_TOPIC, NOTIFY_TOPIC, SCHEMAS_TOPIC};
@@ -66,24 +66,29 @@ pub use level::Level;
 pub use new_topic::{NewTopic, Placement};
 pub use node_list::NodeList;
 pub use operation::{
-    AdoptedTopic, ConfigAlteration, ConfigChange, ConfigEdit, CreatedTopic, DirectoryChange,
-    DirectoryLoads, ForcedLeader, IsrChange, Loss, NewPartitions, NewReplicas, Operation, Outcome,
-    ProducerIdBlock,
+    AdoptedTopic, ConfigAlteration, ConfigChange, ConfigEdit, CreatedTopic, DataLossReport,
+    DirectoryChange, DirectoryLoads, ForcedLeader, IsrChange, NewPartitions, NewReplicas,
+    Operation, Outcome, ProducerIdBlock,
 };
 pub use placement_control::{
-    Balancing, Move, PartitionAtEpoch, Placing, Reason, Round, Service, Steer, Trouble,
+    BalancerState, Move, MoveReason, PartitionAtEpoch, PlacementCommand, PlacementMode,
+    RebalanceTrigger, ReplicaProblem, ServiceState,
 };
 pub use quorum::{
-    Admission, BoxFuture, Change, ClusterClock, MemberStatus, Observer, PeerStatus, Quorum,
-    QuorumConfig, QuorumError, QuorumStatus, Reach, SeekOutcome, Seeker, Survivors, Trust, Watch,
-    refuse_old_node,
+    Admission, BoxFuture, Change, ClusterClock, ClusterDiscovery, DirectoryTrust, DiscoveryOutcome,
+    MemberStatus, Observer, PeerStatus, Quorum, QuorumConfig, QuorumError, QuorumStatus,
+    Reachability, Survivors, Watch, reject_old_node,
 };
 pub use record::{MetadataRecord, RecordError};
 pub use replay::ReplayError;
-pub use safety::{Identity, Losses, Recovery, Safety};
+pub use safety::{ElectionState, Identity, LossEpochs, Recovery};
 pub use shared_list::SharedList;
-pub use shared_settings::{LEFT_OUT, SHARED_SETTINGS, SafestValue, mqtt_stem, unmapped_topics};
+pub use shared_settings::{
+    OMITTED_SETTINGS_KEY, SHARED_SETTINGS, SafestValue, trim_mqtt_prefix, unmapped_topics,
+};
 pub use subjects::service::Mode;
 pub use templates::CatalogRequest;
-pub use tiers::{CrossingTransaction, Generation, LOCATION_SETTING, Remote, Tier};
+pub use tiers::{
+    CrossingTransaction, LOCATION_SETTING, RemoteLogRange, TierGeneration, TierOperation,
+};
 pub use topic_name::check_topic_name;

@@ -16,7 +16,7 @@ pub const REPLICAS_PER_PARTITION_MAX: usize = i16::MAX as usize;
 /// many brokers. Three are the fewest that survive the loss of one with a majority left.
 pub const REPLICAS_DEFAULT: usize = 3;
 
-/// Most partitions that one [`crate::Operation::Tend`] changes. More follow with the next one, so
+/// Most partitions that one [`crate::Operation::Reconcile`] changes. More follow with the next one, so
 /// that other operations do not wait long and followers do not all begin to copy at once.
 pub const TENDED_PARTITIONS_MAX: usize = 2_000;
 

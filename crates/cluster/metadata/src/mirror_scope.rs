@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use access::{Acl, Action, Resource, ResourceKind, SUBJECTS, WILDCARD, principal_of};
+use access::{Acl, Action, NATS_ACL_PREFIX, Resource, ResourceKind, WILDCARD, principal_of};
 
 use crate::image::Image;
 use crate::image::topic::TopicImage;
@@ -35,7 +35,7 @@ impl<'a> MirrorScope<'a> {
         for topic in image.topics() {
             if is_of_source(topic) {
                 scope.mirrored.insert(&topic.name);
-                scope.sources.extend(image.policy().acls().copies().sources_of(&topic.name));
+                scope.sources.extend(image.policy().acls().copy_sources().sources_of(&topic.name));
             } else if topic.internal {
                 scope.internal.push(&topic.name);
             } else {
@@ -47,8 +47,7 @@ impl<'a> MirrorScope<'a> {
 
     /// Narrows ACLs that a mirror copies from another cluster. Each ACL that covers a local topic, or that `is_too_wide`, is replaced with one literal ACL for each topic of the source that it covers.
     #[must_use]
-    #[deprecated = "RN:pub:9460656:confine:narrow_acls"]
-    pub fn confine(
+    pub fn narrow_acls(
         &self,
         acls: &BTreeSet<Acl>,
         is_too_wide: impl Fn(&Acl) -> bool,
@@ -73,7 +72,7 @@ impl<'a> MirrorScope<'a> {
                 || (acl.principal == principal_of(WILDCARD) && !denied_principals.is_empty());
             if acl.allows && is_wildcard(acl) && may_be_denied {
                 literals.retain(|literal_acl| {
-                    !Resource::topic(&literal_acl.name).reveals_copies(Action::Read)
+                    !Resource::topic(&literal_acl.name).reads_retry_or_trace(Action::Read)
                 });
             }
             narrowed.extend(literals);
@@ -129,6 +128,6 @@ fn is_wildcard(acl: &Acl) -> bool {
 /// source may allow those, so that part has to stay.
 fn non_topic_denials(denial: &Acl) -> impl Iterator<Item = Acl> {
     let others = Acl { is_prefix: true, ..literal_acl_for(denial, "@") };
-    let subjects = literal_acl_for(denial, &format!("{SUBJECTS}>"));
-    [others, subjects].into_iter().filter(|acl| acl.defect(&[]).is_none())
+    let subjects = literal_acl_for(denial, &format!("{NATS_ACL_PREFIX}>"));
+    [others, subjects].into_iter().filter(|acl| acl.find_mistake(&[]).is_none())
 }

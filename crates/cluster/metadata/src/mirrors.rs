@@ -24,7 +24,7 @@ pub struct Mirror {
     /// What it copies.
     pub choice: Choice,
     /// Its stage on the way to promotion.
-    pub stage: Stage,
+    pub stage: MirrorStage,
     /// The ACLs that it has added. It removes no others.
     pub acls: BTreeSet<Acl>,
 }
@@ -74,8 +74,7 @@ pub fn matches_glob(pattern: &str, name: &str) -> bool {
 /// The states of a mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[deprecated = "RN:pub:5743718:Stage:MirrorStage"]
-pub enum Stage {
+pub enum MirrorStage {
     /// It follows its source.
     Copying,
     /// It asks its source for nothing.
@@ -98,16 +97,14 @@ pub struct MirroredTopic {
     /// Its settings at the source, when they were last read. Only changes are copied, so an operator can set other values here.
     pub settings: BTreeMap<String, String>,
     /// The keys of `settings` that are not applied here until an operator acts.
-    #[deprecated = "RN:pub:6720597:waiting:pending_keys"]
-    pub waiting: BTreeSet<String>,
+    pub pending_keys: BTreeSet<String>,
 }
 
 impl MirroredTopic {
     /// Whether the source's topic with this name and the id `id` is the one that was copied, and not a later one of the same
     /// name.
     #[must_use]
-    #[deprecated = "RN:pub:3654876:is_of:is_copy_of"]
-    pub fn is_of(&self, id: Uuid) -> bool {
+    pub fn is_copy_of(&self, id: Uuid) -> bool {
         self.source_id.is_nil() || self.source_id == id
     }
 }
@@ -116,7 +113,7 @@ impl MirroredTopic {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirroredPartition {
     /// Its phase on the way to promotion.
-    pub phase: Phase,
+    pub phase: MirrorPhase,
     /// The offset at which the copy has begun. A leader whose log ends earlier continues there.
     pub start: i64,
     /// The copy has all records that the source had at this time. It is updated regularly only for compacted topics, and once
@@ -130,8 +127,7 @@ pub struct MirroredPartition {
 
 /// The states of a mirrored partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3644314:Phase:MirrorPhase"]
-pub enum Phase {
+pub enum MirrorPhase {
     /// It follows its source.
     Copying,
     /// It follows its source, and an operator has accepted the gap where the source has deleted the next records.
@@ -161,19 +157,17 @@ impl MirroredPartition {
     /// Whether only the mirror writes to it.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        !matches!(self.phase, Phase::Open(_))
+        !matches!(self.phase, MirrorPhase::Open(_))
     }
 }
 
 /// An operation on mirrors. The order of the variants is part of the messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:1287429:Mirroring:MirrorOperation"]
-pub enum Mirroring {
+pub enum MirrorOperation {
     /// A change of the mirror with this name.
-    #[deprecated = "RN:pub:1332384:Of:Change"]
-    Of(String, MirrorChange),
+    Change(String, MirrorChange),
     /// Steps of partitions. One whose epoch or phase has passed is left out.
-    Steps(Vec<(PartitionAtEpoch, Step)>),
+    Steps(Vec<(PartitionAtEpoch, MirrorStep)>),
 }
 
 /// A change of a mirror.
@@ -183,8 +177,7 @@ pub enum MirrorChange {
     /// on.
     Create(Box<Mirror>, Vec<Reversal>),
     /// Changes what the mirror copies.
-    #[deprecated = "RN:pub:6038591:Choose:SetSelection"]
-    Choose(Choice),
+    SetSelection(Choice),
     /// It copies again from the cluster with this id, also in stopped partitions.
     Resume {
         /// The id.
@@ -193,23 +186,18 @@ pub enum MirrorChange {
         accepts_gaps: bool,
     },
     /// It enters this stage.
-    #[deprecated = "RN:pub:7067615:Enter:EnterStage"]
-    Enter(Stage),
+    EnterStage(MirrorStage),
     /// Ends the wait of a promotion, so that the partitions open for writes. Refused unless all are still sealed in these leader
     /// epochs.
-    #[deprecated = "RN:pub:1691968:Release:OpenForWrites"]
-    Release(Vec<PartitionAtEpoch>),
+    OpenForWrites(Vec<PartitionAtEpoch>),
     /// Deletes the mirror. Its topics stay.
     Delete,
     /// It creates a topic, or adds partitions to it.
-    #[deprecated = "RN:pub:8193200:Adopt:AdoptTopic"]
-    Adopt(Box<Adoption>),
+    AdoptTopic(Box<Adoption>),
     /// Records a topic's settings at the source, and the keys among them that wait for an operator. The others have been applied.
-    #[deprecated = "RN:pub:3673133:Settings:SetTopicSettings"]
-    Settings(TopicId, BTreeMap<String, String>, BTreeSet<String>),
+    SetTopicSettings(TopicId, BTreeMap<String, String>, BTreeSet<String>),
     /// Makes the copied ACLs equal to these, which the source has.
-    #[deprecated = "RN:pub:555645:Rules:SetAcls"]
-    Rules(BTreeSet<Acl>),
+    SetAcls(BTreeSet<Acl>),
 }
 
 /// A topic of the source that a mirror creates or grows here.
@@ -238,19 +226,16 @@ pub struct Reversal {
 
 /// What the leader of a mirrored partition asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2596730:Step:MirrorStep"]
-pub enum Step {
+pub enum MirrorStep {
     /// It needs a leader epoch above this epoch of the source.
-    #[deprecated = "RN:pub:4244334:Pass:ExceedEpoch"]
-    Pass(i32),
+    ExceedEpoch(i32),
     /// Its log is empty, and the source begins at this offset.
     Start(i64),
     /// It has all that the source had at this time.
     Synced(i64),
     /// It has quarantined its last records, and its log now ends at this offset.
-    #[deprecated = "RN:pub:131119:Cut:Truncated"]
-    Cut(i64),
-    /// See [`Phase::Stopped`].
+    Truncated(i64),
+    /// See [`MirrorPhase::Stopped`].
     Stop(String),
     /// Seals the partition. The fields are the offset up to which all in-sync replicas have its records, the source's log end
     /// offset, and an upper bound of the source's leader epoch.

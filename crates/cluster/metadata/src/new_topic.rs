@@ -18,9 +18,8 @@ pub struct NewTopic {
     /// Whether the broker stores its own state in this topic.
     pub internal: bool,
     /// Whether the creator chose the number of replicas. If not, the cluster chooses it, and
-    /// [`Operation::Tend`](crate::Operation::Tend) adds replicas when brokers join.
-    #[deprecated = "RN:pub:8398534:fixed_factor:has_fixed_replication_factor"]
-    pub fixed_factor: bool,
+    /// [`Operation::Reconcile`](crate::Operation::Tend) adds replicas when brokers join.
+    pub has_fixed_replication_factor: bool,
 }
 
 /// The placement of a new topic's replicas.
@@ -30,7 +29,7 @@ pub enum Placement {
     Spread {
         /// The number of partitions.
         partitions: i32,
-        /// The number of replicas per partition. Without [`NewTopic::fixed_factor`] it is only a target:
+        /// The number of replicas per partition. Without [`NewTopic::has_fixed_replication_factor`] it is only a target:
         /// the topic gets at least [`crate::limits::REPLICAS_DEFAULT`] if the cluster has that many
         /// brokers. Beyond that number, it gets no more than are alive.
         replication_factor: i16,

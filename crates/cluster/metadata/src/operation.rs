@@ -9,7 +9,7 @@ use records::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::{NodeId, TopicId};
 use crate::image::broker::{Directory, Endpoint};
 use crate::image::settings::{ConfigResource, SharedValues};
@@ -72,8 +72,7 @@ pub enum Operation {
         node: NodeId,
         /// The epoch of the node's registration that this one follows; `None` if it has none. A
         /// delayed request of an earlier process names an older one and is refused.
-        #[deprecated = "RN:pub:3675607:previous:previous_epoch"]
-        previous: Option<i64>,
+        previous_epoch: Option<i64>,
         /// Identifies the broker process; drawn at random when the process starts.
         incarnation: Uuid,
         /// The broker's addresses, one per listener.
@@ -84,8 +83,7 @@ pub enum Operation {
         /// directory first. An empty list leaves the recorded one as it is.
         directories: Vec<Directory>,
         /// Log directories that kept their id but lost their content.
-        #[deprecated = "RN:pub:8596245:replaced:replaced_directories"]
-        replaced: Vec<Uuid>,
+        replaced_directories: Vec<Uuid>,
         /// Whether the broker stays fenced until [`Operation::UnfenceBroker`]. A broker that registers fenced loses its
         /// leaderships and leaves the in-sync sets. A cluster of one registers unfenced and keeps them.
         fenced: bool,
@@ -98,8 +96,7 @@ pub enum Operation {
         epoch: i64,
     },
     /// Fence a broker that stops. It keeps its epoch, so its last writes are still accepted.
-    #[deprecated = "RN:pub:781232:HandOver:ControlledShutdown"]
-    HandOver {
+    ControlledShutdown {
         /// The broker.
         node: NodeId,
         /// The broker epoch.
@@ -149,8 +146,7 @@ pub enum Operation {
     /// Do what is due by itself: end moves, add replicas to topics without a fixed replication factor,
     /// and give leadership back to preferred leaders. Writes nothing if nothing is due. The decision
     /// depends on the image only, so there is no need to ask again before the image changes.
-    #[deprecated = "RN:pub:247826:Tend:Reconcile"]
-    Tend,
+    Reconcile,
     /// Move partitions to other brokers, or cancel moves.
     Reassign {
         /// The partitions and their new replicas.
@@ -161,7 +157,7 @@ pub enum Operation {
     /// Record the log directory in which a node opens its replica again.
     ChangeDirectory(DirectoryChange),
     /// Change users, ACLs, quotas or delegation tokens.
-    ChangePolicy(Vec<access::Change>),
+    ChangePolicy(Vec<access::PolicyChange>),
     /// Raise the cluster's version to a level that all nodes know.
     Upgrade(Level),
     /// Take a node's replicas out of the in-sync and eligible sets, before its new process registers.
@@ -169,14 +165,12 @@ pub enum Operation {
         /// The node.
         node: NodeId,
         /// The epoch of its last registration, so that a delayed request is refused.
-        #[deprecated = "RN:pub:7112328:previous:previous_epoch"]
-        previous: Option<i64>,
+        previous_epoch: Option<i64>,
         /// What it has lost.
-        loss: Loss,
+        loss: DataLossReport,
     },
     /// Depose leaders that lack committed records, as a follower has found.
-    #[deprecated = "RN:pub:9739944:Dispute:DeposeLeaders"]
-    Dispute {
+    DeposeLeaders {
         /// The follower that has the records.
         node: NodeId,
         /// Its broker epoch.
@@ -185,17 +179,14 @@ pub enum Operation {
         partitions: Vec<PartitionAtEpoch>,
     },
     /// Begin a new leader epoch with the same leader, which voids the requests that name this one.
-    #[deprecated = "RN:pub:5878180:RenewLeader:BumpLeaderEpoch"]
-    RenewLeader(PartitionAtEpoch),
+    BumpLeaderEpoch(PartitionAtEpoch),
     /// Elect replicas that may lack committed records, for partitions without a leader.
     ForceLeaders(Vec<ForcedLeader>),
-    /// Record that all replicas have passed an offset ([`crate::Safety::replicated_offset`]). Does nothing for a partition with a
+    /// Record that all replicas have passed an offset ([`crate::ElectionState::replicated_offset`]). Does nothing for a partition with a
     /// replica that is not in sync.
-    #[deprecated = "RN:pub:7228865:Settle:RecordReplicatedOffsets"]
-    Settle(Vec<(PartitionAtEpoch, i64)>),
+    RecordReplicatedOffsets(Vec<(PartitionAtEpoch, i64)>),
     /// Change where replicas and leaders are, or should be.
-    #[deprecated = "RN:pub:56277:Steer:ManagePlacement"]
-    Steer(crate::placement_control::Steer),
+    ManagePlacement(crate::placement_control::PlacementCommand),
     /// Change exchanges, queues or bindings.
     ChangeTopology {
         /// What is wanted.
@@ -206,28 +197,26 @@ pub enum Operation {
         author: Option<crate::topology::model::Author>,
     },
     /// Declare the service with this pattern, or delete its declaration.
-    #[deprecated = "RN:pub:3120050:Declare:DeclareService"]
-    Declare(String, Option<subjects::service::Mode>),
+    DeclareService(String, Option<subjects::service::Mode>),
     /// Change an application or a template of notices.
     ChangeCatalog(Box<templates::CatalogRequest>),
     /// Record the shared settings with which a node has started.
-    #[deprecated = "RN:pub:892475:Announce:AnnounceSettings"]
-    Announce(NodeId, SharedValues),
+    AnnounceSettings(NodeId, SharedValues),
     /// Change what is in the bucket.
-    Tier(crate::tiers::Tier),
+    Tier(crate::tiers::TierOperation),
     /// Give a new cluster of one a part of a backup's metadata, from [`crate::decide_topology_request::restoring`]. No other node reads this.
     Restore(Vec<crate::record::MetadataRecord>),
     /// Change a mirror.
-    Mirror(crate::mirrors::Mirroring),
+    Mirror(crate::mirrors::MirrorOperation),
     /// [`Operation::ChangePolicy`], unless the author's login has ended, or the cluster would lose
     /// its last administrator.
     ChangePolicyAs {
         /// How the author has logged in, if it is a user.
         login: Option<access::Login>,
         /// `None` if the node checks no permissions.
-        administrators: Option<access::Administrators>,
+        administrators: Option<access::AdministratorSettings>,
         /// The changes. They may end that login themselves.
-        changes: Vec<access::Change>,
+        changes: Vec<access::PolicyChange>,
     },
     /// Takes, renews or ends a lease, unless another holder has it.
     Lease {
@@ -247,28 +236,24 @@ pub enum Operation {
         /// The time of the check.
         now_ms: i64,
         /// The other nodes that were stopping then.
-        #[deprecated = "RN:pub:1065666:beside:known_stopping"]
-        beside: Vec<NodeId>,
+        known_stopping: Vec<NodeId>,
     },
     /// An operation, unless its author's login has ended.
-    #[deprecated = "RN:pub:2620342:As:AsUser"]
-    As(access::Login, Box<Operation>),
+    AsUser(access::Login, Box<Operation>),
     /// The outcome that an operation would have. Nothing is written.
     DryRun(Box<Operation>),
 }
 
 /// What a node's data directory may have lost since the node last ran.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3918710:Loss:DataLossReport"]
-pub enum Loss {
+pub enum DataLossReport {
     /// The process did not shut down cleanly, so relaxed topics may lack their last records.
     Crash {
         /// Whether the node's own settings make topics relaxed.
         is_relaxed: bool,
     },
     /// Any replica may lack its last records, because the data directory was copied while it was in use.
-    #[deprecated = "RN:pub:4260404:Unsure:CopiedInUse"]
-    Unsure,
+    CopiedInUse,
     /// The replicas in these log directories lack records, because the directories are old copies.
     Directories(Vec<Uuid>),
     /// The data directory is empty, or older than what the node has acknowledged.
@@ -279,8 +264,7 @@ pub enum Loss {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForcedLeader {
     /// The partition as it was when the replicas were asked.
-    #[deprecated = "RN:pub:5685073:of:partition"]
-    pub of: PartitionAtEpoch,
+    pub partition: PartitionAtEpoch,
     /// The replica. `None` begins the partition again on another node, if all its nodes were removed.
     pub leader: Option<NodeId>,
     /// The end of its log.
@@ -289,8 +273,7 @@ pub struct ForcedLeader {
     pub last_epoch: i32,
     /// A complete replica whose whole log the leader has. The election is then a clean one.
     /// `None` also if that replica has crashed, and the second one, which could rule out a rollback, cannot open its log.
-    #[deprecated = "RN:pub:7570256:extends:contains_log_of"]
-    pub extends: Option<NodeId>,
+    pub contains_log_of: Option<NodeId>,
 }
 
 /// Where a partition is to move.
@@ -379,11 +362,9 @@ pub enum ConfigChange {
     /// Replaces the overrides, but keeps some.
     ReplaceExcept {
         /// The new overrides.
-        #[deprecated = "RN:pub:3439852:named:overrides"]
-        named: BTreeMap<String, String>,
+        overrides: BTreeMap<String, String>,
         /// The keys whose overrides stay, unless `named` has them.
-        #[deprecated = "RN:pub:8900535:kept:retained_keys"]
-        kept: Vec<String>,
+        retained_keys: Vec<String>,
     },
 }
 
@@ -433,43 +414,43 @@ pub enum Outcome {
     /// The result of `Bootstrap`.
     Bootstrapped,
     /// The result of `CreateTopics`.
-    TopicsCreated(Vec<Result<CreatedTopic, Refusal>>),
+    TopicsCreated(Vec<Result<CreatedTopic, ControllerError>>),
     /// The result of `AdoptTopics`.
-    TopicsAdopted(Vec<Result<(), Refusal>>),
+    TopicsAdopted(Vec<Result<(), ControllerError>>),
     /// The result of `DeleteTopics`: the topic names.
-    TopicsDeleted(Vec<Result<String, Refusal>>),
+    TopicsDeleted(Vec<Result<String, ControllerError>>),
     /// The result of `CreatePartitions`.
-    PartitionsCreated(Vec<Result<(), Refusal>>),
+    PartitionsCreated(Vec<Result<(), ControllerError>>),
     /// The result of `AlterConfigs`: all overrides of the resource after the change. A validation
     /// returns what they would be.
-    ConfigsAltered(Vec<Result<BTreeMap<String, String>, Refusal>>),
+    ConfigsAltered(Vec<Result<BTreeMap<String, String>, ControllerError>>),
     /// The result of `RegisterBroker`: the broker epoch.
-    BrokerRegistered(Result<i64, Refusal>),
+    BrokerRegistered(Result<i64, ControllerError>),
     /// The result of `FenceBroker` and `UnfenceBroker`.
-    BrokerFenced(Result<(), Refusal>),
+    BrokerFenced(Result<(), ControllerError>),
     /// The result of `UnregisterBroker`.
-    BrokerUnregistered(Result<(), Refusal>),
+    BrokerUnregistered(Result<(), ControllerError>),
     /// The result of `AllocateProducerIds`.
-    ProducerIds(Result<ProducerIdBlock, Refusal>),
+    ProducerIds(Result<ProducerIdBlock, ControllerError>),
     /// The result of `UpdateFeatures`, by feature.
-    FeaturesUpdated(BTreeMap<String, Result<(), Refusal>>),
+    FeaturesUpdated(BTreeMap<String, Result<(), ControllerError>>),
     /// The result of `AlterPartitions`: the current state of each partition.
-    PartitionsAltered(Vec<Result<PartitionImage, Refusal>>),
+    PartitionsAltered(Vec<Result<PartitionImage, ControllerError>>),
     /// The result of `ElectLeaders` and `ForceLeaders` for each partition. If all were asked for, those
     /// that needed no election are left out.
-    LeadersElected(Vec<(TopicId, i32, Result<(), Refusal>)>),
+    LeadersElected(Vec<(TopicId, i32, Result<(), ControllerError>)>),
     /// The result of `Tend`.
     Tended,
     /// The result of `Reassign`.
-    Reassigned(Vec<Result<(), Refusal>>),
+    Reassigned(Vec<Result<(), ControllerError>>),
     /// The result of `ChangeDirectory`.
-    DirectoryChanged(Result<(), Refusal>),
+    DirectoryChanged(Result<(), ControllerError>),
     /// The result of `ChangePolicy` and `ChangePolicyAs`.
-    PolicyChanged(Vec<Result<(), access::Invalid>>),
+    PolicyChanged(Vec<Result<(), access::PolicyError>>),
     /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare`, `Announce`, `Tier`, `Restore` and `Mirror`.
-    Noted(Result<(), Refusal>),
+    Noted(Result<(), ControllerError>),
     /// The result of `ChangeTopology`.
-    TopologyChanged(Result<(), crate::topology::error::TopologyRefusal>),
+    TopologyChanged(Result<(), crate::topology::error::TopologyError>),
     /// The result of an `As` whose login has ended.
     LoginEnded,
 }
@@ -499,31 +480,33 @@ pub struct ProducerIdBlock {
 impl Operation {
     /// Classifies the operation as a read or a kind of write. That decides whether it stays valid after its node was fenced, and whether it is retried after the quorum's leader was lost.
     pub(crate) fn effect(&self) -> link::Effect {
-        use crate::placement_control::Steer;
+        use crate::placement_control::PlacementCommand;
         use link::Effect;
 
         match self {
             Operation::DryRun(_) => Effect::Read,
-            Operation::As(_, operation) => operation.effect(),
+            Operation::AsUser(_, operation) => operation.effect(),
             Operation::ChangePolicy(changes) if changes.is_empty() => Effect::Read,
             // These name the broker epoch or the leader epoch that they are meant for, or depend on
             // the image alone. A node needs them also while it is fenced.
             Operation::Bootstrap { .. }
             | Operation::RegisterBroker { .. }
             | Operation::FenceBroker { .. }
-            | Operation::HandOver { .. }
+            | Operation::ControlledShutdown { .. }
             | Operation::UnfenceBroker { .. }
             | Operation::AllocateProducerIds { .. }
-            | Operation::Tend
+            | Operation::Reconcile
             | Operation::Upgrade(_)
             | Operation::ReportLoss { .. }
-            | Operation::Dispute { .. }
-            | Operation::Settle(_)
-            | Operation::RenewLeader(_)
-            | Operation::Steer(Steer::Report(..) | Steer::Demote(..)) => Effect::Conditional,
-            Operation::Steer(_)
+            | Operation::DeposeLeaders { .. }
+            | Operation::RecordReplicatedOffsets(_)
+            | Operation::BumpLeaderEpoch(_)
+            | Operation::ManagePlacement(
+                PlacementCommand::ReportProblem(..) | PlacementCommand::Demote(..),
+            ) => Effect::Conditional,
+            Operation::ManagePlacement(_)
             | Operation::ChangeTopology { .. }
-            | Operation::Declare(..)
+            | Operation::DeclareService(..)
             | Operation::Lease { .. }
             | Operation::ReserveStop { .. }
             | Operation::ChangeCatalog(_) => Effect::IdempotentWrite,
@@ -579,15 +562,14 @@ impl Operation {
     /// The operation without the condition on its author's login.
     pub(crate) fn without_user(&self) -> &Operation {
         match self {
-            Operation::As(_, operation) => operation,
+            Operation::AsUser(_, operation) => operation,
             operation => operation,
         }
     }
 
     /// Whether the operation is a dry run that writes nothing.
     #[must_use]
-    #[deprecated = "RN:pub:7536709:is_validation:is_dry_run"]
-    pub fn is_validation(&self) -> bool {
+    pub fn is_dry_run(&self) -> bool {
         matches!(self, Operation::DryRun(_))
     }
 }

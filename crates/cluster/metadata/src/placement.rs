@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use env::Random;
 
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::node_list::NodeList;
@@ -26,18 +26,18 @@ pub(crate) fn assign_replicas(
     replication_factor: i16,
     loads: &mut BrokerLoads,
     random: &dyn Random,
-) -> Result<Vec<NodeList>, Refusal> {
+) -> Result<Vec<NodeList>, ControllerError> {
     let ring = rack_alternated_brokers(image);
     let replica_count = usize::try_from(replication_factor).unwrap_or(0);
     if replica_count == 0 {
-        return Err(Refusal::InvalidReplicationFactor {
+        return Err(ControllerError::InvalidReplicationFactor {
             reason: "Replication factor must be larger than 0, or -1 to use the default value."
                 .to_owned(),
         });
     }
 
     if ring.is_empty() && image.brokers().next().is_some() {
-        return Err(Refusal::InvalidReplicationFactor {
+        return Err(ControllerError::InvalidReplicationFactor {
             reason: format!(
                 "Unable to replicate the partition {replica_count} time(s): All brokers are currently \
                  fenced."
@@ -53,7 +53,7 @@ pub(crate) fn assign_replicas(
     let registered_count = ring.len() + fenced.len();
 
     if replica_count > registered_count {
-        return Err(Refusal::InvalidReplicationFactor {
+        return Err(ControllerError::InvalidReplicationFactor {
             reason: format!(
                 "Unable to replicate the partition {replica_count} time(s): The target replication \
                  factor of {replica_count} cannot be reached because only {registered_count} broker(s) are \

@@ -9,8 +9,7 @@ use crate::node_list::NodeList;
 /// Whether a node serves, is drained or is leaving, as an operator has set it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[deprecated = "RN:pub:9169175:Service:ServiceState"]
-pub enum Service {
+pub enum ServiceState {
     /// It has its share of replicas and leaders.
     #[default]
     Serving,
@@ -20,63 +19,52 @@ pub enum Service {
     Leaving,
 }
 
-impl std::fmt::Display for Service {
+impl std::fmt::Display for ServiceState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Service::Serving => "serving",
-            Service::Drained => "drained",
-            Service::Leaving => "leaving",
+            ServiceState::Serving => "serving",
+            ServiceState::Drained => "drained",
+            ServiceState::Leaving => "leaving",
         })
     }
 }
 
 /// Whether the cluster or an operator assigns a topic's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2620531:Placing:PlacementMode"]
-pub enum Placing {
+pub enum PlacementMode {
     /// The cluster.
     #[default]
-    #[deprecated = "RN:pub:715175:Free:Automatic"]
-    Free,
+    Automatic,
     /// An operator. A replica moves only when its node is removed.
-    #[deprecated = "RN:pub:8302839:Pinned:Manual"]
-    Pinned,
+    Manual,
     /// The cluster, which gives each partition this many replicas.
-    #[deprecated = "RN:pub:280924:Factor:ReplicationFactor"]
-    Factor(u16),
+    ReplicationFactor(u16),
 }
 
 /// Why a round of balancing runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5621237:Round:RebalanceTrigger"]
-pub enum Round {
+pub enum RebalanceTrigger {
     /// A node has come or gone, or the nodes have grown apart.
-    #[deprecated = "RN:pub:7174862:Due:Automatic"]
-    Due,
+    Automatic,
     /// An operator has asked, which counts even if balancing is switched off.
-    #[deprecated = "RN:pub:7463257:Asked:Requested"]
-    Asked,
+    Requested,
 }
 
 /// The state of the balancer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:265869:Balancing:BalancerState"]
-pub struct Balancing {
+pub struct BalancerState {
     /// Whether a node has joined or an operator has asked for balancing. Until then, an upgraded cluster keeps its placement.
-    #[deprecated = "RN:pub:1794719:is_awake:is_activated"]
-    pub is_awake: bool,
+    pub is_activated: bool,
     /// Whether it begins no move.
     pub is_paused: bool,
     /// Set while it evens out the nodes.
-    #[deprecated = "RN:pub:4244055:round:rebalance"]
-    pub round: Option<Round>,
+    pub rebalance: Option<RebalanceTrigger>,
 }
 
 /// Why a partition moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[deprecated = "RN:pub:4741186:Reason:MoveReason"]
-pub enum Reason {
+pub enum MoveReason {
     /// An earlier move cannot finish, so the partition keeps replicas that it was to drop.
     Cancel,
     /// An operator removes a node.
@@ -111,46 +99,37 @@ pub struct Move {
     /// The size of one replica.
     pub bytes: u64,
     /// Why.
-    pub reason: Reason,
+    pub reason: MoveReason,
 }
 
 /// An operation on the placement. The order of the variants is part of the messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:557272:Steer:PlacementCommand"]
-pub enum Steer {
+pub enum PlacementCommand {
     /// An operator drains a node, removes it, or reverts either.
-    #[deprecated = "RN:pub:4389337:Serve:SetServiceState"]
-    Serve(NodeId, Service),
+    SetServiceState(NodeId, ServiceState),
     /// An operator sets the replication factor of a topic, and leaves the placement to the cluster.
-    #[deprecated = "RN:pub:2109618:SetFactor:SetReplicationFactor"]
-    SetFactor(String, u16),
+    SetReplicationFactor(String, u16),
     /// An operator pauses the balancer with `true`, or resumes it.
     Pause(bool),
     /// The balancer begins to even out the nodes.
-    #[deprecated = "RN:pub:1581108:Begin:StartRebalance"]
-    Begin(Round),
+    StartRebalance(RebalanceTrigger),
     /// The balancer has no more replicas to move. The round ends once the leaders are even too.
-    #[deprecated = "RN:pub:5059531:End:EndRebalance"]
-    End,
+    EndRebalance,
     /// The balancer begins or cancels moves.
     Move(Vec<Move>),
     /// The balancer removes a node that is leaving, unless a partition still needs it.
-    #[deprecated = "RN:pub:2206332:Dismiss:RemoveNode"]
-    Dismiss(NodeId),
+    RemoveNode(NodeId),
     /// A node, with its broker epoch, reports trouble with its replicas.
-    #[deprecated = "RN:pub:1039994:Report:ReportProblem"]
-    Report(NodeId, i64, Trouble),
+    ReportProblem(NodeId, i64, ReplicaProblem),
     /// The quorum's leader demotes a slow node, or ends that.
     Demote(NodeId, Option<crate::latencies::Symptom>),
 }
 
 /// What keeps replicas of a node from their work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4365842:Trouble:ReplicaProblem"]
-pub enum Trouble {
+pub enum ReplicaProblem {
     /// These log directories are full or have failed, and no others. Their replicas hand over the leadership.
-    #[deprecated = "RN:pub:7423341:Ailing:UnwritableDirectories"]
-    Ailing(Vec<Uuid>),
+    UnwritableDirectories(Vec<Uuid>),
     /// These followers cannot store records. They leave the in-sync sets, so that their leaders need not wait.
     Stuck(Vec<PartitionAtEpoch>),
     /// This replica is damaged. It is dropped and added again, so that it copies the partition anew.
@@ -168,8 +147,7 @@ pub enum Trouble {
 
 impl Move {
     /// The nodes that get a replica.
-    #[deprecated = "RN:pub:2794044:added:adding_replicas"]
-    pub fn added(&self) -> impl Iterator<Item = NodeId> {
+    pub fn adding_replicas(&self) -> impl Iterator<Item = NodeId> {
         self.target.iter().copied().filter(|node| !self.origin.contains(node))
     }
 }

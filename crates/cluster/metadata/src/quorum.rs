@@ -87,19 +87,19 @@ use uuid::Uuid;
 
 pub use clocks::ClusterClock;
 pub use config::QuorumConfig;
-pub use discovery::{Admission, SeekOutcome, Seeker};
+pub use discovery::{Admission, ClusterDiscovery, DiscoveryOutcome};
 pub use error::QuorumError;
-pub use old_nodes::refuse_old_node;
+pub use old_nodes::reject_old_node;
 pub use published::{Change, Observer, Watch};
 pub use recover::Survivors;
-pub use status::{MemberStatus, PeerStatus, QuorumStatus, Reach};
+pub use status::{MemberStatus, PeerStatus, QuorumStatus, Reachability};
 
-pub use crate::files::incarnation::Trust;
+pub use crate::files::incarnation::DirectoryTrust;
 
 use crate::files::writer::{Job, Writer};
 use crate::ids::NodeId;
 use crate::image::Image;
-use crate::operation::{Loss, Operation, Outcome};
+use crate::operation::{DataLossReport, Operation, Outcome};
 use contact::ISOLATED_AFTER;
 use data_directory::{Confirmation, DirectoryUse};
 use messages::Message;
@@ -191,19 +191,21 @@ impl Quorum {
     ///
     /// From this call on, the node halts if its directory turns out to be an old copy.
     #[must_use]
-    #[deprecated = "RN:pub:39523:loss:data_loss_report"]
-    pub fn loss(&self, is_relaxed: bool) -> Option<Loss> {
+    pub fn data_loss_report(&self, is_relaxed: bool) -> Option<DataLossReport> {
         let state = self.inner.node.data_dir.start_serving();
         match state.trust {
-            Trust::Lost | Trust::Forked => Some(Loss::Everything),
-            Trust::Whole | Trust::Copied if state.was_copied_in_use => Some(Loss::Unsure),
-            Trust::Whole | Trust::Copied => state.is_in_use.then_some(Loss::Crash { is_relaxed }),
+            DirectoryTrust::Lost | DirectoryTrust::Forked => Some(DataLossReport::Everything),
+            DirectoryTrust::Whole | DirectoryTrust::Copied if state.was_copied_in_use => {
+                Some(DataLossReport::CopiedInUse)
+            }
+            DirectoryTrust::Whole | DirectoryTrust::Copied => {
+                state.is_in_use.then_some(DataLossReport::Crash { is_relaxed })
+            }
         }
     }
 
     /// Raises the data directory's incarnation, the counter that exposes old copies of it. Call it once the node has reported any data loss and has registered. The node votes from now on.
-    #[deprecated = "RN:pub:3956109:confirm_folder:confirm_data_directory"]
-    pub async fn confirm_folder(&self) -> Result<(), QuorumError> {
+    pub async fn confirm_data_directory(&self) -> Result<(), QuorumError> {
         let data_dir = &self.inner.node.data_dir;
         data_dir.record_registration();
         if self.is_alone() {
@@ -215,7 +217,7 @@ impl Quorum {
             // The file does not exist yet. The node has to start on a full disk too.
             Err(error)
                 if crate::files::error::is_disk_full(&error)
-                    && data_dir.trust() == Trust::Whole =>
+                    && data_dir.trust() == DirectoryTrust::Whole =>
             {
                 data_dir.confirm_in_memory();
                 Ok(())
@@ -226,18 +228,16 @@ impl Quorum {
 
     /// The broker epoch in which each log directory beside that of the metadata was last used.
     #[must_use]
-    #[deprecated = "RN:pub:5082888:directory_runs:directory_epochs"]
-    pub fn directory_runs(&self) -> BTreeMap<Uuid, i64> {
+    pub fn directory_epochs(&self) -> BTreeMap<Uuid, i64> {
         self.inner.node.data_dir.incarnation_state().directories
     }
 
-    /// Replaces what [`Quorum::directory_runs`] returns, durably.
-    #[deprecated = "RN:pub:8817095:save_directory_runs:save_directory_epochs"]
-    pub async fn save_directory_runs(
+    /// Replaces what [`Quorum::directory_epochs`] returns, durably.
+    pub async fn save_directory_epochs(
         &self,
         epochs: BTreeMap<Uuid, i64>,
     ) -> Result<(), QuorumError> {
-        if epochs == self.directory_runs() {
+        if epochs == self.directory_epochs() {
             return Ok(());
         }
         let saved =
@@ -246,8 +246,7 @@ impl Quorum {
     }
 
     /// Notes that the node has stored records, so that earlier copies of its data directory soon count as old.
-    #[deprecated = "RN:pub:946541:note_progress:record_progress"]
-    pub fn note_progress(&self) {
+    pub fn record_progress(&self) {
         self.inner.node.data_dir.record_progress();
     }
 
@@ -309,8 +308,7 @@ impl Quorum {
     /// Whether this node has lost contact to a leader that a majority follows. Others may have taken over
     /// its partitions then, so it must accept no writes. Costs a look at the clock.
     #[must_use]
-    #[deprecated = "RN:pub:4478589:is_cut_off:has_lost_contact"]
-    pub fn is_cut_off(&self) -> bool {
+    pub fn has_lost_contact(&self) -> bool {
         self.inner.node.contact.is_lost() || self.has_halted()
     }
 
@@ -322,22 +320,19 @@ impl Quorum {
 
     /// Whether this node has yet to compare its clock with that of another node that could tell it.
     #[must_use]
-    #[deprecated = "RN:pub:7204650:doubts_time:is_clock_unverified"]
-    pub fn doubts_time(&self) -> bool {
+    pub fn is_clock_unverified(&self) -> bool {
         !self.inner.node.clock.is_compared()
     }
 
     /// Whether the clocks differ, and no majority has said which is right.
     #[must_use]
-    #[deprecated = "RN:pub:4878093:disputes_time:is_time_disputed"]
-    pub fn disputes_time(&self) -> bool {
-        self.time_doubt_ms() > 0
+    pub fn is_time_disputed(&self) -> bool {
+        self.time_uncertainty_ms() > 0
     }
 
     /// While the clocks are in dispute, how much later the cluster's time may turn out to be. 0 otherwise.
     #[must_use]
-    #[deprecated = "RN:pub:7796476:time_doubt_ms:time_uncertainty_ms"]
-    pub fn time_doubt_ms(&self) -> i64 {
+    pub fn time_uncertainty_ms(&self) -> i64 {
         self.inner.node.clock.uncertainty_ms()
     }
 
@@ -451,8 +446,7 @@ impl Quorum {
 
     /// Registers the channel with the metadata version that this node's partitions have applied. A node that was cut off counts
     /// as cut off until that version includes what it has missed.
-    #[deprecated = "RN:pub:543785:wait_for_roles:track_applied_version"]
-    pub fn wait_for_roles(&self, applied: watch::Receiver<u64>) {
+    pub fn track_applied_version(&self, applied: watch::Receiver<u64>) {
         let _ = self.inner.node.contact.applied_version.set(applied);
     }
 }

@@ -17,9 +17,9 @@ use crate::image::topic::{PartitionImage, Reassignment};
 use crate::level::Level;
 use crate::mirrors::{Mirror, MirroredPartition, MirroredTopic};
 use crate::node_list::NodeList;
-use crate::placement_control::{Balancing, Placing, Service};
-use crate::safety::{Identity, Losses, Safety};
-use crate::tiers::{Generation, Remote};
+use crate::placement_control::{BalancerState, PlacementMode, ServiceState};
+use crate::safety::{ElectionState, Identity, LossEpochs};
+use crate::tiers::{RemoteLogRange, TierGeneration};
 
 /// The format version of new records.
 const FORMAT_VERSION: u8 = 1;
@@ -170,11 +170,10 @@ pub enum MetadataRecord {
         /// The partition.
         partition: i32,
         /// The move; `None` if it ended.
-        #[deprecated = "RN:pub:9877492:moving:reassignment"]
-        moving: Option<Reassignment>,
+        reassignment: Option<Reassignment>,
     },
     /// A user, an ACL, a quota or a delegation token changed.
-    Policy(Box<access::Change>),
+    Policy(Box<access::PolicyChange>),
     /// The cluster has this identity. This kind and all later ones are written only when all nodes know them.
     Identity(Identity),
     /// What protects a partition's records. It comes after a change of the partition.
@@ -184,7 +183,7 @@ pub enum MetadataRecord {
         /// The partition.
         partition: i32,
         /// The new state.
-        safety: Safety,
+        safety: ElectionState,
     },
     /// A topic with this id was deleted. Only snapshots have this record.
     DeletedTopic {
@@ -196,7 +195,7 @@ pub enum MetadataRecord {
         /// The node.
         node: NodeId,
         /// What it does from now on.
-        service: Service,
+        service: ServiceState,
     },
     /// These log directories of a node are full or have failed, and no others.
     Ailing {
@@ -210,10 +209,10 @@ pub enum MetadataRecord {
         /// The topic.
         topic: TopicId,
         /// The new state.
-        placing: Placing,
+        placing: PlacementMode,
     },
     /// The state of the balancer.
-    Balancing(Balancing),
+    Balancing(BalancerState),
     /// These replicas of a node have damage that could not be repaired at once, and no others.
     Damaged {
         /// The node.
@@ -231,7 +230,7 @@ pub enum MetadataRecord {
         mode: Option<subjects::service::Mode>,
     },
     /// An application or a template of notices changed.
-    Catalog(Box<templates::Change>),
+    Catalog(Box<templates::CatalogChange>),
     /// The cluster has reached this version.
     Level(Level),
     /// A node has started with these values of the settings that all nodes share.
@@ -250,7 +249,7 @@ pub enum MetadataRecord {
         /// The partition.
         partition: i32,
         /// The leader epochs in which that may have happened.
-        losses: Losses,
+        losses: LossEpochs,
     },
     /// The cluster's objects are under this key prefix of the bucket.
     BucketFolder(Uuid),
@@ -261,17 +260,16 @@ pub enum MetadataRecord {
         /// The partition.
         partition: i32,
         /// The new state.
-        remote: Box<Remote>,
+        remote: Box<RemoteLogRange>,
     },
     /// A topic begins this generation, with nothing in the bucket.
-    Generation(Generation),
+    Generation(TierGeneration),
     /// The objects of a generation are to be deleted, or are gone.
     Discarded {
         /// The generation.
-        generation: Generation,
+        generation: TierGeneration,
         /// Whether some may be left.
-        #[deprecated = "RN:pub:6700997:is_left:has_objects"]
-        is_left: bool,
+        has_objects: bool,
     },
     /// A mirror was created, changed or deleted.
     Mirror {
@@ -326,8 +324,7 @@ pub enum MetadataRecord {
         /// What it is for.
         name: String,
         /// A random number of its holder, and its end in milliseconds since 1970. `None` ends it.
-        #[deprecated = "RN:pub:9600076:held:holder_and_end"]
-        held: Option<(u64, i64)>,
+        holder_and_end: Option<(u64, i64)>,
     },
     /// A node was told that it may stop. Until it is back, or the time is over, no other node counts on it.
     StopReserved {
@@ -339,7 +336,7 @@ pub enum MetadataRecord {
         until_ms: i64,
     },
     /// A user has added partitions to a topic.
-    Growth(TopicId, crate::image::topic::Growth),
+    Growth(TopicId, crate::image::topic::PartitionIncrease),
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -423,7 +420,7 @@ impl MetadataRecord {
         if let MetadataRecord::Catalog(change) = self {
             return matches!(
                 **change,
-                templates::Change::Erasure(..) | templates::Change::ForgetErasures(_)
+                templates::CatalogChange::Erasure(..) | templates::CatalogChange::ForgetErasures(_)
             );
         }
         matches!(
@@ -540,15 +537,18 @@ pub(crate) mod epoch_numbers {
     }
 }
 
-impl Safety {
+impl ElectionState {
     /// The metadata records that turn a partition's election state `before` into this one: one for the epochs with possible data loss and one for all other fields, each only if it differs.
     pub(crate) fn change_records(
         &self,
-        before: &Safety,
+        before: &ElectionState,
         topic: TopicId,
         partition: i32,
     ) -> impl Iterator<Item = MetadataRecord> + use<> {
-        let without_losses = |state: &Safety| Safety { losses: Losses::default(), ..state.clone() };
+        let without_losses = |state: &ElectionState| ElectionState {
+            losses: LossEpochs::default(),
+            ..state.clone()
+        };
         let safety = without_losses(self);
         let losses = self.losses;
         let safety = (safety != without_losses(before)).then_some(MetadataRecord::Safety {
@@ -570,6 +570,6 @@ mod tests;
 impl crate::image::topic::TopicImage {
     /// The records that restore the topic's history of added partitions.
     pub(crate) fn partition_increase_records(&self) -> impl Iterator<Item = MetadataRecord> {
-        self.growths.iter().map(|growth| MetadataRecord::Growth(self.id, *growth))
+        self.partition_increases.iter().map(|growth| MetadataRecord::Growth(self.id, *growth))
     }
 }

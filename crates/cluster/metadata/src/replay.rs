@@ -13,11 +13,11 @@ use crate::image::broker::BrokerImage;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::level::Level;
 use crate::limits::DELETED_TOPICS_MAX;
-use crate::placement_control::{Placing, Service};
+use crate::placement_control::{PlacementMode, ServiceState};
 use crate::record::MetadataRecord;
-use crate::safety::Safety;
+use crate::safety::ElectionState;
 use crate::shared_list::SharedList;
-use crate::tiers::Generation;
+use crate::tiers::TierGeneration;
 
 /// A record that does not fit the image.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -120,7 +120,7 @@ impl Image {
                     partition_epoch: *partition_epoch,
                     replicas: replicas.clone(),
                     isr: isr.clone(),
-                    safety: Safety::default(),
+                    safety: ElectionState::default(),
                     remote: None,
                     mirror: None,
                 });
@@ -160,7 +160,7 @@ impl Image {
             MetadataRecord::Safety { topic, partition, safety } => {
                 touched.topics.insert(*topic);
                 let current = &mut self.partition_mut(*topic, *partition)?.safety;
-                *current = Safety { losses: current.losses, ..safety.clone() };
+                *current = ElectionState { losses: current.losses, ..safety.clone() };
             }
             MetadataRecord::Losses { topic, partition, losses } => {
                 touched.topics.insert(*topic);
@@ -172,17 +172,17 @@ impl Image {
                 touched.topics.insert(*topic);
                 self.partition_mut(*topic, *partition)?.remote = Some(Arc::new((**remote).clone()));
             }
-            MetadataRecord::Generation(Generation { topic, number }) => {
+            MetadataRecord::Generation(TierGeneration { topic, number }) => {
                 touched.topics.insert(*topic);
                 let image = self.topic_mut(*topic)?;
-                image.generation = *number;
+                image.tier_generation = *number;
                 for index in 0..image.partitions.len() {
                     if let Some(partition) = image.partitions.get_mut(index) {
                         partition.remote = None;
                     }
                 }
             }
-            MetadataRecord::Discarded { generation, is_left: has_objects } => {
+            MetadataRecord::Discarded { generation, has_objects } => {
                 let entries = Arc::make_mut(&mut self.discarded_generations);
                 if *has_objects {
                     entries.insert(*generation)
@@ -237,9 +237,9 @@ impl Image {
             MetadataRecord::Balancing(balancing) => self.balancer_state = *balancing,
             MetadataRecord::Placing { topic, placing } => {
                 touched.topics.insert(*topic);
-                self.topic_mut(*topic)?.placing = *placing;
+                self.topic_mut(*topic)?.placement_mode = *placing;
             }
-            MetadataRecord::Reassignment { topic, partition, moving: reassignment } => {
+            MetadataRecord::Reassignment { topic, partition, reassignment } => {
                 touched.topics.insert(*topic);
                 let entries = &mut self.topic_mut(*topic)?.reassignments;
                 match reassignment {
@@ -255,11 +255,11 @@ impl Image {
             }
             MetadataRecord::Growth(topic, growth) => {
                 touched.topics.insert(*topic);
-                self.topic_mut(*topic)?.growths.push(*growth);
+                self.topic_mut(*topic)?.partition_increases.push(*growth);
             }
             MetadataRecord::FixedFactor { topic } => {
                 touched.topics.insert(*topic);
-                self.topic_mut(*topic)?.fixed_factor = true;
+                self.topic_mut(*topic)?.has_fixed_replication_factor = true;
             }
             MetadataRecord::PartitionDirectory { topic, partition, node, directory } => {
                 touched.topics.insert(*topic);
@@ -279,12 +279,12 @@ impl Image {
                 self.topic_ids.remove(&*topic.name);
                 self.offsets_reused_ms.remove(&*topic.name);
                 self.remember_deleted_name(&topic);
-                if self.policy.acls().copies().has_target(&topic.name) {
-                    Arc::make_mut(&mut self.policy).forget_copies_in(&topic.name);
+                if self.policy.acls().copy_sources().has_target(&topic.name) {
+                    Arc::make_mut(&mut self.policy).remove_copy_sources(&topic.name);
                 }
                 if self.bucket_prefix.is_some() && self.is_tiered(&topic) {
                     Arc::make_mut(&mut self.discarded_generations)
-                        .insert(Generation { topic: *id, number: topic.generation });
+                        .insert(TierGeneration { topic: *id, number: topic.tier_generation });
                 }
                 if self.topology.queue_of(*id).is_some()
                     || self.topology.queue_starts(*id).is_some()
@@ -346,7 +346,7 @@ impl Image {
                     .remove(node)
                     .ok_or_else(|| format!("removal of unknown broker {node}"))?;
                 Arc::make_mut(&mut self.start_settings).remove(node);
-                self.set_service_state(*node, Service::Serving);
+                self.set_service_state(*node, ServiceState::Serving);
                 self.set_unwritable_directories(*node, &[]);
                 self.set_damaged_replicas(*node, Vec::new());
                 Arc::make_mut(&mut self.demotions).remove(node);
@@ -354,7 +354,7 @@ impl Image {
             MetadataRecord::NodeEpoch { node, epoch } => {
                 Arc::make_mut(&mut self.node_epochs).insert(*node, *epoch);
             }
-            MetadataRecord::Lease { name, held: holder_and_end } => {
+            MetadataRecord::Lease { name, holder_and_end } => {
                 let leases = Arc::make_mut(&mut self.leases);
                 match holder_and_end {
                     Some(holder_and_end) => leases.insert(name.clone(), *holder_and_end),
@@ -395,12 +395,12 @@ impl Image {
             name: name.clone(),
             internal,
             partitions: SharedList::default(),
-            fixed_factor: false,
-            growths: Vec::new(),
-            placing: Placing::Free,
+            has_fixed_replication_factor: false,
+            partition_increases: Vec::new(),
+            placement_mode: PlacementMode::Automatic,
             directories: BTreeMap::new(),
             reassignments: BTreeMap::new(),
-            generation: 0,
+            tier_generation: 0,
             mirror: None,
         };
         if self.topic_ids.insert(name.clone(), id).is_some() {
@@ -413,9 +413,9 @@ impl Image {
     }
 
     /// Stores whether a node is drained or leaving. Serving is the default, and has no entry.
-    fn set_service_state(&mut self, node: NodeId, service: Service) {
+    fn set_service_state(&mut self, node: NodeId, service: ServiceState) {
         let states = Arc::make_mut(&mut self.service_states);
-        if service == Service::Serving {
+        if service == ServiceState::Serving {
             states.remove(&node)
         } else {
             states.insert(node, service)
@@ -452,7 +452,7 @@ impl Image {
         let is_exclusive = self
             .topology
             .queue_of(topic.id)
-            .is_some_and(|queue| queue.owns_topic && queue.declared.owner.is_some());
+            .is_some_and(|queue| queue.owns_topic && queue.declaration.owner.is_some());
         if is_exclusive || !crate::legacy::remembers_deleted_names(self) {
             return;
         }

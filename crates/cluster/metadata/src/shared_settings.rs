@@ -57,14 +57,12 @@ pub const SHARED_SETTINGS: [(&str, SafestValue); 22] = [
 ];
 
 /// Under this key, an announcement lists the settings for which the node was given no value, with commas between them.
-#[deprecated = "RN:pub:2223359:LEFT_OUT:OMITTED_SETTINGS_KEY"]
-pub const LEFT_OUT: &str = "left.out";
+pub const OMITTED_SETTINGS_KEY: &str = "left.out";
 
 impl SafestValue {
     /// Chooses, among the brokers' differing `values` of a config, the one that retains the most data. `None` if there is no value.
     #[must_use]
-    #[deprecated = "RN:pub:6612917:most:choose"]
-    pub fn most<'a>(self, values: &[&'a str]) -> Option<&'a str> {
+    pub fn choose<'a>(self, values: &[&'a str]) -> Option<&'a str> {
         let all = || values.iter().copied();
         match self {
             _ if all().all(|value| Some(value) == all().next()) => all().next(),
@@ -100,8 +98,7 @@ impl Image {
 
     /// The value that a cluster-wide setting would have if `node` were given `value`: the one among all brokers' values that retains the most data. `None` for another key, or until the brokers have agreed on a value.
     #[must_use]
-    #[deprecated = "RN:pub:6186261:shared_setting_if:shared_setting_with_override"]
-    pub fn shared_setting_if<'a>(
+    pub fn shared_setting_with_override<'a>(
         &'a self,
         node: NodeId,
         key: &str,
@@ -111,7 +108,7 @@ impl Image {
         let agreed = self.agreed_settings.get(key)?;
         let others = self.brokers().map(|broker| broker.id).filter(|other| *other != node);
         let values = others.map(|other| self.dynamic_override(other, key).unwrap_or(agreed));
-        safest.most(&Vec::from_iter(values.chain([value])))
+        safest.choose(&Vec::from_iter(values.chain([value])))
     }
 
     /// The value of a cluster-wide setting if only the brokers that pass `is_counted` were in the cluster.
@@ -123,7 +120,7 @@ impl Image {
         let (_, safest) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
         let agreed = self.agreed_settings.get(key)?;
         let nodes = self.brokers().map(|broker| broker.id).filter(is_counted);
-        safest.most(&Vec::from_iter(
+        safest.choose(&Vec::from_iter(
             nodes.map(|node| self.dynamic_override(node, key).unwrap_or(agreed)),
         ))
     }
@@ -143,7 +140,7 @@ impl Image {
         differing.filter(|(_, nodes)| !nodes.is_empty()).collect()
     }
 
-    /// Whether [`crate::Operation::Announce`] would change anything.
+    /// Whether [`crate::Operation::AnnounceSettings`] would change anything.
     #[must_use]
     pub fn needs_announcement(&self, node: NodeId, values: &SharedValues) -> bool {
         !announce_settings(self, node, values).is_empty()
@@ -188,16 +185,18 @@ pub(crate) fn announce_settings(
             continue;
         };
 
-        let Some(safest_value) = safest.most(&announced_values) else { continue };
+        let Some(safest_value) = safest.choose(&announced_values) else { continue };
         let is_agreed = agreed.get(key).is_none_or(|old| {
             // A node that has always differed may be the last one left, after a removal or a recovery.
             let is_edited =
                 image.start_setting(node, key).is_some_and(|before| before != safest_value);
-            let retains_more = safest.most(&[old, safest_value]) == Some(safest_value);
-            let has_omitted =
-                |other| announced_by(other, LEFT_OUT).is_some_and(|list| has_item(list, key));
-            let was_omitted =
-                image.start_setting(node, LEFT_OUT).is_some_and(|list| has_item(list, key));
+            let retains_more = safest.choose(&[old, safest_value]) == Some(safest_value);
+            let has_omitted = |other| {
+                announced_by(other, OMITTED_SETTINGS_KEY).is_some_and(|list| has_item(list, key))
+            };
+            let was_omitted = image
+                .start_setting(node, OMITTED_SETTINGS_KEY)
+                .is_some_and(|list| has_item(list, key));
 
             let is_intended = if image.brokers().all(|broker| has_omitted(broker.id)) {
                 retains_more && !matches!(safest, SafestValue::Frequent)
@@ -236,7 +235,7 @@ fn unmaps_topic(image: &Image, key: &str, old: &str, new: &str) -> bool {
 pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
     fn prefix_by_topic(rules: &str) -> BTreeMap<&str, &str> {
         let pairs = rules.split(',').filter_map(|rule| rule.rsplit_once('='));
-        pairs.map(|(prefix, topic)| (topic.trim(), mqtt_stem(prefix))).collect()
+        pairs.map(|(prefix, topic)| (topic.trim(), trim_mqtt_prefix(prefix))).collect()
     }
 
     match key {
@@ -253,8 +252,7 @@ pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
 
 /// A prefix of `mqtt.rules` without its end: `orders`, `orders/` and `orders/#` are the same.
 #[must_use]
-#[deprecated = "RN:pub:1744793:mqtt_stem:trim_mqtt_prefix"]
-pub fn mqtt_stem(prefix: &str) -> &str {
+pub fn trim_mqtt_prefix(prefix: &str) -> &str {
     let prefix = prefix.trim();
     prefix.strip_suffix("/#").or(prefix.strip_suffix('/')).unwrap_or(prefix)
 }

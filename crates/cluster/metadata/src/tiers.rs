@@ -21,8 +21,7 @@ pub const LOCATION_SETTING: &str = "remote.storage.location";
 
 /// The part of a partition that is in the bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4275872:Remote:RemoteLogRange"]
-pub struct Remote {
+pub struct RemoteLogRange {
     /// Increases with each new manifest.
     pub revision: u64,
     /// The name of the manifest in the bucket. `None` if `start == end`.
@@ -40,11 +39,9 @@ pub struct Remote {
     /// The leader epoch of the last record, if that is known.
     pub last_epoch: Option<i32>,
     /// Leader epochs that may have begun after a loss of records, each with its first offset.
-    #[deprecated = "RN:pub:1979457:cuts:loss_boundaries"]
-    pub cuts: Vec<(i32, i64)>,
+    pub loss_boundaries: Vec<(i32, i64)>,
     /// The transactions whose markers come after `end`.
-    #[deprecated = "RN:pub:1251295:crossing:crossing_transactions"]
-    pub crossing: Vec<CrossingTransaction>,
+    pub crossing_transactions: Vec<CrossingTransaction>,
 }
 
 /// A transaction that has ended, with records in the bucket and its marker only on the disks.
@@ -58,34 +55,42 @@ pub struct CrossingTransaction {
     pub is_committed: bool,
 }
 
-impl Remote {
+impl RemoteLogRange {
     /// An empty range that begins and ends at `offset`.
     #[must_use]
-    pub fn empty(revision: u64, offset: Offset) -> Remote {
-        Remote { revision, start: offset.0, end: offset.0, max_timestamp: -1, ..Remote::default() }
+    pub fn empty(revision: u64, offset: Offset) -> RemoteLogRange {
+        RemoteLogRange {
+            revision,
+            start: offset.0,
+            end: offset.0,
+            max_timestamp: -1,
+            ..RemoteLogRange::default()
+        }
     }
 
     /// This range of tiered storage without the records below `new_start`.
     #[must_use]
-    pub fn trimmed(&self, new_start: Offset) -> Remote {
+    pub fn trimmed(&self, new_start: Offset) -> RemoteLogRange {
         match new_start.0 {
             start if start <= self.start => self.clone(),
-            start if start < self.end => Remote { start, oldest: None, ..self.clone() },
-            _ => Remote::empty(self.revision + 1, new_start),
+            start if start < self.end => RemoteLogRange { start, oldest: None, ..self.clone() },
+            _ => RemoteLogRange::empty(self.revision + 1, new_start),
         }
     }
 
     /// The offset at which `epoch` ends at the latest, if a loss of records may have followed it.
     #[must_use]
     pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<Offset> {
-        self.cuts.iter().find(|(later, _)| *later > epoch.0).map(|(_, first)| Offset(*first))
+        self.loss_boundaries
+            .iter()
+            .find(|(later, _)| *later > epoch.0)
+            .map(|(_, first)| Offset(*first))
     }
 }
 
 /// The objects of one topic. Switching its tiering off begins another generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4042903:Generation:TierGeneration"]
-pub struct Generation {
+pub struct TierGeneration {
     /// The topic.
     pub topic: TopicId,
     /// Counts from 0.
@@ -94,29 +99,24 @@ pub struct Generation {
 
 /// An operation on the records in the bucket. The order of the variants is part of the messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3224179:Tier:TierOperation"]
-pub enum Tier {
+pub enum TierOperation {
     /// A node has created this key prefix in the bucket. The first claim becomes the cluster's.
-    #[deprecated = "RN:pub:8552700:Claim:ClaimPrefix"]
-    Claim(Uuid),
+    ClaimPrefix(Uuid),
     /// A leader has uploaded records, or applied retention.
     Commit {
         /// The partition.
-        #[deprecated = "RN:pub:9653762:of:partition"]
-        of: PartitionAtEpoch,
+        partition: PartitionAtEpoch,
         /// The number of the topic's generation.
         generation: u32,
         /// The revision that it has built on.
-        #[deprecated = "RN:pub:6992076:previous:previous_revision"]
-        previous: Option<u64>,
+        previous_revision: Option<u64>,
         /// The new state. A trim that came between stays in force.
-        remote: Box<Remote>,
+        remote: Box<RemoteLogRange>,
     },
     /// A leader deletes the records below an offset.
     Trim(PartitionAtEpoch, i64),
     /// The objects of a discarded generation are deleted.
-    #[deprecated = "RN:pub:3907570:Forget:ForgetGeneration"]
-    Forget(Generation),
+    ForgetGeneration(TierGeneration),
     /// A complete backup has the cluster as it was at this time.
     BackedUp(i64),
 }

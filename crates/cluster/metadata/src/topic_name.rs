@@ -4,14 +4,14 @@
 //! explains the allowed characters, the length limit, and the rule that two names may not differ
 //! only in `.` and `_`.
 
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::image::Image;
 use crate::limits::TOPIC_NAME_CHARS_MAX;
 
 /// Checks whether `name` is a valid topic name, regardless of existing topics.
-pub fn check_topic_name(name: &str) -> Result<(), Refusal> {
+pub fn check_topic_name(name: &str) -> Result<(), ControllerError> {
     let reject = |reason: String| {
-        Err(Refusal::InvalidTopicName { name: name.chars().take(300).collect(), reason })
+        Err(ControllerError::InvalidTopicName { name: name.chars().take(300).collect(), reason })
     };
     match name {
         "" => reject("the empty string is not allowed".to_owned()),

@@ -21,11 +21,11 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use self::arguments::{MARKS, Overflow, QueueArguments};
-pub use self::error::TopologyRefusal;
+pub use self::arguments::{INTERNAL_ARGUMENTS, Overflow, QueueArguments};
+pub use self::error::TopologyError;
 pub use self::model::{
-    Author, Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Policy, QueueType,
-    Route, SHARED_EXCHANGE, Scope, Target, table,
+    Author, Binding, DEFAULT_HOST, Exchange, ExchangeType, Name, Owner, Policy, PolicyScope,
+    QueueDeclaration, QueueType, Route, SHARED_EXCHANGE, Target, parse_table,
 };
 pub use self::parameters::{
     Description, KeyPatterns, Limit, Parameter, Parameters, TopicPermission, TopicUser,
@@ -33,5 +33,5 @@ pub use self::parameters::{
 pub use self::request::TopologyRequest;
 pub use self::routing::{Envelope, Hop};
 pub use self::state::{Change, EarlierTtl, Queue, Topology};
-pub use self::stream::{Retention, age_ms};
+pub use self::stream::{Retention, parse_age_ms};
 pub use crate::limits::ARGUMENTS_BYTES_MAX;

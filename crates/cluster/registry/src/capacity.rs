@@ -4,35 +4,35 @@
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 
-use crate::error::{Code, Refusal};
+use crate::error::{RegistryErrorCode, SchemaRegistryError};
 use crate::limits::{STATE_BYTES_MAX, VERSIONS_MAX};
 use crate::state::{ENTRY_BYTES, Registry};
 use crate::stored::{SchemaBody, VersionEntry};
 
 impl Registry {
     /// Fails if the registry has reached its limit on versions or bytes, or if the current request's scope has. A scope is all subjects that one ACL allows.
-    pub(crate) fn require_version_capacity(&self) -> Result<(), Refusal> {
-        Code::TOO_LARGE.unless(
+    pub(crate) fn require_version_capacity(&self) -> Result<(), SchemaRegistryError> {
+        RegistryErrorCode::TOO_LARGE.ensure(
             self.versions_by_schema.len() < VERSIONS_MAX,
             format_args!("The registry has {VERSIONS_MAX} versions. Delete some permanently."),
         )?;
-        Code::TOO_LARGE.unless(
-            share::admits((self.versions_by_schema.len(), VERSIONS_MAX), 1, || self.versions_in_scope().count()),
+        RegistryErrorCode::TOO_LARGE.ensure(
+            share::fits_user_limit((self.versions_by_schema.len(), VERSIONS_MAX), 1, || self.versions_in_scope().count()),
             format_args!("Subjects that the same ACL allows share a limit below the registry's {VERSIONS_MAX} versions, and have reached it. Delete some versions permanently."),
         )?;
         self.require_memory_capacity()
     }
 
     /// Fails if the registry has reached its limit of bytes, or if the current request's scope has. A scope is all subjects that one ACL allows.
-    pub(crate) fn require_memory_capacity(&self) -> Result<(), Refusal> {
-        Code::TOO_LARGE.unless(
+    pub(crate) fn require_memory_capacity(&self) -> Result<(), SchemaRegistryError> {
+        RegistryErrorCode::TOO_LARGE.ensure(
             self.bytes < STATE_BYTES_MAX,
             format_args!(
                 "The registry holds {STATE_BYTES_MAX} bytes. Delete some subjects permanently."
             ),
         )?;
-        Code::TOO_LARGE.unless(
-            share::admits((self.bytes, STATE_BYTES_MAX), 1, || self.bytes_in_scope()),
+        RegistryErrorCode::TOO_LARGE.ensure(
+            share::fits_user_limit((self.bytes, STATE_BYTES_MAX), 1, || self.bytes_in_scope()),
             format_args!("Subjects that the same ACL allows share a limit below the registry's {STATE_BYTES_MAX} bytes, and have reached it. Delete some subjects permanently."),
         )
     }

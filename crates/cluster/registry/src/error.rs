@@ -6,37 +6,36 @@ use serde::{Deserialize, Serialize};
 
 /// An error's number. Its first three digits are the HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6362643:Code:RegistryErrorCode"]
-pub struct Code(pub u32);
+pub struct RegistryErrorCode(pub u32);
 
 #[expect(missing_docs, reason = "the names say it")]
-impl Code {
-    pub const DENIED: Code = Code(40301);
-    pub const NO_SUBJECT: Code = Code(40401);
-    pub const NO_VERSION: Code = Code(40402);
-    pub const NO_SCHEMA: Code = Code(40403);
-    pub const SUBJECT_DELETED: Code = Code(40404);
-    pub const SUBJECT_NOT_DELETED: Code = Code(40405);
-    pub const VERSION_DELETED: Code = Code(40406);
-    pub const VERSION_NOT_DELETED: Code = Code(40407);
-    pub const NO_LEVEL: Code = Code(40408);
-    pub const NO_MODE: Code = Code(40409);
-    pub const INCOMPATIBLE: Code = Code(40901);
-    pub const BAD_SCHEMA: Code = Code(42201);
-    pub const BAD_VERSION: Code = Code(42202);
-    pub const BAD_LEVEL: Code = Code(42203);
-    pub const BAD_MODE: Code = Code(42204);
-    pub const NOT_PERMITTED: Code = Code(42205);
-    pub const REFERENCED: Code = Code(42206);
-    pub const OTHER_ID: Code = Code(42207);
-    pub const BAD_SUBJECT: Code = Code(42208);
-    pub const TOO_LARGE: Code = Code(42209);
-    pub const FAILED: Code = Code(50001);
-    pub const TIMED_OUT: Code = Code(50002);
-    pub const NO_LEADER: Code = Code(50004);
+impl RegistryErrorCode {
+    pub const DENIED: RegistryErrorCode = RegistryErrorCode(40301);
+    pub const NO_SUBJECT: RegistryErrorCode = RegistryErrorCode(40401);
+    pub const NO_VERSION: RegistryErrorCode = RegistryErrorCode(40402);
+    pub const NO_SCHEMA: RegistryErrorCode = RegistryErrorCode(40403);
+    pub const SUBJECT_DELETED: RegistryErrorCode = RegistryErrorCode(40404);
+    pub const SUBJECT_NOT_DELETED: RegistryErrorCode = RegistryErrorCode(40405);
+    pub const VERSION_DELETED: RegistryErrorCode = RegistryErrorCode(40406);
+    pub const VERSION_NOT_DELETED: RegistryErrorCode = RegistryErrorCode(40407);
+    pub const NO_LEVEL: RegistryErrorCode = RegistryErrorCode(40408);
+    pub const NO_MODE: RegistryErrorCode = RegistryErrorCode(40409);
+    pub const INCOMPATIBLE: RegistryErrorCode = RegistryErrorCode(40901);
+    pub const BAD_SCHEMA: RegistryErrorCode = RegistryErrorCode(42201);
+    pub const BAD_VERSION: RegistryErrorCode = RegistryErrorCode(42202);
+    pub const BAD_LEVEL: RegistryErrorCode = RegistryErrorCode(42203);
+    pub const BAD_MODE: RegistryErrorCode = RegistryErrorCode(42204);
+    pub const NOT_PERMITTED: RegistryErrorCode = RegistryErrorCode(42205);
+    pub const REFERENCED: RegistryErrorCode = RegistryErrorCode(42206);
+    pub const OTHER_ID: RegistryErrorCode = RegistryErrorCode(42207);
+    pub const BAD_SUBJECT: RegistryErrorCode = RegistryErrorCode(42208);
+    pub const TOO_LARGE: RegistryErrorCode = RegistryErrorCode(42209);
+    pub const FAILED: RegistryErrorCode = RegistryErrorCode(50001);
+    pub const TIMED_OUT: RegistryErrorCode = RegistryErrorCode(50002);
+    pub const NO_LEADER: RegistryErrorCode = RegistryErrorCode(50004);
 }
 
-impl Code {
+impl RegistryErrorCode {
     /// The HTTP status.
     #[must_use]
     pub fn status(self) -> u16 {
@@ -45,32 +44,29 @@ impl Code {
     }
 
     /// An error with this code.
-    #[deprecated = "RN:pub:3499847:because:with_message"]
-    pub fn because(self, message: impl Display) -> Refusal {
-        Refusal { error_code: self, message: message.to_string() }
+    pub fn with_message(self, message: impl Display) -> SchemaRegistryError {
+        SchemaRegistryError { error_code: self, message: message.to_string() }
     }
 
     /// Fails with this code unless a condition holds.
-    #[deprecated = "RN:pub:9398500:unless:ensure"]
-    pub fn unless(self, condition: bool, message: impl Display) -> Result<(), Refusal> {
-        if condition { Ok(()) } else { Err(self.because(message)) }
+    pub fn ensure(self, condition: bool, message: impl Display) -> Result<(), SchemaRegistryError> {
+        if condition { Ok(()) } else { Err(self.with_message(message)) }
     }
 }
 
 /// The body of an error. It has no other field, because older Java clients would fail on one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3465900:Refusal:SchemaRegistryError"]
-pub struct Refusal {
+pub struct SchemaRegistryError {
     /// For programs.
-    pub error_code: Code,
+    pub error_code: RegistryErrorCode,
     /// For people.
     pub message: String,
 }
 
-impl Display for Refusal {
+impl Display for SchemaRegistryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for SchemaRegistryError {}

@@ -3,33 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use crate::call::{Shown, Which};
-use crate::error::{Code, Refusal};
+use crate::call::{DeletedFilter, VersionSelector};
+use crate::error::{RegistryErrorCode, SchemaRegistryError};
 use crate::limits::{ANSWER_BYTES_MAX, IMPORTS_BYTES_MAX, IMPORTS_MAX};
-use crate::request::{Digest, Earlier, Reply, Resolved, Stamp};
-use crate::schema_id::Mark;
+use crate::request::{CompatibilityStamp, Digest, Reply, ResolvedReferences, VersionsToCompare};
+use crate::schema_id::SchemaId;
 use crate::state::Registry;
 use crate::stored::{SchemaBody, VersionEntry};
-use crate::views::{Bundle, Definition, Import, Level, Reference, Use, Version};
+use crate::views::{
+    Import, Level, Reference, SchemaDefinition, SchemaWithImports, SubjectVersionRef, Version,
+};
 
 /// A version's number, and what is stored about it.
 pub(crate) type VersionWithEntry = (i32, VersionEntry);
 
-impl Shown {
+impl DeletedFilter {
     /// Whether a version counts.
     #[must_use]
-    #[deprecated = "RN:pub:6653015:has:includes"]
-    pub fn has(self, is_deleted: bool) -> bool {
-        self == Shown::All || is_deleted == (self == Shown::Deleted)
+    pub fn includes(self, is_deleted: bool) -> bool {
+        self == DeletedFilter::All || is_deleted == (self == DeletedFilter::Deleted)
     }
 }
 
-pub(crate) fn subject_not_found(subject: &str) -> Refusal {
-    Code::NO_SUBJECT.because(format_args!("Subject '{subject}' not found."))
+pub(crate) fn subject_not_found(subject: &str) -> SchemaRegistryError {
+    RegistryErrorCode::NO_SUBJECT.with_message(format_args!("Subject '{subject}' not found."))
 }
 
-fn schema_not_found(schema_id: Mark) -> Refusal {
-    Code::NO_SCHEMA.because(format_args!("Schema {schema_id} not found."))
+fn schema_not_found(schema_id: SchemaId) -> SchemaRegistryError {
+    RegistryErrorCode::NO_SCHEMA.with_message(format_args!("Schema {schema_id} not found."))
 }
 
 /// The schemas that some references lead to, while they are collected.
@@ -46,11 +47,11 @@ impl Registry {
     pub(crate) fn versions(
         &self,
         subject: &str,
-        filter: Shown,
+        filter: DeletedFilter,
     ) -> impl DoubleEndedIterator<Item = VersionWithEntry> {
         let entries = self.subjects.get(subject).into_iter().flatten();
         entries
-            .filter(move |(_, entry)| filter.has(entry.is_deleted))
+            .filter(move |(_, entry)| filter.includes(entry.is_deleted))
             .map(|(version, entry)| (*version, *entry))
     }
 
@@ -61,11 +62,11 @@ impl Registry {
     pub(crate) fn version_numbers(
         &self,
         subject: &str,
-        filter: Shown,
-    ) -> Result<Vec<i32>, Refusal> {
+        filter: DeletedFilter,
+    ) -> Result<Vec<i32>, SchemaRegistryError> {
         let numbers = Vec::from_iter(self.versions(subject, filter).map(|(version, _)| version));
-        let exists =
-            !numbers.is_empty() || filter == Shown::Deleted && self.subjects.contains_key(subject);
+        let exists = !numbers.is_empty()
+            || filter == DeletedFilter::Deleted && self.subjects.contains_key(subject);
         if exists { Ok(numbers) } else { Err(subject_not_found(subject)) }
     }
 
@@ -73,17 +74,17 @@ impl Registry {
     pub(crate) fn find_version(
         &self,
         subject: &str,
-        selector: Which,
-        filter: Shown,
-    ) -> Result<VersionWithEntry, Refusal> {
+        selector: VersionSelector,
+        filter: DeletedFilter,
+    ) -> Result<VersionWithEntry, SchemaRegistryError> {
         let latest =
             self.versions(subject, filter).next_back().ok_or_else(|| subject_not_found(subject))?;
-        let Which::Number(version) = selector else { return Ok(latest) };
+        let VersionSelector::Number(version) = selector else { return Ok(latest) };
         let entry =
-            self.version_entry(subject, version).filter(|entry| filter.has(entry.is_deleted));
-        entry
-            .map(|entry| (version, entry))
-            .ok_or_else(|| Code::NO_VERSION.because(format_args!("Version {version} not found.")))
+            self.version_entry(subject, version).filter(|entry| filter.includes(entry.is_deleted));
+        entry.map(|entry| (version, entry)).ok_or_else(|| {
+            RegistryErrorCode::NO_VERSION.with_message(format_args!("Version {version} not found."))
+        })
     }
 
     /// Finds the newest version of `subject` whose schema has this digest. Failing that, the newest whose schema has it once its
@@ -92,13 +93,13 @@ impl Registry {
         &self,
         subject: &str,
         digest: &Digest,
-        filter: Shown,
+        filter: DeletedFilter,
     ) -> Option<VersionWithEntry> {
         let is_same = |(_, entry): &VersionWithEntry| {
             self.schemas.get(&entry.id).is_some_and(|schema| schema.digest == *digest)
         };
         let is_same_inlined = |(_, entry): &VersionWithEntry| {
-            self.schema_body(entry.id).is_ok_and(|body| body.written_out == Some(*digest))
+            self.schema_body(entry.id).is_ok_and(|body| body.inlined_digest == Some(*digest))
         };
         let versions = || self.versions(subject, filter);
         versions().rfind(is_same).or_else(|| versions().rfind(is_same_inlined))
@@ -109,12 +110,13 @@ impl Registry {
         &self,
         subject: &str,
         digest: &Digest,
-        filter: Shown,
-    ) -> Result<Reply, Refusal> {
+        filter: DeletedFilter,
+    ) -> Result<Reply, SchemaRegistryError> {
         // An unknown subject has another error than an unknown schema.
-        self.find_version(subject, Which::Latest, filter)?;
+        self.find_version(subject, VersionSelector::Latest, filter)?;
         let matching = self.find_by_digest(subject, digest, filter);
-        let matching = matching.ok_or_else(|| Code::NO_SCHEMA.because("Schema not found."))?;
+        let matching = matching
+            .ok_or_else(|| RegistryErrorCode::NO_SCHEMA.with_message("Schema not found."))?;
         self.version_view(subject, matching).map(Reply::Version)
     }
 
@@ -123,10 +125,10 @@ impl Registry {
         &self,
         subject: &str,
         properties: &[(String, String)],
-        filter: Shown,
-    ) -> Result<Reply, Refusal> {
+        filter: DeletedFilter,
+    ) -> Result<Reply, SchemaRegistryError> {
         // An unknown subject has another error than unknown metadata.
-        self.find_version(subject, Which::Latest, filter)?;
+        self.find_version(subject, VersionSelector::Latest, filter)?;
         let has_all = |metadata: &str| {
             let metadata: serde_json::Value = serde_json::from_str(metadata).unwrap_or_default();
             properties.iter().all(|(key, value)| metadata["properties"][key] == *value)
@@ -135,20 +137,21 @@ impl Registry {
             self.schema_body(entry.id)
                 .is_ok_and(|body| body.metadata.as_deref().is_some_and(has_all))
         });
-        let matching =
-            matching.ok_or_else(|| Code::NO_SCHEMA.because("No version has this metadata."))?;
+        let matching = matching.ok_or_else(|| {
+            RegistryErrorCode::NO_SCHEMA.with_message("No version has this metadata.")
+        })?;
         self.version_view(subject, matching).map(Reply::Version)
     }
 
-    pub(crate) fn schema_body(&self, id: i32) -> Result<&SchemaBody, Refusal> {
+    pub(crate) fn schema_body(&self, id: i32) -> Result<&SchemaBody, SchemaRegistryError> {
         let body = self.schemas.get(&id).and_then(|schema| schema.body.as_ref());
-        body.ok_or_else(|| schema_not_found(Mark::Id(id)))
+        body.ok_or_else(|| schema_not_found(SchemaId::Id(id)))
     }
 
     /// The schema `id` as Confluent's API shows it. Fails if it does not exist, or was deleted permanently.
-    fn definition(&self, id: i32) -> Result<Definition, Refusal> {
+    fn definition(&self, id: i32) -> Result<SchemaDefinition, SchemaRegistryError> {
         let body = self.schema_body(id)?;
-        Ok(Definition {
+        Ok(SchemaDefinition {
             id,
             guid: self.schemas.get(&id).map(|schema| schema.guid),
             schema_type: body.format,
@@ -164,7 +167,7 @@ impl Registry {
         &self,
         subject: &str,
         (version, entry): VersionWithEntry,
-    ) -> Result<Version, Refusal> {
+    ) -> Result<Version, SchemaRegistryError> {
         Ok(Version {
             subject: subject.to_owned(),
             version,
@@ -179,22 +182,29 @@ impl Registry {
         from.map(|(subject, _)| subject).take_while(move |subject| subject.starts_with(prefix))
     }
 
-    pub(crate) fn list_subjects(&self, prefix: &str, filter: Shown) -> Reply {
-        let is_deleted = |name: &str| self.versions(name, Shown::Live).next_back().is_none();
+    pub(crate) fn list_subjects(&self, prefix: &str, filter: DeletedFilter) -> Reply {
+        let is_deleted =
+            |name: &str| self.versions(name, DeletedFilter::Live).next_back().is_none();
         Reply::Names(
             self.subjects_with_prefix(prefix)
-                .filter(|subject| filter.has(is_deleted(subject)))
+                .filter(|subject| filter.includes(is_deleted(subject)))
                 .cloned()
                 .collect(),
         )
     }
 
     /// Lists the versions of all subjects with this prefix, without their schemas.
-    pub(crate) fn list_versions(&self, prefix: &str, filter: Shown, latest_only: bool) -> Reply {
+    pub(crate) fn list_versions(
+        &self,
+        prefix: &str,
+        filter: DeletedFilter,
+        latest_only: bool,
+    ) -> Reply {
         let mut listed = Vec::new();
         for subject in self.subjects_with_prefix(prefix) {
             let mut versions = self.versions(subject, filter);
-            let with_subject = |(version, _)| Use { subject: subject.clone(), version };
+            let with_subject =
+                |(version, _)| SubjectVersionRef { subject: subject.clone(), version };
             if latest_only {
                 listed.extend(versions.next_back().map(with_subject));
             } else {
@@ -205,15 +215,18 @@ impl Registry {
     }
 
     /// Replies with those of the `requested` versions that still exist, with their schemas. Fails if the response would be too large.
-    pub(crate) fn get_versions(&self, requested: &[Use]) -> Result<Reply, Refusal> {
+    pub(crate) fn get_versions(
+        &self,
+        requested: &[SubjectVersionRef],
+    ) -> Result<Reply, SchemaRegistryError> {
         let mut versions = Vec::new();
         let mut bytes = 0;
-        for Use { subject, version } in requested {
+        for SubjectVersionRef { subject, version } in requested {
             let Some(entry) = self.version_entry(subject, *version) else { continue };
             // The schema's record may have been lost to damage in the log.
             let Ok(body) = self.schema_body(entry.id) else { continue };
             bytes += body.memory_bytes();
-            Code::TOO_LARGE.unless(
+            RegistryErrorCode::TOO_LARGE.ensure(
                 bytes <= ANSWER_BYTES_MAX,
                 format_args!(
                     "The schemas have more than {ANSWER_BYTES_MAX} bytes. Ask with a lower limit."
@@ -225,9 +238,13 @@ impl Registry {
     }
 
     /// The versions that have the schema `id`, and whether each is soft-deleted.
-    pub(crate) fn versions_with_schema(&self, id: i32) -> impl Iterator<Item = (&Use, bool)> {
-        let from =
-            self.versions_by_schema.range((id, Use { subject: String::new(), version: 0 })..);
+    pub(crate) fn versions_with_schema(
+        &self,
+        id: i32,
+    ) -> impl Iterator<Item = (&SubjectVersionRef, bool)> {
+        let from = self
+            .versions_by_schema
+            .range((id, SubjectVersionRef { subject: String::new(), version: 0 })..);
         from.take_while(move |(schema_id, _)| *schema_id == id).map(|(_, usage)| {
             let entry = self.version_entry(&usage.subject, usage.version);
             (usage, entry.is_some_and(|entry| entry.is_deleted))
@@ -236,13 +253,17 @@ impl Registry {
 
     /// The ids of the schemas that refer to a version.
     pub(crate) fn referrers_of(&self, subject: &str, version: i32) -> impl Iterator<Item = i32> {
-        let target = Use { subject: subject.to_owned(), version };
+        let target = SubjectVersionRef { subject: subject.to_owned(), version };
         self.referrers.range((target.clone(), 0)..=(target, i32::MAX)).map(|(_, id)| *id)
     }
 
     /// Replies with the ids of the schemas that refer to a version, and have a version that is not soft-deleted.
-    pub(crate) fn live_referrers(&self, subject: &str, selector: Which) -> Result<Reply, Refusal> {
-        let (version, _) = self.find_version(subject, selector, Shown::All)?;
+    pub(crate) fn live_referrers(
+        &self,
+        subject: &str,
+        selector: VersionSelector,
+    ) -> Result<Reply, SchemaRegistryError> {
+        let (version, _) = self.find_version(subject, selector, DeletedFilter::All)?;
         let ids = self.referrers_of(subject, version);
         Ok(Reply::Numbers(
             ids.filter(|id| self.versions_with_schema(*id).any(|(_, is_deleted)| !is_deleted))
@@ -253,21 +274,25 @@ impl Registry {
     /// Replies with the ids and GUIDs of a subject's live versions.
     pub(crate) fn live_schema_ids(&self, subject: &str) -> Reply {
         let schema_ids =
-            self.versions(subject, Shown::Live).flat_map(|(_, VersionEntry { id, .. })| {
+            self.versions(subject, DeletedFilter::Live).flat_map(|(_, VersionEntry { id, .. })| {
                 self.schemas
                     .get(&id)
-                    .map(|schema| Mark::Guid(schema.guid))
+                    .map(|schema| SchemaId::Guid(schema.guid))
                     .into_iter()
-                    .chain([Mark::Id(id)])
+                    .chain([SchemaId::Id(id)])
             });
         Reply::Marks(schema_ids.collect())
     }
 
     /// Replies with the schema that an id or GUID names, with the versions that have it, and optionally with its imports: all schemas that its references lead to.
-    pub(crate) fn get_schema(&self, schema_id: Mark, with_imports: bool) -> Result<Reply, Refusal> {
+    pub(crate) fn get_schema(
+        &self,
+        schema_id: SchemaId,
+        with_imports: bool,
+    ) -> Result<Reply, SchemaRegistryError> {
         let id = match schema_id {
-            Mark::Id(id) => id,
-            Mark::Guid(guid) => {
+            SchemaId::Id(id) => id,
+            SchemaId::Guid(guid) => {
                 let mut ids = self.by_guid.range((guid, 0)..=(guid, i32::MAX)).map(|(_, id)| *id);
                 ids.find(|id| self.schema_body(*id).is_ok())
                     .ok_or_else(|| schema_not_found(schema_id))?
@@ -277,7 +302,7 @@ impl Registry {
         let references = if with_imports { &self.schema_body(id)?.references[..] } else { &[] };
         let ImportSet { imports, subjects, .. } = self.collect_imports(references)?;
         Ok(Reply::Schema {
-            bundle: Bundle { definition: self.definition(id)?, imports },
+            bundle: SchemaWithImports { definition: self.definition(id)?, imports },
             uses: self
                 .versions_with_schema(id)
                 .map(|(usage, is_deleted)| (usage.clone(), is_deleted))
@@ -292,18 +317,18 @@ impl Registry {
         &self,
         subject: &str,
         references: Vec<Reference>,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, SchemaRegistryError> {
         let with_id = |reference: Reference| {
             // In Confluent's API, the version -1 is the latest.
             let selector = if reference.version == -1 {
-                Which::Latest
+                VersionSelector::Latest
             } else {
-                Which::Number(reference.version)
+                VersionSelector::Number(reference.version)
             };
             let (version, entry) = self
                 .find_version(&reference.subject, selector, self.referable_versions(subject))
                 .map_err(|error| {
-                    Code::BAD_SCHEMA.because(format_args!(
+                    RegistryErrorCode::BAD_SCHEMA.with_message(format_args!(
                         "Invalid schema: its reference '{}' names no schema. {error}",
                         reference.name
                     ))
@@ -311,11 +336,12 @@ impl Registry {
             Ok((Reference { version, ..reference }, entry.id))
         };
 
-        let pinned = references.into_iter().map(with_id).collect::<Result<Vec<_>, Refusal>>()?;
+        let pinned =
+            references.into_iter().map(with_id).collect::<Result<Vec<_>, SchemaRegistryError>>()?;
         let ImportSet { imports, subjects, ids_by_name: imported, .. } =
             self.collect_imports(&pinned)?;
         let (references, referenced_ids) = pinned.into_iter().unzip();
-        Ok(Reply::Resolved(Resolved {
+        Ok(Reply::Resolved(ResolvedReferences {
             references,
             referred: referenced_ids,
             imports,
@@ -325,7 +351,10 @@ impl Registry {
         }))
     }
 
-    fn collect_imports(&self, references: &[(Reference, i32)]) -> Result<ImportSet, Refusal> {
+    fn collect_imports(
+        &self,
+        references: &[(Reference, i32)],
+    ) -> Result<ImportSet, SchemaRegistryError> {
         let mut imports = ImportSet::default();
         self.collect_imports_into(references, &mut imports).map(|()| imports)
     }
@@ -336,7 +365,7 @@ impl Registry {
         &self,
         references: &[(Reference, i32)],
         collected: &mut ImportSet,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), SchemaRegistryError> {
         for (reference, id) in references {
             if collected.ids_by_name.contains_key(&reference.name) {
                 continue;
@@ -345,7 +374,7 @@ impl Registry {
             collected.ids_by_name.insert(reference.name.clone(), *id);
             let body = self.schema_body(*id)?;
             collected.bytes += body.memory_bytes();
-            Code::TOO_LARGE.unless(
+            RegistryErrorCode::TOO_LARGE.ensure(
                 collected.ids_by_name.len() <= IMPORTS_MAX && collected.bytes <= IMPORTS_BYTES_MAX,
                 format_args!(
                     "A schema may use {IMPORTS_MAX} others at most, with {IMPORTS_BYTES_MAX} bytes."
@@ -370,7 +399,7 @@ impl Registry {
         };
         // A schema's record may have been lost to damage in the log.
         let intact = self
-            .versions(subject, Shown::Live)
+            .versions(subject, DeletedFilter::Live)
             .rev()
             .filter(|(_, entry)| self.schema_body(entry.id).is_ok());
         (level, intact.take(count).collect())
@@ -381,15 +410,17 @@ impl Registry {
     pub(crate) fn reply_with_versions_to_compare(
         &self,
         subject: &str,
-        against: Option<Which>,
-    ) -> Result<Reply, Refusal> {
+        against: Option<VersionSelector>,
+    ) -> Result<Reply, SchemaRegistryError> {
         let (level, mut versions) = self.versions_to_compare(subject);
         match against {
             None => {}
-            Some(Which::Latest) => versions.truncate(1),
+            Some(VersionSelector::Latest) => versions.truncate(1),
             Some(selector) => {
-                let selected = self.find_version(subject, selector, Shown::Live);
-                versions = vec![selected.map_err(|error| Code::NO_VERSION.because(error))?];
+                let selected = self.find_version(subject, selector, DeletedFilter::Live);
+                versions = vec![
+                    selected.map_err(|error| RegistryErrorCode::NO_VERSION.with_message(error))?,
+                ];
             }
         }
 
@@ -400,7 +431,7 @@ impl Registry {
             let body = self.schema_body(entry.id)?;
             let imports = self.collect_imports(&body.references)?;
             bytes += body.memory_bytes() + imports.bytes;
-            Code::TOO_LARGE.unless(
+            RegistryErrorCode::TOO_LARGE.ensure(
                 bytes <= ANSWER_BYTES_MAX,
                 format_args!(
                     "The versions to compare have more than {ANSWER_BYTES_MAX} bytes. Delete old ones, or choose a level that is not transitive."
@@ -408,10 +439,13 @@ impl Registry {
             )?;
             bundles.push((
                 version,
-                Bundle { definition: self.definition(entry.id)?, imports: imports.imports },
+                SchemaWithImports {
+                    definition: self.definition(entry.id)?,
+                    imports: imports.imports,
+                },
             ));
         }
-        Ok(Reply::Earlier(Earlier { stamp, versions: bundles }))
+        Ok(Reply::Earlier(VersionsToCompare { stamp, versions: bundles }))
     }
 }
 
@@ -421,9 +455,13 @@ impl Registry {
         subject: &str,
         level: Level,
         versions: &[VersionWithEntry],
-    ) -> Stamp {
-        let last = self.versions(subject, Shown::All).next_back();
+    ) -> CompatibilityStamp {
+        let last = self.versions(subject, DeletedFilter::All).next_back();
         let last_version = last.map_or(0, |(version, _)| version);
-        Stamp { level, ids: versions.iter().map(|(_, entry)| entry.id).collect(), last_version }
+        CompatibilityStamp {
+            level,
+            ids: versions.iter().map(|(_, entry)| entry.id).collect(),
+            last_version,
+        }
     }
 }

@@ -2,19 +2,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::call::{Shown, Which};
-use crate::schema_id::Mark;
-use crate::views::{Bundle, Config, Definition, Import, Level, Mode, Reference, Use, Version};
+use crate::call::{DeletedFilter, VersionSelector};
+use crate::schema_id::SchemaId;
+use crate::views::{
+    Config, Import, Level, Mode, Reference, SchemaDefinition, SchemaWithImports, SubjectVersionRef,
+    Version,
+};
 
 /// SHA-256 of all that makes two schemas the same.
 pub type Digest = [u8; 32];
 
 /// A schema that has been parsed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:31915:Draft:SchemaDraft"]
-pub struct Draft {
+pub struct SchemaDraft {
     /// Its id is 0 unless the caller has chosen one.
-    pub definition: Definition,
+    pub definition: SchemaDefinition,
     /// Its digest, which covers `referred`.
     pub digest: Digest,
     /// The digest of the same schema with its references inlined.
@@ -28,8 +30,7 @@ pub struct Draft {
 /// Identifies the versions that a schema was compared with. It stays valid across a change of leader, because an id never changes its
 /// meaning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:841751:Stamp:CompatibilityStamp"]
-pub struct Stamp {
+pub struct CompatibilityStamp {
     /// The level.
     pub level: Level,
     /// The ids of the earlier versions.
@@ -40,18 +41,16 @@ pub struct Stamp {
 
 /// The versions to compare a schema with.
 #[derive(Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4261459:Earlier:VersionsToCompare"]
-pub struct Earlier {
+pub struct VersionsToCompare {
     /// Identifies these versions, for the next attempt to register.
-    pub stamp: Stamp,
+    pub stamp: CompatibilityStamp,
     /// Each with its number, the newest first.
-    pub versions: Vec<(i32, Bundle)>,
+    pub versions: Vec<(i32, SchemaWithImports)>,
 }
 
 /// What a parser needs for a submitted schema.
 #[derive(Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:632856:Resolved:ResolvedReferences"]
-pub struct Resolved {
+pub struct ResolvedReferences {
     /// The references, with a number for each -1.
     pub references: Vec<Reference>,
     /// The id behind each.
@@ -78,52 +77,52 @@ pub enum Request {
     /// Gives [`Reply::Version`], or [`Reply::Earlier`] unless `checked` has the right stamp.
     Register {
         subject: String,
-        draft: Box<Draft>,
-        checked: Option<Stamp>,
+        draft: Box<SchemaDraft>,
+        checked: Option<CompatibilityStamp>,
     },
     LookUp {
         subject: String,
         digest: Digest,
-        shown: Shown,
+        shown: DeletedFilter,
     },
     WithMetadata {
         subject: String,
         properties: Vec<(String, String)>,
-        shown: Shown,
+        shown: DeletedFilter,
     },
     /// Gives [`Reply::Earlier`].
     Earlier {
         subject: String,
-        against: Option<Which>,
+        against: Option<VersionSelector>,
     },
     Subjects {
         prefix: String,
-        shown: Shown,
+        shown: DeletedFilter,
     },
     Versions {
         subject: String,
-        shown: Shown,
+        shown: DeletedFilter,
     },
     Version {
         subject: String,
-        which: Which,
-        shown: Shown,
+        which: VersionSelector,
+        shown: DeletedFilter,
     },
     /// Gives the [`Reply::Uses`] of all subjects with a prefix.
     Listing {
         prefix: String,
-        shown: Shown,
+        shown: DeletedFilter,
         latest_only: bool,
     },
     /// Gives those [`Reply::Versions`] that still exist.
-    Several(Vec<Use>),
+    Several(Vec<SubjectVersionRef>),
     Referrers {
         subject: String,
-        which: Which,
+        which: VersionSelector,
     },
     /// Gives [`Reply::Schema`].
     Schema {
-        mark: Mark,
+        mark: SchemaId,
         with_imports: bool,
     },
     /// Gives the [`Reply::Marks`] of a subject's live versions.
@@ -189,20 +188,20 @@ impl Request {
 #[derive(Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the types say it")]
 pub enum Reply {
-    Resolved(Resolved),
-    Earlier(Earlier),
+    Resolved(ResolvedReferences),
+    Earlier(VersionsToCompare),
     Version(Version),
     Versions(Vec<Version>),
     Names(Vec<String>),
     Numbers(Vec<i32>),
-    Uses(Vec<Use>),
-    Marks(Vec<Mark>),
+    Uses(Vec<SubjectVersionRef>),
+    Marks(Vec<SchemaId>),
     Config(Config),
     Mode(Mode),
     /// `uses` tells for each whether it is soft-deleted. `subjects` are those of the imports.
     Schema {
-        bundle: Bundle,
-        uses: Vec<(Use, bool)>,
+        bundle: SchemaWithImports,
+        uses: Vec<(SubjectVersionRef, bool)>,
         subjects: Vec<String>,
     },
 }

@@ -1,7 +1,7 @@
 //! Compatibility levels and modes. A subject without its own inherits those of the registry.
 
-use crate::call::Shown;
-use crate::error::{Code, Refusal};
+use crate::call::DeletedFilter;
+use crate::error::{RegistryErrorCode, SchemaRegistryError};
 use crate::request::Reply;
 use crate::state::Registry;
 use crate::stored::{Key, Settings, Value};
@@ -39,11 +39,14 @@ impl Registry {
     }
 
     /// The configuration of a subject, or with `None` of the registry. Fails for a subject that has set none itself.
-    pub(crate) fn explicit_config(&self, subject: Option<&str>) -> Result<Config, Refusal> {
+    pub(crate) fn explicit_config(
+        &self,
+        subject: Option<&str>,
+    ) -> Result<Config, SchemaRegistryError> {
         let Some(subject) = subject else { return Ok(self.effective_config(None)) };
         let explicit = self.explicit_settings(Some(subject));
 
-        Code::NO_LEVEL.unless(
+        RegistryErrorCode::NO_LEVEL.ensure(
             explicit.level.is_some() || explicit.normalize.is_some(),
             format_args!(
                 "Subject '{subject}' does not have subject-level compatibility configured."
@@ -60,7 +63,7 @@ impl Registry {
         &mut self,
         subject: Option<String>,
         config: Config,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, SchemaRegistryError> {
         self.require_writable(subject.as_deref())?;
         self.require_memory_capacity()?;
         let old = self.explicit_settings(subject.as_deref());
@@ -71,10 +74,13 @@ impl Registry {
     }
 
     /// Removes the configuration of a subject, or with `None` of the registry, and replies with it. The mode stays.
-    pub(crate) fn delete_config(&mut self, subject: Option<String>) -> Result<Reply, Refusal> {
+    pub(crate) fn delete_config(
+        &mut self,
+        subject: Option<String>,
+    ) -> Result<Reply, SchemaRegistryError> {
         let old = self
             .explicit_config(subject.as_deref())
-            .map_err(|error| Code::NO_SUBJECT.because(error))?;
+            .map_err(|error| RegistryErrorCode::NO_SUBJECT.with_message(error))?;
         self.require_writable(subject.as_deref())?;
         let mode = self.explicit_settings(subject.as_deref()).mode;
         self.store_settings(subject, Settings { mode, ..Settings::default() });
@@ -89,20 +95,23 @@ impl Registry {
         }
     }
 
-    pub(crate) fn require_writable(&self, subject: Option<&str>) -> Result<(), Refusal> {
+    pub(crate) fn require_writable(
+        &self,
+        subject: Option<&str>,
+    ) -> Result<(), SchemaRegistryError> {
         let target =
             subject.map_or_else(|| "The registry".to_owned(), |name| format!("Subject {name}"));
-        Code::NOT_PERMITTED.unless(
+        RegistryErrorCode::NOT_PERMITTED.ensure(
             matches!(self.effective_mode(subject), Mode::ReadWrite | Mode::Import),
             format_args!("{target} is in read-only mode."),
         )
     }
 
     /// The mode of a subject, or with `None` of the registry. Fails for a subject that has set none itself.
-    pub(crate) fn explicit_mode(&self, subject: Option<&str>) -> Result<Mode, Refusal> {
+    pub(crate) fn explicit_mode(&self, subject: Option<&str>) -> Result<Mode, SchemaRegistryError> {
         match subject {
             Some(name) => self.explicit_settings(subject).mode.ok_or_else(|| {
-                Code::NO_MODE.because(format_args!(
+                RegistryErrorCode::NO_MODE.with_message(format_args!(
                     "Subject '{name}' does not have subject-level mode configured."
                 ))
             }),
@@ -116,16 +125,16 @@ impl Registry {
         subject: Option<String>,
         mode: Mode,
         force: bool,
-    ) -> Result<Reply, Refusal> {
-        Code::BAD_MODE.unless(
+    ) -> Result<Reply, SchemaRegistryError> {
+        RegistryErrorCode::BAD_MODE.ensure(
             mode != Mode::ReadOnlyOverride || subject.is_none(),
             "READONLY_OVERRIDE is a mode of the whole registry.",
         )?;
 
-        let is_live = |name: &String| self.versions(name, Shown::Live).next().is_some();
+        let is_live = |name: &String| self.versions(name, DeletedFilter::Live).next().is_some();
         let begins_import =
             mode == Mode::Import && self.effective_mode(subject.as_deref()) != Mode::Import;
-        Code::NOT_PERMITTED.unless(
+        RegistryErrorCode::NOT_PERMITTED.ensure(
             !begins_import
                 || force
                 || !subject.as_ref().map_or_else(|| self.subjects.keys().any(is_live), is_live),
@@ -140,10 +149,13 @@ impl Registry {
         Ok(Reply::Mode(mode))
     }
 
-    pub(crate) fn delete_mode(&mut self, subject: Option<String>) -> Result<Reply, Refusal> {
+    pub(crate) fn delete_mode(
+        &mut self,
+        subject: Option<String>,
+    ) -> Result<Reply, SchemaRegistryError> {
         let mode = self
             .explicit_mode(subject.as_deref())
-            .map_err(|error| Code::NO_SUBJECT.because(error))?;
+            .map_err(|error| RegistryErrorCode::NO_SUBJECT.with_message(error))?;
         let old = self.explicit_settings(subject.as_deref());
         self.store_settings(subject, Settings { mode: None, ..old });
         Ok(Reply::Mode(mode))

@@ -5,13 +5,13 @@ use std::ops::AddAssign;
 
 use uuid::Uuid;
 
-use crate::error::Refusal;
+use crate::error::SchemaRegistryError;
 use crate::limits::{
     IDS_SKIPPED, RESTORED_EPOCH_MIN, SKIP_CLOCK_SECONDS_MAX, SKIP_CLOCK_START_MS, SKIPPED_TO_MAX,
 };
 use crate::request::{Digest, Reply, Request};
 use crate::stored::{Key, Schema, Settings, Value, VersionEntry};
-use crate::views::Use;
+use crate::views::SubjectVersionRef;
 use crate::writing::Deletion;
 
 /// The memory of an entry in all maps, without its texts.
@@ -30,8 +30,8 @@ pub struct Registry {
     /// An import can bring one schema under several ids.
     pub(crate) by_digest: BTreeSet<(Digest, i32)>,
     pub(crate) by_guid: BTreeSet<(Uuid, i32)>,
-    pub(crate) versions_by_schema: BTreeSet<(i32, Use)>,
-    pub(crate) referrers: BTreeSet<(Use, i32)>,
+    pub(crate) versions_by_schema: BTreeSet<(i32, SubjectVersionRef)>,
+    pub(crate) referrers: BTreeSet<(SubjectVersionRef, i32)>,
     /// The highest id that has been assigned or reserved.
     pub(crate) id_max: i32,
     pub(crate) bytes: usize,
@@ -76,8 +76,7 @@ impl Registry {
     }
 
     /// Ends the replay. Each damaged record may have assigned the next id, or any id of an import.
-    #[deprecated = "RN:pub:2484461:begin:finish_replay"]
-    pub fn begin(&mut self, damaged_records: i64, now_ms: i64) {
+    pub fn finish_replay(&mut self, damaged_records: i64, now_ms: i64) {
         if damaged_records > 0 {
             let next = self.id_max.saturating_add(damaged_records.try_into().unwrap_or(i32::MAX));
             self.id_max = next.max(SKIPPED_TO_MAX + skip_clock_seconds(now_ms));
@@ -87,10 +86,9 @@ impl Registry {
     /// Skips the ids that may have been assigned in the part of the log that an unclean election in the leader epoch `epoch` has
     /// discarded. The skip grows with the epoch, because the skip of an earlier recovery may be lost too. The next request returns the
     /// record of the skip.
-    #[deprecated = "RN:pub:8328375:recovered:skip_ids_after_recovery"]
-    pub fn recovered(&mut self, epoch: i32, now_ms: i64) {
+    pub fn skip_ids_after_recovery(&mut self, epoch: i32, now_ms: i64) {
         if epoch >= RESTORED_EPOCH_MIN {
-            return self.restored(now_ms);
+            return self.skip_ids_after_restore(now_ms);
         }
         let by_epoch = epoch.saturating_mul(IDS_SKIPPED);
         self.reserve_up_to(self.id_max.max(by_epoch).saturating_add(IDS_SKIPPED));
@@ -99,8 +97,7 @@ impl Registry {
     /// Skips the ids that may have been assigned since a backup: by the first cluster, or after an
     /// earlier restore of the same backup. Only the time tells two such restores apart. The next
     /// request returns the record of the skip.
-    #[deprecated = "RN:pub:8958325:restored:skip_ids_after_restore"]
-    pub fn restored(&mut self, now_ms: i64) {
+    pub fn skip_ids_after_restore(&mut self, now_ms: i64) {
         let seconds = skip_clock_seconds(now_ms);
         let by_clock = SKIPPED_TO_MAX + IDS_SKIPPED + seconds;
         // This one is higher if the backup was made soon after another restore.
@@ -119,8 +116,11 @@ impl Registry {
     }
 
     /// Handles a request, and returns the reply with the records to store. The reply may be sent once these and all earlier records are committed.
-    #[deprecated = "RN:pub:3586086:take:handle"]
-    pub fn take(&mut self, now_ms: i64, request: Request) -> (Result<Reply, Refusal>, Vec<Record>) {
+    pub fn handle(
+        &mut self,
+        now_ms: i64,
+        request: Request,
+    ) -> (Result<Reply, SchemaRegistryError>, Vec<Record>) {
         let reply = match request {
             Request::Register { subject, draft, checked } => {
                 self.register(now_ms, &subject, *draft, checked.as_ref())
@@ -185,29 +185,27 @@ impl Registry {
         (reply, std::mem::take(&mut self.pending_records))
     }
 
-    /// Handles a request like [`Registry::take`], and applies the per-user limits to one that adds data. `scope_of` returns the prefix of the subjects that count towards the same limit as a given subject.
-    #[deprecated = "RN:pub:2335524:take_in_scope:handle_with_limits"]
-    pub fn take_in_scope(
+    /// Handles a request like [`Registry::handle`], and applies the per-user limits to one that adds data. `scope_of` returns the prefix of the subjects that count towards the same limit as a given subject.
+    pub fn handle_with_limits(
         &mut self,
         now_ms: i64,
         request: Request,
         scope_of: impl FnOnce(&str) -> Option<String>,
-    ) -> (Result<Reply, Refusal>, Vec<Record>) {
+    ) -> (Result<Reply, SchemaRegistryError>, Vec<Record>) {
         if let Request::Register { subject, .. }
         | Request::SetConfig { subject: Some(subject), .. }
         | Request::SetMode { subject: Some(subject), .. } = &request
         {
             self.acl_scope = scope_of(subject);
         }
-        let outcome = self.take(now_ms, request);
+        let outcome = self.handle(now_ms, request);
         self.acl_scope = None;
         outcome
     }
 
     /// Its size.
     #[must_use]
-    #[deprecated = "RN:pub:1052549:figures:size"]
-    pub fn figures(&self) -> RegistrySize {
+    pub fn size(&self) -> RegistrySize {
         RegistrySize {
             subjects: self.subjects.len(),
             versions: self.versions_by_schema.len(),
@@ -227,10 +225,10 @@ impl Registry {
         match (key, value) {
             (Key::Schema(id), Some(Value::Schema(schema))) => self.put_schema(id, schema),
             (Key::Version(subject, version), Some(Value::Version(entry))) => {
-                self.put_version(Use { subject, version }, Some(entry));
+                self.put_version(SubjectVersionRef { subject, version }, Some(entry));
             }
             (Key::Version(subject, version), None) => {
-                self.put_version(Use { subject, version }, None);
+                self.put_version(SubjectVersionRef { subject, version }, None);
             }
             (Key::Settings(subject), Some(Value::Settings(settings))) => {
                 self.put_settings(subject, Some(settings));
@@ -250,7 +248,13 @@ impl Registry {
         let referrer_entries = |schema: &Schema| {
             let references = schema.body.iter().flat_map(|body| &body.references);
             Vec::from_iter(references.map(|(reference, _)| {
-                (Use { subject: reference.subject.clone(), version: reference.version }, id)
+                (
+                    SubjectVersionRef {
+                        subject: reference.subject.clone(),
+                        version: reference.version,
+                    },
+                    id,
+                )
             }))
         };
 
@@ -272,7 +276,7 @@ impl Registry {
     }
 
     /// Stores a version, or removes it for `None`, and updates the indexes and the byte count. A subject goes with its last version.
-    fn put_version(&mut self, key: Use, entry: Option<VersionEntry>) {
+    fn put_version(&mut self, key: SubjectVersionRef, entry: Option<VersionEntry>) {
         let bytes = ENTRY_BYTES + 2 * key.subject.len();
         let versions = self.subjects.entry(key.subject.clone()).or_default();
         if let Some(old) = versions.remove(&key.version) {

@@ -44,8 +44,7 @@ pub(crate) struct SchemaBody {
     /// JSON.
     pub metadata: Option<String>,
     /// The digest of the same schema with its references inlined.
-    #[deprecated = "RN:pub:4597452:written_out:inlined_digest"]
-    pub written_out: Option<Digest>,
+    pub inlined_digest: Option<Digest>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -16,13 +16,18 @@ struct Led {
 
 impl Led {
     fn ask(&mut self, request: Request) -> Result<Reply, u32> {
-        let (reply, records) = self.registry.take(7, request);
+        let (reply, records) = self.registry.handle(7, request);
         assert!(reply.is_ok() || records.is_empty(), "a refusal has written records");
         self.log.extend(records);
         reply.map_err(|it| it.error_code.0)
     }
 
-    fn draft(&mut self, subject: &str, text: u8, references: &[(&str, i32)]) -> Result<Draft, u32> {
+    fn draft(
+        &mut self,
+        subject: &str,
+        text: u8,
+        references: &[(&str, i32)],
+    ) -> Result<SchemaDraft, u32> {
         let references = references.iter().map(|&(subject, version)| Reference {
             name: subject.to_owned(),
             subject: subject.to_owned(),
@@ -30,7 +35,8 @@ impl Led {
         });
         let request =
             Request::Resolve { subject: subject.to_owned(), references: references.collect() };
-        let Reply::Resolved(Resolved { references, referred, .. }) = self.ask(request)? else {
+        let Reply::Resolved(ResolvedReferences { references, referred, .. }) = self.ask(request)?
+        else {
             panic!()
         };
 
@@ -40,13 +46,16 @@ impl Led {
             .zip(referred.iter().chain(references.iter().map(|it| &it.version)))
             .for_each(|(byte, id)| *byte = 100 + u8::try_from(*id).unwrap());
         digest[15] = references.first().map_or(0, |it| it.subject.as_bytes()[0]);
-        let definition =
-            Definition { schema: text.to_string(), references, ..Definition::default() };
-        Ok(Draft { definition, digest, written_out: None, referred, version: None })
+        let definition = SchemaDefinition {
+            schema: text.to_string(),
+            references,
+            ..SchemaDefinition::default()
+        };
+        Ok(SchemaDraft { definition, digest, written_out: None, referred, version: None })
     }
 
     /// Returns the id and the version.
-    fn submit(&mut self, subject: &str, draft: Draft) -> Result<(i32, i32), u32> {
+    fn submit(&mut self, subject: &str, draft: SchemaDraft) -> Result<(i32, i32), u32> {
         let draft = Box::new(draft);
         let mut checked = None;
         loop {
@@ -98,8 +107,8 @@ impl Led {
         self.ask(Request::SetMode { subject: subject.map(str::to_owned), mode, force }).map(drop)
     }
 
-    fn read(&mut self, id: i32) -> Result<Bundle, u32> {
-        match self.ask(Request::Schema { mark: Mark::Id(id), with_imports: true })? {
+    fn read(&mut self, id: i32) -> Result<SchemaWithImports, u32> {
+        match self.ask(Request::Schema { mark: SchemaId::Id(id), with_imports: true })? {
             Reply::Schema { bundle, .. } => Ok(bundle),
             other => panic!("{other:?}"),
         }
@@ -257,7 +266,7 @@ fn damaged_records_give_no_id_back() {
     assert_eq!(led.register("a", 2, &[]), Ok((2, 2)));
     let lost = led.log.split_off(intact).len();
     led.registry = led.replayed();
-    led.registry.begin(lost.try_into().unwrap(), 0);
+    led.registry.finish_replay(lost.try_into().unwrap(), 0);
     assert!(led.register("a", 3, &[]).unwrap().0 > 2);
 }
 
@@ -268,7 +277,7 @@ fn a_damaged_import_gives_no_id_back() {
     led.import("a", 1, 100_001, 1).unwrap();
 
     let mut damaged = Led::default();
-    damaged.registry.begin(led.log.len().try_into().unwrap(), 0);
+    damaged.registry.finish_replay(led.log.len().try_into().unwrap(), 0);
     assert!(damaged.register("b", 2, &[]).unwrap().0 > 100_001);
 }
 
@@ -277,7 +286,7 @@ fn two_restores_of_one_backup_give_different_ids() {
     let first_id_after_restore = |backup_id_max: i32, seconds: i64| {
         let mut led = Led::default();
         led.ask(Request::Reserve { id: backup_id_max }).unwrap();
-        led.registry.recovered(10_003, 1_800_000_000_000 + seconds * 1_000);
+        led.registry.skip_ids_after_recovery(10_003, 1_800_000_000_000 + seconds * 1_000);
         led.register("a", 1, &[]).unwrap().0
     };
 
@@ -298,7 +307,8 @@ fn a_version_that_has_lost_its_schema_blocks_nothing() {
     led.register("b", 1, &[]).unwrap();
     led.log.drain(..damaged);
     led.registry = led.replayed();
-    let listed = led.ask(Request::Several(vec![Use { subject: "b".to_owned(), version: 1 }]));
+    let listed =
+        led.ask(Request::Several(vec![SubjectVersionRef { subject: "b".to_owned(), version: 1 }]));
     assert!(matches!(listed, Ok(Reply::Versions(it)) if it.is_empty()));
     assert_eq!(led.register("b", 2, &[]), Ok((2, 2)));
     assert_eq!(led.delete("b", Some(1), false), Ok(()));
@@ -335,13 +345,14 @@ fn the_format_of_records_stays() {
 
 #[test]
 fn a_mark_is_before_the_payload_or_in_a_header() {
-    let guid = Mark::Guid(uuid::Uuid::from_bytes([9; 16]));
+    let guid = SchemaId::Guid(uuid::Uuid::from_bytes([9; 16]));
     let of = |bytes: &[u8], header: Option<Vec<u8>>| {
-        Mark::of(bytes, header.as_deref()).map(|(mark, payload)| (mark, payload.into_owned()))
+        SchemaId::from_record(bytes, header.as_deref())
+            .map(|(mark, payload)| (mark, payload.into_owned()))
     };
-    assert_eq!(of(&[0, 0, 0, 1, 2, 7], None), Some((Mark::Id(258), vec![7])));
-    assert_eq!(of(&[7], Some(guid.before(&[]))), Some((guid, vec![7])));
-    assert_eq!(of(&[7], Some(guid.before(&[2, 4]))), Some((guid, vec![2, 4, 7])));
+    assert_eq!(of(&[0, 0, 0, 1, 2, 7], None), Some((SchemaId::Id(258), vec![7])));
+    assert_eq!(of(&[7], Some(guid.prepend_to(&[]))), Some((guid, vec![7])));
+    assert_eq!(of(&[7], Some(guid.prepend_to(&[2, 4]))), Some((guid, vec![2, 4, 7])));
     assert_eq!(of(&[0, 0, 0, 1], None), None);
     assert_eq!(of(&[0, 0, 0, 1, 2, 7], Some(vec![5])), None);
 }
@@ -388,8 +399,9 @@ fn an_id_that_a_recovery_has_lost_is_not_given_again() {
     for epoch in [0, 2, 4] {
         let mut led = Led::default();
         if epoch > 0 {
-            led.registry.recovered(epoch, 0);
-            led.ask(Request::Subjects { prefix: String::new(), shown: Shown::Live }).unwrap();
+            led.registry.skip_ids_after_recovery(epoch, 0);
+            led.ask(Request::Subjects { prefix: String::new(), shown: DeletedFilter::Live })
+                .unwrap();
             led.registry = Registry::default();
             led.log.iter().for_each(|it| assert!(led.registry.replay(&it.0, it.1.as_deref())));
         }
@@ -413,7 +425,7 @@ fn the_subjects_of_one_rule_leave_versions_and_bytes_for_others() {
             let stamp = led.registry.compatibility_stamp(&subject, crate::Level::None, &[]);
             let request =
                 Request::Register { subject, draft: Box::new(draft), checked: Some(stamp) };
-            led.registry.take_in_scope(7, request, |_| Some(prefix.to_owned())).0.is_ok()
+            led.registry.handle_with_limits(7, request, |_| Some(prefix.to_owned())).0.is_ok()
         };
         let taken = (0..100_000).take_while(|it| register("a-", *it)).count();
         assert_eq!((taken, register("b-", taken)), (expected, true));

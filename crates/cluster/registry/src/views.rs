@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use uuid::Uuid;
 
-use crate::error::{Code, Refusal};
+use crate::error::{RegistryErrorCode, SchemaRegistryError};
 
 /// Declares an enum whose variants have the names that the API uses. Records store their positions: add at the end.
 macro_rules! named {
@@ -36,14 +36,14 @@ macro_rules! named {
         }
 
         impl FromStr for $name {
-            type Err = Refusal;
+            type Err = SchemaRegistryError;
 
-            fn from_str(text: &str) -> Result<$name, Refusal> {
+            fn from_str(text: &str) -> Result<$name, SchemaRegistryError> {
                 let requested = text.trim().replace('-', "_");
                 let variant = $name::ALL.iter().find(|candidate| candidate.name().eq_ignore_ascii_case(&requested));
                 variant.copied().ok_or_else(|| {
                     let all = [$($text),+].join(", ");
-                    $code.because(format_args!("Invalid {} '{text:.60}'. Valid values are {all}.", $what))
+                    $code.with_message(format_args!("Invalid {} '{text:.60}'. Valid values are {all}.", $what))
                 })
             }
         }
@@ -52,7 +52,7 @@ macro_rules! named {
 
 named! {
     /// The language of a schema.
-    Format, Code::BAD_SCHEMA, "schema type":
+    Format, RegistryErrorCode::BAD_SCHEMA, "schema type":
     /// Apache Avro.
     #[default]
     Avro = "AVRO",
@@ -64,7 +64,7 @@ named! {
 
 named! {
     /// What a new version must be able to do.
-    Level, Code::BAD_LEVEL, "compatibility level":
+    Level, RegistryErrorCode::BAD_LEVEL, "compatibility level":
     /// Nothing.
     None = "NONE",
     /// It reads what the latest version wrote.
@@ -84,7 +84,7 @@ named! {
 
 named! {
     /// Which changes a subject takes.
-    Mode, Code::BAD_MODE, "mode":
+    Mode, RegistryErrorCode::BAD_MODE, "mode":
     /// All but imports.
     #[default]
     ReadWrite = "READWRITE",
@@ -155,8 +155,7 @@ pub struct Submission {
 /// A stored schema.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[deprecated = "RN:pub:9657080:Definition:SchemaDefinition"]
-pub struct Definition {
+pub struct SchemaDefinition {
     /// Older registries leave it out when asked by id.
     #[serde(default)]
     pub id: i32,
@@ -188,7 +187,7 @@ pub struct Version {
     pub version: i32,
     /// The schema.
     #[serde(flatten)]
-    pub definition: Definition,
+    pub definition: SchemaDefinition,
     /// When it was registered, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ts: Option<i64>,
@@ -199,8 +198,7 @@ pub struct Version {
 
 /// A version, without its schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2974611:Use:SubjectVersionRef"]
-pub struct Use {
+pub struct SubjectVersionRef {
     /// The subject.
     pub subject: String,
     /// The number.
@@ -209,8 +207,7 @@ pub struct Use {
 
 /// The outcome of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9518743:Verdict:CompatibilityResult"]
-pub struct Verdict {
+pub struct CompatibilityResult {
     /// Whether the subject's level allows the schema.
     pub is_compatible: bool,
     /// One for each field that breaks a rule.
@@ -248,10 +245,9 @@ pub struct Import {
 
 /// A schema with everything that a parser needs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3675444:Bundle:SchemaWithImports"]
-pub struct Bundle {
+pub struct SchemaWithImports {
     /// The schema.
-    pub definition: Definition,
+    pub definition: SchemaDefinition,
     /// All that it uses, directly or not. Each comes once, after those that it uses itself.
     pub imports: Vec<Import>,
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use crate::call::{Shown, Which};
-use crate::error::{Code, Refusal};
+use crate::call::{DeletedFilter, VersionSelector};
+use crate::error::{RegistryErrorCode, SchemaRegistryError};
 use crate::limits::{SUBJECT_SCHEMAS_BYTES_MAX, SUBJECT_VERSIONS_MAX};
 use crate::reading::{VersionWithEntry, subject_not_found};
-use crate::request::{Draft, Earlier, Reply, Stamp};
+use crate::request::{CompatibilityStamp, Reply, SchemaDraft, VersionsToCompare};
 use crate::state::Registry;
 use crate::stored::{Key, Schema, SchemaBody, Settings, Value, VersionEntry};
 use crate::views::{Level, Mode};
@@ -29,9 +29,9 @@ impl Registry {
         &mut self,
         now_ms: i64,
         subject: &str,
-        draft: Draft,
-        checked: Option<&Stamp>,
-    ) -> Result<Reply, Refusal> {
+        draft: SchemaDraft,
+        checked: Option<&CompatibilityStamp>,
+    ) -> Result<Reply, SchemaRegistryError> {
         let mode = self.effective_mode(Some(subject));
         let is_import = mode == Mode::Import;
         if let Some(existing) = self.existing_version(subject, &draft, mode)? {
@@ -40,7 +40,7 @@ impl Registry {
 
         if let Some(checked) = checked
             && let Some(deleted @ (version, _)) =
-                self.find_by_digest(subject, &draft.digest, Shown::Deleted)
+                self.find_by_digest(subject, &draft.digest, DeletedFilter::Deleted)
             && version > checked.last_version
             && draft.version.is_none_or(|requested| requested == version)
         {
@@ -59,7 +59,7 @@ impl Registry {
         let stamp = self.compatibility_stamp(subject, level, &to_compare);
         match checked {
             None if needs_no_check => {
-                return Ok(Reply::Earlier(Earlier { stamp, versions: Vec::new() }));
+                return Ok(Reply::Earlier(VersionsToCompare { stamp, versions: Vec::new() }));
             }
             Some(compared)
                 if needs_no_check || (compared.level, &compared.ids) == (level, &stamp.ids) => {}
@@ -69,10 +69,10 @@ impl Registry {
         for (reference, id) in draft.definition.references.iter().zip(&draft.referred) {
             let referenced = self.find_version(
                 &reference.subject,
-                Which::Number(reference.version),
+                VersionSelector::Number(reference.version),
                 self.referable_versions(subject),
             );
-            Code::BAD_SCHEMA.unless(
+            RegistryErrorCode::BAD_SCHEMA.ensure(
                 referenced.is_ok_and(|(_, entry)| entry.id == *id),
                 format_args!(
                     "Invalid schema: its reference '{}' has just been deleted.",
@@ -83,10 +83,10 @@ impl Registry {
 
         self.require_version_capacity()?;
         let sizes = self
-            .versions(subject, Shown::All)
+            .versions(subject, DeletedFilter::All)
             .map(|(_, entry)| self.schema_body(entry.id).map_or(0, SchemaBody::memory_bytes));
         let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
-        Code::TOO_LARGE.unless(
+        RegistryErrorCode::TOO_LARGE.ensure(
             count < SUBJECT_VERSIONS_MAX && bytes < SUBJECT_SCHEMAS_BYTES_MAX,
             format_args!("A subject may have {SUBJECT_VERSIONS_MAX} versions and {SUBJECT_SCHEMAS_BYTES_MAX} bytes. Delete some permanently."),
         )?;
@@ -98,11 +98,12 @@ impl Registry {
         let entry = VersionEntry { id, registered_ms: now_ms, is_deleted: false };
         self.write(Key::Version(subject.to_owned(), version), Some(Value::Version(entry)));
         // As in Confluent's registry, the new version replaces soft-deleted ones of the same schema.
-        let replaced = self.versions(subject, Shown::Deleted).filter(|(version, deleted_entry)| {
-            !is_import
-                && deleted_entry.id == id
-                && self.referrers_of(subject, *version).next().is_none()
-        });
+        let replaced =
+            self.versions(subject, DeletedFilter::Deleted).filter(|(version, deleted_entry)| {
+                !is_import
+                    && deleted_entry.id == id
+                    && self.referrers_of(subject, *version).next().is_none()
+            });
         for (version, _) in Vec::from_iter(replaced) {
             self.write(Key::Version(subject.to_owned(), version), None);
         }
@@ -110,7 +111,7 @@ impl Registry {
     }
 
     /// Reserves all schema ids up to `id` for imports, so that the registry assigns none of them.
-    pub(crate) fn reserve_ids(&mut self, id: i32) -> Result<Reply, Refusal> {
+    pub(crate) fn reserve_ids(&mut self, id: i32) -> Result<Reply, SchemaRegistryError> {
         if id > self.id_max {
             self.require_writable(None)?;
             self.write(Key::Reserved, Some(Value::Reserved(id)));
@@ -119,8 +120,12 @@ impl Registry {
     }
 
     /// The versions that a new one may refer to. An import also brings soft-deleted versions, with their references.
-    pub(crate) fn referable_versions(&self, subject: &str) -> Shown {
-        if self.effective_mode(Some(subject)) == Mode::Import { Shown::All } else { Shown::Live }
+    pub(crate) fn referable_versions(&self, subject: &str) -> DeletedFilter {
+        if self.effective_mode(Some(subject)) == Mode::Import {
+            DeletedFilter::All
+        } else {
+            DeletedFilter::Live
+        }
     }
 
     /// Finds the version of `subject` that already matches `draft`, so that nothing has to be registered. Outside an import, fails if
@@ -128,9 +133,9 @@ impl Registry {
     fn existing_version(
         &self,
         subject: &str,
-        draft: &Draft,
+        draft: &SchemaDraft,
         mode: Mode,
-    ) -> Result<Option<VersionWithEntry>, Refusal> {
+    ) -> Result<Option<VersionWithEntry>, SchemaRegistryError> {
         let requested_id = draft.definition.id;
         let is_import = mode == Mode::Import;
         if is_import && let Some(version) = draft.version {
@@ -146,13 +151,13 @@ impl Registry {
                 .filter(is_same)
                 .map(|entry| (version, entry)));
         }
-        match self.find_by_digest(subject, &draft.digest, Shown::Live) {
+        match self.find_by_digest(subject, &draft.digest, DeletedFilter::Live) {
             // The id 0 means that the caller has chosen none. An import may bring the same schema under another id.
             Some((_, entry)) if requested_id != 0 && requested_id != entry.id && is_import => {
                 Ok(None)
             }
             Some((_, entry)) if requested_id != 0 && requested_id != entry.id => {
-                Err(Code::OTHER_ID.because(format_args!(
+                Err(RegistryErrorCode::OTHER_ID.with_message(format_args!(
                     "The subject has this schema with the id {}, not {requested_id}.",
                     entry.id
                 )))
@@ -161,15 +166,23 @@ impl Registry {
         }
     }
 
-    fn next_version(&self, subject: &str) -> Result<i32, Refusal> {
-        let last = self.versions(subject, Shown::All).next_back().map_or(0, |(version, _)| version);
-        last.checked_add(1)
-            .ok_or_else(|| Code::TOO_LARGE.because("The subject has no version number left."))
+    fn next_version(&self, subject: &str) -> Result<i32, SchemaRegistryError> {
+        let last = self
+            .versions(subject, DeletedFilter::All)
+            .next_back()
+            .map_or(0, |(version, _)| version);
+        last.checked_add(1).ok_or_else(|| {
+            RegistryErrorCode::TOO_LARGE.with_message("The subject has no version number left.")
+        })
     }
 
     /// Chooses the schema id and the version number of a new version outside an import. A schema that the registry knows keeps its id.
-    fn next_id_and_version(&self, subject: &str, draft: &Draft) -> Result<(i32, i32), Refusal> {
-        Code::NOT_PERMITTED.unless(
+    fn next_id_and_version(
+        &self,
+        subject: &str,
+        draft: &SchemaDraft,
+    ) -> Result<(i32, i32), SchemaRegistryError> {
+        RegistryErrorCode::NOT_PERMITTED.ensure(
             draft.definition.id == 0,
             format_args!(
                 "Subject {subject} is not in import mode, so the registry chooses the id."
@@ -177,7 +190,7 @@ impl Registry {
         )?;
 
         let version = self.next_version(subject)?;
-        Code::BAD_SCHEMA.unless(
+        RegistryErrorCode::BAD_SCHEMA.ensure(
             draft.version.is_none_or(|requested| requested == version),
             format_args!(
                 "Version is not one more than previous version. The next one is {version}."
@@ -185,17 +198,26 @@ impl Registry {
         )?;
         let same_schema = self.by_digest.range((draft.digest, 0)..=(draft.digest, i32::MAX)).next();
         let id = same_schema.map(|(_, id)| *id).or(self.id_max.checked_add(1));
-        Ok((id.ok_or_else(|| Code::TOO_LARGE.because("The registry has no id left."))?, version))
+        Ok((
+            id.ok_or_else(|| {
+                RegistryErrorCode::TOO_LARGE.with_message("The registry has no id left.")
+            })?,
+            version,
+        ))
     }
 
     /// Checks the schema id and the version number that an import asks for, and returns them. Neither may belong to another schema.
-    fn imported_id_and_version(&self, subject: &str, draft: &Draft) -> Result<(i32, i32), Refusal> {
+    fn imported_id_and_version(
+        &self,
+        subject: &str,
+        draft: &SchemaDraft,
+    ) -> Result<(i32, i32), SchemaRegistryError> {
         let id = draft.definition.id;
-        Code::NOT_PERMITTED.unless(
+        RegistryErrorCode::NOT_PERMITTED.ensure(
             id > 0,
             format_args!("Subject {subject} is in import mode, so a schema needs an id."),
         )?;
-        Code::NOT_PERMITTED.unless(
+        RegistryErrorCode::NOT_PERMITTED.ensure(
             self.schemas.get(&id).is_none_or(|schema| schema.digest == draft.digest),
             format_args!(
                 "Overwrite new schema with id {id} is not permitted: another schema has or had it."
@@ -203,7 +225,7 @@ impl Registry {
         )?;
 
         let version = draft.version.map_or_else(|| self.next_version(subject), Ok)?;
-        Code::NOT_PERMITTED.unless(
+        RegistryErrorCode::NOT_PERMITTED.ensure(
             self.version_entry(subject, version).is_none(),
             format_args!("Version {version} of subject {subject} has another schema."),
         )?;
@@ -214,13 +236,19 @@ impl Registry {
     fn to_stored_schema(
         &self,
         id: i32,
-        Draft { definition, digest, written_out: inlined_digest, referred: referenced_ids, .. }: Draft,
-    ) -> Result<Schema, Refusal> {
+        SchemaDraft {
+            definition,
+            digest,
+            written_out: inlined_digest,
+            referred: referenced_ids,
+            ..
+        }: SchemaDraft,
+    ) -> Result<Schema, SchemaRegistryError> {
         let derived = Uuid::from_bytes(digest.first_chunk().copied().unwrap_or_default());
         let guid =
             self.schemas.get(&id).map(|schema| schema.guid).or(definition.guid).unwrap_or(derived);
         let mut ids_with_guid = self.by_guid.range((guid, 0)..=(guid, i32::MAX));
-        Code::NOT_PERMITTED.unless(
+        RegistryErrorCode::NOT_PERMITTED.ensure(
             ids_with_guid.all(|(_, other_id)| {
                 self.schemas.get(other_id).is_some_and(|schema| schema.digest == digest)
             }),
@@ -232,7 +260,7 @@ impl Registry {
             text: definition.schema,
             references: definition.references.into_iter().zip(referenced_ids).collect(),
             metadata: definition.metadata.map(|metadata| metadata.to_string()),
-            written_out: inlined_digest,
+            inlined_digest,
         };
         Ok(Schema { digest, guid, body: Some(body) })
     }
@@ -242,22 +270,22 @@ impl Registry {
         &mut self,
         subject: &str,
         deletion: Deletion,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, SchemaRegistryError> {
         if !self.subjects.contains_key(subject) {
             return Err(subject_not_found(subject));
         }
 
-        let live = Vec::from_iter(self.versions(subject, Shown::Live));
+        let live = Vec::from_iter(self.versions(subject, DeletedFilter::Live));
         let targets = match (deletion, live.is_empty()) {
             (Deletion::Soft, false) => live,
-            (Deletion::Permanent, true) => self.versions(subject, Shown::All).collect(),
+            (Deletion::Permanent, true) => self.versions(subject, DeletedFilter::All).collect(),
             (Deletion::Soft, true) => {
-                return Err(Code::SUBJECT_DELETED.because(format_args!(
+                return Err(RegistryErrorCode::SUBJECT_DELETED.with_message(format_args!(
                     "Subject '{subject}' was soft deleted. Set permanent=true to delete permanently."
                 )));
             }
             (Deletion::Permanent, false) => {
-                return Err(Code::SUBJECT_NOT_DELETED.because(format_args!(
+                return Err(RegistryErrorCode::SUBJECT_NOT_DELETED.with_message(format_args!(
                     "Subject '{subject}' was not deleted first before being permanently deleted."
                 )));
             }
@@ -271,14 +299,15 @@ impl Registry {
         subject: &str,
         version: i32,
         deletion: Deletion,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, SchemaRegistryError> {
         let permanent = deletion == Deletion::Permanent;
-        let (_, entry) = self.find_version(subject, Which::Number(version), Shown::All)?;
-        Code::VERSION_DELETED.unless(
+        let (_, entry) =
+            self.find_version(subject, VersionSelector::Number(version), DeletedFilter::All)?;
+        RegistryErrorCode::VERSION_DELETED.ensure(
             permanent || !entry.is_deleted,
             format_args!("Subject '{subject}' Version {version} was soft deleted. Set permanent=true to delete permanently."),
         )?;
-        Code::VERSION_NOT_DELETED.unless(
+        RegistryErrorCode::VERSION_NOT_DELETED.ensure(
             !permanent || entry.is_deleted,
             format_args!("Subject '{subject}' Version {version} was not deleted first before being permanently deleted."),
         )?;
@@ -292,7 +321,7 @@ impl Registry {
         subject: &str,
         targets: &[VersionWithEntry],
         deletion: Deletion,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, SchemaRegistryError> {
         let permanent = deletion == Deletion::Permanent;
         self.require_writable(Some(subject))?;
         let versions = BTreeSet::from_iter(targets.iter().map(|(version, _)| *version));
@@ -306,7 +335,7 @@ impl Registry {
 
         for version in &versions {
             if let Some(id) = self.referrers_of(subject, *version).find(is_retained) {
-                return Err(Code::REFERENCED.because(format_args!(
+                return Err(RegistryErrorCode::REFERENCED.with_message(format_args!(
                     "One or more references exist to version {version} of subject '{subject}'. Delete the schema with the id {id} first."
                 )));
             }
@@ -326,7 +355,7 @@ impl Registry {
         }
 
         // An import continues after a version that it has deleted, so the subject keeps its mode.
-        let has_no_live_version = self.versions(subject, Shown::Live).next().is_none();
+        let has_no_live_version = self.versions(subject, DeletedFilter::Live).next().is_none();
         if !permanent && has_no_live_version && self.effective_mode(Some(subject)) != Mode::Import {
             self.store_settings(Some(subject.to_owned()), Settings::default());
         }

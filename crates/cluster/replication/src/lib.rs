@@ -2,7 +2,7 @@
 //!
 //! [`machine`] is the state machine, without I/O. A [`Partition`] is the replica on this node: it runs that state machine over
 //! one [`log::Log`], as leader or follower. The [`Replicator`] has the streams to followers, and the tasks that copy from
-//! leaders. A partition never calls it, but leaves work for it in the [`Context`].
+//! leaders. A partition never calls it, but leaves work for it in the [`ReplicationContext`].
 //!
 //! A partition with one replica is a leader without followers. Its high watermark follows its own durable end offset, and the [`Replicator`] does nothing for it.
 //!
@@ -15,16 +15,18 @@ mod throttle;
 mod waiters;
 
 pub use client::ReplicaPosition;
-pub use partition::append_blocker::Seal;
-pub use partition::context::{Context, Peer};
-pub use partition::response::{AnswerFault, AnswerPart, AnswerRecords};
-pub use partition::session::Find;
-pub use partition::traffic::Traffic;
+pub use partition::append_blocker::AppendBlocker;
+pub use partition::context::{Peer, ReplicationContext};
+pub use partition::response::{FollowerBatches, FollowerFetchError, FollowerResponse};
+pub use partition::session::PartitionLookup;
+pub use partition::traffic::ClientTraffic;
 pub use partition::{
-    AppendRefusal, Appended, LogSummary, Partition, PartitionId, Storage, Unacknowledged,
+    AckError, AppendedBatches, LogSummary, Partition, PartitionAppendError, PartitionId, Storage,
 };
-pub use replicator::{FollowerStream, OPEN_STREAM, Replicator, Reports, answer_head};
-pub use throttle::Throttled;
-pub use waiters::{Ticket, WaiterKey, Waiters};
+pub use replicator::{
+    FollowerStream, OPEN_STREAM, Replicator, ReportReader, encode_response_header,
+};
+pub use throttle::PartitionThrottle;
+pub use waiters::{WaiterGuard, WaiterKey, Waiters};
 
-pub use partition::{Span, Spans};
+pub use partition::{CountedRange, RangeCache};

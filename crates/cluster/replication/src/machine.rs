@@ -19,10 +19,10 @@ use metadata::{NodeId, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
 use self::injected_bugs::{InjectedBug, is_injected_by_test};
-pub use ends::Ends;
-pub use follower::{CommittedRecords, FetchPosition, Follower, LeaderState, Step};
-pub use history::{History, LogComparison, stand};
-pub use leader::{FollowerFetch, Leader, Members};
+pub use ends::LogEnds;
+pub use follower::{CommittedRecords, FetchPosition, Follower, FollowerAction, LeaderLogState};
+pub use history::{EpochHistory, LogComparison, compare_logs};
+pub use leader::{FollowerFetch, IsrFollowers, Leader};
 
 /// One node's copy of a partition.
 #[derive(Debug)]
@@ -70,8 +70,7 @@ impl Replica {
 
     /// Sets the high watermark that the previous process checkpointed. It takes effect once the log end is known.
     #[must_use]
-    #[deprecated = "RN:pub:9687480:remembering:with_checkpoint"]
-    pub fn remembering(self, high_watermark: Offset) -> Replica {
+    pub fn with_checkpoint(self, high_watermark: Offset) -> Replica {
         let checkpointed = if is_injected_by_test(InjectedBug::RestartForgetsHighWatermark) {
             Offset::ZERO
         } else {
@@ -83,8 +82,11 @@ impl Replica {
     /// Applies the partition's metadata, and becomes leader or follower if the leader or its epoch has changed. Ignores metadata that is not newer than the current one.
     ///
     /// `ends` is `None` if the log has to be recovered first; see [`Replica::on_log_opened`]. Returns the high watermark if it moved.
-    #[deprecated = "RN:pub:7144200:assign:apply_metadata"]
-    pub fn assign(&mut self, image: &PartitionImage, ends: Option<Ends>) -> Option<Offset> {
+    pub fn apply_metadata(
+        &mut self,
+        image: &PartitionImage,
+        ends: Option<LogEnds>,
+    ) -> Option<Offset> {
         let current_epochs = (self.leader_epoch, self.partition_epoch);
         if (image.leader_epoch, image.partition_epoch) <= current_epochs
             && !is_injected_by_test(InjectedBug::DeposedControllerIsObeyed)
@@ -118,24 +120,22 @@ impl Replica {
     }
 
     /// Raises the high watermark to the checkpointed one, but not past the stored records. Returns it if it moved.
-    fn restore_checkpoint(&mut self, ends: Ends) -> Option<Offset> {
-        let restored = std::mem::take(&mut self.checkpointed_high_watermark).min(ends.held);
+    fn restore_checkpoint(&mut self, ends: LogEnds) -> Option<Offset> {
+        let restored = std::mem::take(&mut self.checkpointed_high_watermark).min(ends.stored_end);
         self.raise_high_watermark(restored)
     }
 
     /// Records the end offsets of a log that was just opened, and recovered if necessary. Returns the high watermark if it moved.
-    #[deprecated = "RN:pub:8657985:opened:on_log_opened"]
-    pub fn opened(&mut self, ends: Ends) -> Option<Offset> {
+    pub fn on_log_opened(&mut self, ends: LogEnds) -> Option<Offset> {
         if let Role::Leader(leader) = &mut self.role {
             leader.on_log_opened(ends);
         }
         let restored = self.restore_checkpoint(ends);
-        self.held(ends.held).or(restored)
+        self.on_stored(ends.stored_end).or(restored)
     }
 
     /// Records that this replica has stored all records below `stored_end`. Returns the high watermark if it moved.
-    #[deprecated = "RN:pub:5196059:held:on_stored"]
-    pub fn held(&mut self, stored_end: Offset) -> Option<Offset> {
+    pub fn on_stored(&mut self, stored_end: Offset) -> Option<Offset> {
         match &mut self.role {
             Role::Leader(leader) => leader.on_stored(stored_end),
             Role::Follower(follower) => follower.on_stored(stored_end),
@@ -145,8 +145,7 @@ impl Replica {
     }
 
     /// Records, on the leader, that a follower has stored all records below `fetch.offset`. The caller has checked that the follower's log is a prefix of the leader's. Returns the high watermark if it moved.
-    #[deprecated = "RN:pub:4263161:fetched:on_follower_fetch"]
-    pub fn fetched(&mut self, fetch: FollowerFetch, log_end: Offset) -> Option<Offset> {
+    pub fn on_follower_fetch(&mut self, fetch: FollowerFetch, log_end: Offset) -> Option<Offset> {
         let Role::Leader(leader) = &mut self.role else { return None };
         leader.on_follower_fetch(fetch, log_end, self.high_watermark);
         self.advance_high_watermark()
@@ -160,8 +159,7 @@ impl Replica {
     }
 
     /// Marks the followers that have been behind for longer than `max_lag` (`replica.lag.time.max.ms`) as lagging. Call it about once a second until [`Leader::are_followers_caught_up`]. Returns the high watermark if it moved.
-    #[deprecated = "RN:pub:8961277:tick:check_follower_lag"]
-    pub fn tick(
+    pub fn check_follower_lag(
         &mut self,
         now: std::time::Duration,
         max_lag: std::time::Duration,
@@ -173,30 +171,29 @@ impl Replica {
     }
 
     /// The ISR to propose to the controller, if it has to change. Until the metadata changes or the controller rejects the proposal, a record is committed only if both the old and the new ISR have it. `is_eligible` says whether a node is alive in the given broker epoch.
-    #[deprecated = "RN:pub:9476644:ask:propose_isr"]
-    pub fn ask(&mut self, is_eligible: impl Fn(NodeId, i64) -> bool) -> Option<Members> {
+    pub fn propose_isr(
+        &mut self,
+        is_eligible: impl Fn(NodeId, i64) -> bool,
+    ) -> Option<IsrFollowers> {
         let Role::Leader(leader) = &mut self.role else { return None };
         leader.propose_isr(self.high_watermark, is_eligible)
     }
 
     /// Whether [`Replica::propose_isr`] would return an ISR.
     #[must_use]
-    #[deprecated = "RN:pub:8508809:wants_change:needs_isr_change"]
-    pub fn wants_change(&self, is_eligible: impl Fn(NodeId, i64) -> bool) -> bool {
+    pub fn needs_isr_change(&self, is_eligible: impl Fn(NodeId, i64) -> bool) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.needs_isr_change(self.high_watermark, is_eligible))
     }
 
     /// Records that the controller did not respond to the proposed ISR. It may have made the change, so the proposal stays pending, and [`Replica::propose_isr`] returns it again.
-    #[deprecated = "RN:pub:5491049:unanswered:on_isr_change_unanswered"]
-    pub fn unanswered(&mut self) {
+    pub fn on_isr_change_unanswered(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.on_isr_change_unanswered();
         }
     }
 
     /// Drops the proposed ISR, which the controller has rejected and has not applied earlier either. Returns the high watermark if it moved.
-    #[deprecated = "RN:pub:6677906:refused:on_isr_change_rejected"]
-    pub fn refused(&mut self) -> Option<Offset> {
+    pub fn on_isr_change_rejected(&mut self) -> Option<Offset> {
         if let Role::Leader(leader) = &mut self.role {
             leader.on_isr_change_rejected();
         }
@@ -204,15 +201,16 @@ impl Replica {
     }
 
     /// Decides what a follower does with the leader's response to a fetch from `fetch_position`. Returns that action, and the high watermark if it moved. A replica that is no follower ignores the response.
-    #[deprecated = "RN:pub:9339825:answered:on_fetch_response"]
-    pub fn answered(
+    pub fn on_fetch_response(
         &mut self,
-        log: &impl History,
+        log: &impl EpochHistory,
         fetch_position: FetchPosition,
-        leader: &LeaderState,
+        leader: &LeaderLogState,
         committed_records: CommittedRecords,
-    ) -> (Step, Option<Offset>) {
-        let Role::Follower(follower) = &mut self.role else { return (Step::Ignore, None) };
+    ) -> (FollowerAction, Option<Offset>) {
+        let Role::Follower(follower) = &mut self.role else {
+            return (FollowerAction::Ignore, None);
+        };
         let action = follower.on_fetch_response(
             log,
             fetch_position,
@@ -224,8 +222,7 @@ impl Replica {
     }
 
     /// Records that a follower's log was truncated and now has the offsets `log_start..log_end`. Returns the high watermark, which may have moved in either direction: everything below `log_start` was committed.
-    #[deprecated = "RN:pub:6221283:cut:on_truncated"]
-    pub fn cut(&mut self, log_start: Offset, log_end: Offset) -> Offset {
+    pub fn on_truncated(&mut self, log_start: Offset, log_end: Offset) -> Offset {
         if let Role::Follower(follower) = &mut self.role {
             follower.on_truncated(log_end);
         }
@@ -235,10 +232,9 @@ impl Replica {
 
     /// Whether this replica leads, and its ISR is large enough to do without the replicas on demoted (slow) brokers.
     #[must_use]
-    #[deprecated = "RN:pub:8178766:can_spare_demoted:can_exclude_demoted"]
-    pub fn can_spare_demoted(&self) -> bool {
+    pub fn can_exclude_demoted(&self) -> bool {
         let min_isr_size = self.min_in_sync.max(metadata::limits::IN_SYNC_WITHOUT_DEMOTED_MIN);
-        matches!(&self.role, Role::Leader(leader) if leader.in_sync() >= min_isr_size && !leader.is_held_up())
+        matches!(&self.role, Role::Leader(leader) if leader.isr_size() >= min_isr_size && !leader.has_eligible_leader_replicas())
     }
 
     /// Sets `min.insync.replicas`. Returns the high watermark if it moved.
@@ -261,23 +257,20 @@ impl Replica {
 
     /// The high watermark to checkpoint for the next process. It is also valid before the log was opened.
     #[must_use]
-    #[deprecated = "RN:pub:2228109:committed:high_watermark_to_checkpoint"]
-    pub fn committed(&self) -> Offset {
+    pub fn high_watermark_to_checkpoint(&self) -> Offset {
         self.high_watermark.max(self.checkpointed_high_watermark)
     }
 
     /// Whether this replica leads, and its high watermark is at least what any earlier leader has shown. That is certain once it reaches the start offset of the leader epoch.
     #[must_use]
-    #[deprecated = "RN:pub:2590609:knows_high_watermark:is_high_watermark_current"]
-    pub fn knows_high_watermark(&self) -> bool {
+    pub fn is_high_watermark_current(&self) -> bool {
         matches!(&self.role, Role::Leader(leader)
-            if leader.start().is_some_and(|epoch_start| self.high_watermark >= epoch_start))
+            if leader.epoch_start_offset().is_some_and(|epoch_start| self.high_watermark >= epoch_start))
     }
 
     /// The leader epoch.
     #[must_use]
-    #[deprecated = "RN:pub:9158674:epoch:leader_epoch"]
-    pub fn epoch(&self) -> LeaderEpoch {
+    pub fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
     }
 

@@ -15,7 +15,7 @@
 //! 5. `state`: the state machine, held for comparisons and never across I/O.
 //!
 //! Until the log was open once, the high watermark comes from the catalogue, which may be out of date
-//! after a crash. Clients therefore get theirs through [`Partition::log`] or [`Partition::at_rest`].
+//! after a crash. Clients therefore get theirs through [`Partition::log`] or [`Partition::closed_log_offsets`].
 
 pub(crate) mod append_blocker;
 mod appending;
@@ -48,17 +48,17 @@ use metadata::{NodeId, PartitionImage, TopicId};
 use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, Offset};
 
-use self::context::{Context, WorkQueue};
+use self::context::{ReplicationContext, WorkQueue};
 use self::leading::{AttachedFollower, EpochChange, OffsetUpdateTiming};
 use self::opening::OpenState;
-use crate::machine::ends::Ends;
-use crate::machine::{History as _, Replica, Role};
-use crate::throttle::Throttled;
+use crate::machine::ends::LogEnds;
+use crate::machine::{EpochHistory as _, Replica, Role};
+use crate::throttle::PartitionThrottle;
 use crate::waiters::{PendingWakeups, Waiters};
 
 pub(crate) use self::following::{FetchOutcome, NextFetch};
 
-pub use self::range_cache::{Span, Spans};
+pub use self::range_cache::{CountedRange, RangeCache};
 pub use self::safety::LogSummary;
 
 /// Identifies a partition.
@@ -82,10 +82,9 @@ pub struct Storage {
     /// Makes appended batches durable, many with one sync.
     pub syncer: Arc<Syncer>,
     /// How many partitions have their log there.
-    #[deprecated = "RN:pub:2076012:partitions:partition_count"]
-    pub partitions: AtomicUsize,
+    pub partition_count: AtomicUsize,
     /// What clients have written and read there.
-    pub traffic: traffic::Traffic,
+    pub traffic: traffic::ClientTraffic,
 }
 
 /// The replica of a partition on this node.
@@ -93,11 +92,11 @@ pub struct Storage {
 pub struct Partition {
     id: PartitionId,
     storage: Arc<Storage>,
-    context: Arc<Context>,
+    context: Arc<ReplicationContext>,
     config: ArcSwap<LogConfig>,
     /// The topic has `delivery.delay`.
     delays_delivery: AtomicBool,
-    range_cache: Mutex<Option<Box<Spans>>>,
+    range_cache: Mutex<Option<Box<RangeCache>>>,
     log: ArcSwapOption<Log>,
     open_state: Mutex<OpenState>,
     truncation_lock: Mutex<()>,
@@ -108,7 +107,7 @@ pub struct Partition {
     leader_epoch: AtomicI32,
     /// The log was open in this process, so `high_watermark` and `closed_log_start` are correct. False if a transaction was open when it was closed.
     are_offsets_known: AtomicBool,
-    traffic: traffic::Traffic,
+    traffic: traffic::ClientTraffic,
     /// The replica is deleted or has moved away. [`OpenState::Deleted`] says the same, but reading it can block.
     is_stopped: AtomicBool,
     /// A follower may discard committed records, because the topic allows unclean elections.
@@ -117,23 +116,23 @@ pub struct Partition {
     may_be_stale: AtomicBool,
     /// Compaction keeps tombstones and markers from this offset on.
     tombstones_kept_from: AtomicI64,
-    /// See [`metadata::Safety::compared_epoch`].
+    /// See [`metadata::Safety::log_comparison_epoch`].
     last_log_comparison_epoch: AtomicI32,
     /// The log's first offset. Valid while the log is not open.
     closed_log_start: AtomicI64,
     /// The part of the log that is in tiered storage.
-    remote_log: ArcSwapOption<metadata::Remote>,
+    remote_log: ArcSwapOption<metadata::RemoteLogRange>,
     /// The first offset of `remote_log`, or [`NO_REMOTE_LOG`](tiers::NO_REMOTE_LOG). Every read needs it.
     remote_log_start: AtomicI64,
     /// Set while a new leader has not compared its log with `remote_log`.
     pending_remote_check: Mutex<Option<tiers::RemoteLogCheck>>,
     /// See [`Partition::mirror_source_start`].
     mirror_source_start: AtomicI64,
-    /// [`Log::is_start_decided`], while the log is closed.
+    /// [`Log::is_start_explicit`], while the log is closed.
     is_log_start_explicit: AtomicBool,
     /// [`Log::has_ended_transactions`], when the log was last closed. True until then.
     had_ended_transactions: AtomicBool,
-    /// [`Log::last_stable`], when the log was last closed.
+    /// [`Log::last_stable_offset`], when the log was last closed.
     closed_last_stable: AtomicI64,
     /// The epoch of the last record, [`UNKNOWN_EPOCH`] or [`NO_LOG`]. Valid while the log is not open.
     closed_last_epoch: AtomicI32,
@@ -150,7 +149,7 @@ pub struct Partition {
     /// See [`Partition::set_paused`].
     is_paused: AtomicBool,
     /// `None` while all replicas are in sync.
-    throttled_replicas: ArcSwapOption<Throttled>,
+    throttled_replicas: ArcSwapOption<PartitionThrottle>,
     /// The [`Partition::damage_digest`] that no other replica could repair, or 0.
     unrepairable_damage_digest: std::sync::atomic::AtomicU32,
 }
@@ -166,7 +165,7 @@ const NO_LOG: i32 = -3;
 struct LeaderInfo {
     epoch: LeaderEpoch,
     isr_size: usize,
-    /// See [`crate::machine::Leader::is_held_up`].
+    /// See [`crate::machine::Leader::has_eligible_leader_replicas`].
     has_eligible_leader_replicas: bool,
     is_replicated: bool,
     allowed_writer: Writer,
@@ -178,9 +177,9 @@ impl LeaderInfo {
         let Role::Leader(leader) = replica.role() else { return None };
         let is_mirrored = image.mirror.as_ref().is_some_and(|mirror| mirror.is_read_only());
         Some(LeaderInfo {
-            epoch: replica.epoch(),
-            isr_size: leader.in_sync(),
-            has_eligible_leader_replicas: leader.is_held_up(),
+            epoch: replica.leader_epoch(),
+            isr_size: leader.isr_size(),
+            has_eligible_leader_replicas: leader.has_eligible_leader_replicas(),
             is_replicated: leader.is_replicated(),
             allowed_writer: if is_mirrored { Writer::Mirror } else { Writer::Anybody },
         })
@@ -212,22 +211,19 @@ struct PartitionState {
 
 /// The result of an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:4031120:Appended:AppendedBatches"]
-pub struct Appended {
+pub struct AppendedBatches {
     /// Where the batches are in the log.
     pub info: AppendInfo,
     /// The batches are acknowledged once the high watermark has reached this offset, their exclusive end,
-    /// while `epoch` lasts; see [`Partition::outcome`].
-    #[deprecated = "RN:pub:5053748:acknowledged_at:end_offset"]
-    pub acknowledged_at: Offset,
+    /// while `epoch` lasts; see [`Partition::ack_outcome`].
+    pub end_offset: Offset,
     /// The leader epoch in which they were appended.
     pub epoch: LeaderEpoch,
 }
 
 /// Why an append was rejected.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:9377582:AppendRefusal:PartitionAppendError"]
-pub enum AppendRefusal {
+pub enum PartitionAppendError {
     /// The log rejected the batches.
     #[error(transparent)]
     Log(#[from] AppendError),
@@ -249,8 +245,7 @@ pub enum AppendRefusal {
 
 /// Why appended records will never be acknowledged here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[deprecated = "RN:pub:1123754:Unacknowledged:AckError"]
-pub enum Unacknowledged {
+pub enum AckError {
     /// The log was fenced before all in-sync replicas had stored them.
     #[error("the log failed before the records were on stable storage")]
     Fenced,
@@ -275,9 +270,9 @@ impl Partition {
         config: Arc<LogConfig>,
         delays_delivery: bool,
         image: &PartitionImage,
-        context: &Arc<Context>,
+        context: &Arc<ReplicationContext>,
     ) -> Arc<Partition> {
-        let closed_log = storage.dir.resting(id.topic_id.0, id.index);
+        let closed_log = storage.dir.closed_log_state(id.topic_id.0, id.index);
         let log_start = closed_log.map_or(Offset::ZERO, |log| log.log_start);
         let log_end = closed_log.map_or(Offset::ZERO, |log| log.log_end);
         let checkpointed = storage.dir.saved_high_watermark(id.topic_id.0, id.index);
@@ -300,7 +295,7 @@ impl Partition {
             append_blocker_count: Default::default(),
             leader_epoch: AtomicI32::new(LeaderEpoch::NONE.0),
             are_offsets_known: AtomicBool::new(false),
-            traffic: traffic::Traffic::default(),
+            traffic: traffic::ClientTraffic::default(),
             is_stopped: AtomicBool::new(false),
             allows_unclean_election: AtomicBool::new(false),
             may_be_stale: AtomicBool::new(context.may_data_dir_be_stale()),
@@ -317,7 +312,7 @@ impl Partition {
             closed_last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
             high_watermark: AtomicI64::new(high_watermark.0),
             state: Mutex::new(PartitionState {
-                replica: Replica::new(storage.node, high_watermark).remembering(checkpointed),
+                replica: Replica::new(storage.node, high_watermark).with_checkpoint(checkpointed),
                 followers: Vec::new(),
                 fetcher_queue: None,
                 is_lag_watched: false,
@@ -336,17 +331,16 @@ impl Partition {
             storage,
         });
 
-        partition.high_watermark_waiters.reached(high_watermark);
-        partition.storage.partitions.fetch_add(1, Ordering::Relaxed);
+        partition.high_watermark_waiters.wake_up_to(high_watermark);
+        partition.storage.partition_count.fetch_add(1, Ordering::Relaxed);
         // Only beginning an epoch in an open log can fail.
-        let _ = partition.update(image);
+        let _ = partition.apply_metadata(image);
         partition
     }
 
     /// Applies a change of the metadata: the role, the leader, the epochs, the replicas and the ISR. Wakes the tasks that wait for records of an earlier leader epoch. Blocks while the log is being truncated, so it must not run on a thread that serves connections.
-    #[deprecated = "RN:pub:660464:update:apply_metadata"]
-    pub fn update(self: &Arc<Partition>, image: &PartitionImage) -> Result<(), LogError> {
-        if self.is_retired() {
+    pub fn apply_metadata(self: &Arc<Partition>, image: &PartitionImage) -> Result<(), LogError> {
+        if self.is_stopped() {
             return Ok(());
         }
 
@@ -368,9 +362,9 @@ impl Partition {
                 || self.closed_last_epoch.load(Ordering::Acquire) > UNKNOWN_EPOCH;
             let ends = self.log_ends().filter(|_| was_open);
             let mut state = self.state.lock();
-            let previous_epoch = state.replica.epoch();
-            let new_high_watermark = state.replica.assign(image, ends);
-            let epoch = state.replica.epoch();
+            let previous_epoch = state.replica.leader_epoch();
+            let new_high_watermark = state.replica.apply_metadata(image, ends);
+            let epoch = state.replica.leader_epoch();
             assert!(epoch >= previous_epoch, "the leader epoch of {:?} would fall", self.id);
 
             self.leader_epoch.store(epoch.0, Ordering::Release);
@@ -397,26 +391,25 @@ impl Partition {
 
     /// Begins an epoch in the log, if it is open. If not, that happens when it is opened.
     fn begin_epoch(&self, epoch: LeaderEpoch) -> Result<(), LogError> {
-        match self.open_log().map_or(Ok(()), |log| log.begin_epoch(epoch)) {
+        match self.log_if_open().map_or(Ok(()), |log| log.begin_epoch(epoch)) {
             Ok(()) | Err(LogError::Closed) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// Requests a sync of everything that is not durable yet. Does not wait for it.
-    #[deprecated = "RN:pub:1115428:flush:request_sync"]
-    pub fn flush(&self) {
-        if let Some(log) = self.open_log()
+    pub fn request_sync(&self) {
+        if let Some(log) = self.log_if_open()
             && log.log_end() > log.durable_end()
         {
-            self.storage.syncer.request(&log);
+            self.storage.syncer.request_sync(&log);
         }
     }
 
     /// Changes the log's settings.
     pub fn set_config(&self, config: Arc<LogConfig>) {
         self.config.store(config.clone());
-        if let Some(log) = self.open_log() {
+        if let Some(log) = self.log_if_open() {
             log.set_config(config);
         }
     }
@@ -430,8 +423,7 @@ impl Partition {
 
     /// Sets whether this replica may discard committed records that its leader does not have (`unclean.leader.election.enable`).
     /// If not, it keeps them and stops following.
-    #[deprecated = "RN:pub:9600243:set_unclean_allowed:set_unclean_election_allowed"]
-    pub fn set_unclean_allowed(self: &Arc<Partition>, is_allowed: bool) {
+    pub fn set_unclean_election_allowed(self: &Arc<Partition>, is_allowed: bool) {
         let was_allowed = self.allows_unclean_election.swap(is_allowed, Ordering::AcqRel);
         // A follower that has stopped in order to keep its committed records can now go on.
         if is_allowed && !was_allowed {
@@ -447,9 +439,8 @@ impl Partition {
 
     /// The failure that fenced the log directory, if any.
     #[must_use]
-    #[deprecated = "RN:pub:7381676:fenced:log_dir_failure"]
-    pub fn fenced(&self) -> Option<&LogError> {
-        self.storage.dir.fenced()
+    pub fn log_dir_failure(&self) -> Option<&LogError> {
+        self.storage.dir.fatal_error()
     }
 
     /// The topic and the partition index.
@@ -493,11 +484,10 @@ impl Partition {
 
     /// Whether this node leads, and its high watermark is not behind what an earlier leader has shown to consumers. Until then, ListOffsets cannot return the latest offset. If the log was never opened, call [`Partition::log`] first.
     #[must_use]
-    #[deprecated = "RN:pub:1826742:knows_high_watermark:is_high_watermark_current"]
-    pub fn knows_high_watermark(&self) -> bool {
+    pub fn is_high_watermark_current(&self) -> bool {
         match *self.leader_info.read() {
             Some(leader_info) if leader_info.is_replicated => {
-                self.state.lock().replica.knows_high_watermark()
+                self.state.lock().replica.is_high_watermark_current()
             }
             // With one replica, everything that is stored is committed.
             Some(_) => true,
@@ -507,22 +497,20 @@ impl Partition {
 
     /// The last stable offset: no record below it belongs to an open transaction. A closed log does not know its open transactions, so open it first, unless [`Partition::closed_log_offsets`] returns its offsets.
     #[must_use]
-    #[deprecated = "RN:pub:3691265:last_stable:last_stable_offset"]
-    pub fn last_stable(&self) -> Offset {
+    pub fn last_stable_offset(&self) -> Offset {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
-            Some(log) => log.last_stable(high_watermark),
+            Some(log) => log.last_stable_offset(high_watermark),
             None => high_watermark,
         }
     }
 
     /// The last stable offset if only internal transactions count: those that the broker runs for clients of protocols other than Kafka. It is the high watermark while the log is closed.
     #[must_use]
-    #[deprecated = "RN:pub:9477126:last_stable_of_broker:internal_last_stable_offset"]
-    pub fn last_stable_of_broker(&self) -> Offset {
+    pub fn internal_last_stable_offset(&self) -> Offset {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
-            Some(log) => log.last_stable_of_broker(high_watermark),
+            Some(log) => log.internal_last_stable_offset(high_watermark),
             None => high_watermark,
         }
     }
@@ -535,7 +523,7 @@ impl Partition {
 
     /// Tells the state machine that this replica has stored all records below `stored_end()`. Calls `stored_end` under the lock: a log is not truncated while its replica is the leader, so a leader never takes an offset that was truncated since.
     fn record_stored(&self, stored_end: impl FnOnce() -> Offset) {
-        self.apply_event(|replica| replica.held(stored_end()));
+        self.apply_event(|replica| replica.on_stored(stored_end()));
     }
 
     /// Logs that the records below `end` have passed a step, for `--log-level timeline=trace`.
@@ -571,32 +559,32 @@ impl Partition {
     }
 
     /// The end offsets of the open or cleanly closed log. `None` if it has to be recovered first. A log that this process has not opened may reach further.
-    fn log_ends(&self) -> Option<Ends> {
-        if let Some(log) = self.open_log() {
+    fn log_ends(&self) -> Option<LogEnds> {
+        if let Some(log) = self.log_if_open() {
             return Some(log_ends_of(&log));
         }
-        let closed_log = self.storage.dir.resting(self.id.topic_id.0, self.id.index)?;
-        Some(Ends { log_end: closed_log.log_end, held: closed_log.log_end })
+        let closed_log = self.storage.dir.closed_log_state(self.id.topic_id.0, self.id.index)?;
+        Some(LogEnds { log_end: closed_log.log_end, stored_end: closed_log.log_end })
     }
 }
 
 /// The end of the log, and the end of what counts as stored under the topic's durability.
-fn log_ends_of(log: &Log) -> Ends {
+fn log_ends_of(log: &Log) -> LogEnds {
     let log_end = log.log_end();
-    let stored_end = if log.acknowledges_synced() { log.durable_end() } else { log_end };
-    Ends { log_end, held: stored_end }
+    let stored_end = if log.requires_sync_before_ack() { log.durable_end() } else { log_end };
+    LogEnds { log_end, stored_end }
 }
 
 impl DurableListener for Partition {
     /// Advances the high watermark after a sync, and wakes those who waited for the sync: producers with acks=1, and on a follower the fetcher, which acknowledges the records to the leader.
-    fn durable(&self, _end: Offset) {
+    fn on_durable(&self, _end: Offset) {
         let log = self.log.load();
         let Some(log) = &*log else { return };
         let mut state = self.state.lock();
         let durable_end = log.durable_end();
         self.trace_timeline("durable", durable_end);
 
-        let new_high_watermark = state.replica.held(durable_end);
+        let new_high_watermark = state.replica.on_stored(durable_end);
         let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
         let fetcher_queue = state.fetcher_queue.clone();
         drop(state);
@@ -612,7 +600,7 @@ impl DurableListener for Partition {
     }
 
     /// Logs a failed write or sync, and wakes all waiting tasks so that they see the failure.
-    fn failed(&self, error: &LogError) {
+    fn on_sync_failed(&self, error: &LogError) {
         tracing::error!(
             topic = %self.id.topic,
             partition = self.id.index,
@@ -625,11 +613,12 @@ impl DurableListener for Partition {
     }
 
     /// Called when the log was closed because it was idle. Caches its offsets, so that requests for them need not reopen it, and drops the reference to it.
-    fn rested(&self, log: &Log) {
-        self.apply_event(|replica| replica.opened(log_ends_of(log)));
-        self.is_log_start_explicit.store(log.is_start_decided(), Ordering::Release);
+    fn on_idle_close(&self, log: &Log) {
+        self.apply_event(|replica| replica.on_log_opened(log_ends_of(log)));
+        self.is_log_start_explicit.store(log.is_start_explicit(), Ordering::Release);
         self.had_ended_transactions.store(log.has_ended_transactions(), Ordering::Release);
-        self.closed_last_stable.store(log.last_stable(self.high_watermark()).0, Ordering::Release);
+        self.closed_last_stable
+            .store(log.last_stable_offset(self.high_watermark()).0, Ordering::Release);
         self.closed_log_start.store(log.log_start().0, Ordering::Release);
         self.closed_last_epoch.store(log.last_epoch().0, Ordering::Release);
         if log.first_open_transaction().is_some() {

@@ -1,4 +1,4 @@
-//! The tasks and connections of replication. They call the partitions, and take their work from the [`Context`].
+//! The tasks and connections of replication. They call the partitions, and take their work from the [`ReplicationContext`].
 //!
 //! - [`sessions`] and [`serving`]: followers that fetch from leaders on this node.
 //! - [`fetcher`]: one task for each other node that leads partitions with a replica here.
@@ -29,10 +29,10 @@ use self::fetcher::Fetcher;
 use self::in_sync::{IsrChanges, WatchedPartitions};
 use self::network::Network;
 use self::sessions::FetchSessions;
-use crate::partition::context::{ClusterNodes, Context, Peer};
+use crate::partition::context::{ClusterNodes, Peer, ReplicationContext};
 
-pub use self::frames::{OPEN_STREAM, answer_head};
-pub use self::serving::{FollowerStream, Reports};
+pub use self::frames::{OPEN_STREAM, encode_response_header};
+pub use self::serving::{FollowerStream, ReportReader};
 
 /// `replica.lag.time.max.ms`, unless it is set.
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(30);
@@ -41,7 +41,7 @@ const DEFAULT_MAX_LAG: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Replicator {
     /// What the partitions of this node share.
-    pub context: Arc<Context>,
+    pub context: Arc<ReplicationContext>,
     network: Arc<dyn Network>,
     max_lag_ms: AtomicU64,
     sessions: FetchSessions,
@@ -62,7 +62,7 @@ impl Replicator {
     /// A replicator that connects to leaders through `network`. It has no tasks until the cluster has another node.
     fn with_network(env: Env, node: NodeId, network: Arc<dyn Network>) -> Arc<Replicator> {
         Arc::new(Replicator {
-            context: Arc::new(Context::new(env, node)),
+            context: Arc::new(ReplicationContext::new(env, node)),
             network,
             max_lag_ms: AtomicU64::new(
                 u64::try_from(DEFAULT_MAX_LAG.as_millis()).unwrap_or(u64::MAX),
@@ -76,7 +76,7 @@ impl Replicator {
 
     /// Applies what the metadata says about the other nodes, and starts the background tasks once there are any. Call it within a tokio runtime at every change, after the partitions were updated from the same metadata image.
     pub fn set_nodes(self: &Arc<Self>, local_broker_epoch: i64, peers: BTreeMap<NodeId, Peer>) {
-        let nodes = Arc::new(ClusterNodes { own_epoch: local_broker_epoch, peers });
+        let nodes = Arc::new(ClusterNodes { local_broker_epoch, peers });
         let previous_nodes = self.context.nodes.swap(nodes.clone());
         if previous_nodes == nodes {
             return;
@@ -86,7 +86,7 @@ impl Replicator {
             self.spawn(self.clone().run_lag_checks());
         }
 
-        self.sessions.end_older(|node| self.context.broker_epoch_of(node));
+        self.sessions.close_stale(|node| self.context.broker_epoch_of(node));
         // Fetchers connect to leaders that came back, or have a new address.
         self.context.wake_fetchers();
         // Replicas that have caught up may join the ISR now that their nodes are alive.
@@ -94,15 +94,13 @@ impl Replicator {
     }
 
     /// Sets `replica.lag.time.max.ms`: a replica that has been behind for longer leaves the ISR.
-    #[deprecated = "RN:pub:1162656:set_lag_max:set_max_lag"]
-    pub fn set_lag_max(&self, lag: Duration) {
+    pub fn set_max_lag(&self, lag: Duration) {
         let ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
         self.max_lag_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Sets how many bytes a second this node sends to throttled replicas, and how many its own receive.
-    #[deprecated = "RN:pub:4055029:set_rates:set_throttle_rates"]
-    pub fn set_rates(&self, leader_rate: u64, follower_rate: u64) {
+    pub fn set_throttle_rates(&self, leader_rate: u64, follower_rate: u64) {
         let now = self.context.env.clock.monotonic();
         self.context.leader_throttle.set_rate(leader_rate, now);
         self.context.follower_throttle.set_rate(follower_rate, now);
@@ -111,7 +109,7 @@ impl Replicator {
     /// Ends all tasks and fetch sessions. Nothing is replicated afterwards.
     pub async fn stop(&self) {
         self.context.close();
-        self.sessions.end_all();
+        self.sessions.close_all();
 
         let tasks = self.tasks.lock().take();
         for task in tasks.into_iter().flatten() {
@@ -132,8 +130,8 @@ impl Replicator {
     /// Starts a fetcher for each leader that a partition begins to follow. Runs until aborted.
     async fn start_fetchers(self: Arc<Self>) {
         loop {
-            self.context.new_leaders.woken().await;
-            for leader in self.context.new_leaders.take() {
+            self.context.new_leaders.wait_for_wakeup().await;
+            for leader in self.context.new_leaders.take_all() {
                 self.spawn(Fetcher::new(leader, self.context.clone(), self.network.clone()).run());
             }
         }

@@ -19,17 +19,13 @@ const MICROS_PER_SECOND: i128 = 1_000_000;
 
 /// Which replicas of a partition are throttled on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:5257308:Throttled:PartitionThrottle"]
-pub struct Throttled {
+pub struct PartitionThrottle {
     /// The followers that this leader sends to at a limited rate.
-    #[deprecated = "RN:pub:2297247:sent:followers"]
-    pub sent: NodeList,
+    pub followers: NodeList,
     /// This follower is out of sync. It receives at a limited rate if it began empty.
-    #[deprecated = "RN:pub:2955692:is_behind:is_out_of_sync"]
-    pub is_behind: bool,
+    pub is_out_of_sync: bool,
     /// This follower receives at a limited rate, whether or not it began empty.
-    #[deprecated = "RN:pub:5285972:is_received:is_follower_throttled"]
-    pub is_received: bool,
+    pub is_follower_throttled: bool,
 }
 
 /// A rate, and the bytes that were replicated ahead of it.
@@ -80,14 +76,12 @@ impl Throttle {
     }
 
     /// The bytes that a throttled replica gets at a time.
-    #[deprecated = "RN:pub:5083546:piece:chunk_bytes"]
-    pub fn piece(&self) -> u64 {
+    pub fn chunk_bytes(&self) -> u64 {
         self.0.lock().chunk_bytes()
     }
 
     /// How long to wait before the next chunk, or before checking again.
-    #[deprecated = "RN:pub:2892735:wait:delay"]
-    pub fn wait(&self, now: Duration) -> Duration {
+    pub fn delay(&self, now: Duration) -> Duration {
         let mut state = self.0.lock();
         state.advance(now);
         let micros = state.debt.max(0) / i128::from(state.bytes_per_second);
@@ -120,10 +114,10 @@ mod tests {
         let mut sent = 0;
         throttle.set_rate(1_000_000, now);
         while now < Duration::from_secs(15) {
-            match throttle.wait(now) {
+            match throttle.delay(now) {
                 Duration::ZERO => {
-                    throttle.charge(throttle.piece(), 0, now);
-                    sent += throttle.piece();
+                    throttle.charge(throttle.chunk_bytes(), 0, now);
+                    sent += throttle.chunk_bytes();
                 }
                 wait => now += wait + Duration::from_millis(1),
             }
@@ -132,10 +126,10 @@ mod tests {
         assert!((9_950_000..10_050_000).contains(&sent), "{sent}");
         throttle.set_rate(1, now);
         throttle.charge(1 << 20, 0, now);
-        assert_eq!(throttle.wait(now + Duration::from_secs(60)), DELAY_MAX);
+        assert_eq!(throttle.delay(now + Duration::from_secs(60)), DELAY_MAX);
 
         throttle.set_rate(u64::MAX, now);
-        assert_eq!(throttle.wait(now + Duration::from_secs(61)), Duration::ZERO);
+        assert_eq!(throttle.delay(now + Duration::from_secs(61)), Duration::ZERO);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The tasks that wait for the high watermark of a partition to reach an offset.
 //!
 //! A task registers an offset and is woken once the high watermark has reached it. A task that stops
-//! waiting sooner has to deregister; dropping a [`Ticket`] does that, so a long poll that timed out
+//! waiting sooner has to deregister; dropping a [`WaiterGuard`] does that, so a long poll that timed out
 //! leaves nothing behind. The lock protects the list only: tasks are woken after it is released.
 //!
 //! The list is sorted by offset. Offsets grow, so new entries go to the end and woken tasks leave from
@@ -38,17 +38,16 @@ pub struct WaiterKey {
 
 /// Deregisters its task when it is dropped.
 #[derive(Debug)]
-#[deprecated = "RN:pub:5475553:Ticket:WaiterGuard"]
-pub struct Ticket<'a> {
+pub struct WaiterGuard<'a> {
     waiters: &'a Waiters,
     key: WaiterKey,
 }
 
 impl Waiters {
     /// Wakes the task once the high watermark has reached `offset`; `None` if it already has.
-    pub fn wait(&self, offset: Offset, waker: &Waker) -> Option<Ticket<'_>> {
+    pub fn wait(&self, offset: Offset, waker: &Waker) -> Option<WaiterGuard<'_>> {
         let key = self.register(None, offset, waker)?;
-        Some(Ticket { waiters: self, key })
+        Some(WaiterGuard { waiters: self, key })
     }
 
     /// Registers `waker` to be woken once the high watermark has reached `offset`. Returns the key for [`Waiters::deregister`], or `None` if it already has. If the list still has the entry `previous_key`, only updates its waker.
@@ -91,8 +90,7 @@ impl Waiters {
     }
 
     /// Wakes all tasks that wait for the high watermark to reach `offset` or less.
-    #[deprecated = "RN:pub:5690749:reached:wake_up_to"]
-    pub fn reached(&self, offset: Offset) {
+    pub fn wake_up_to(&self, offset: Offset) {
         self.take_up_to(offset).wake();
     }
 
@@ -164,7 +162,7 @@ impl PendingWakeups {
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.waiters.deregister(self.key);
     }

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use registry::{Format, Import};
 use serde_json::{Value, json};
-use walser_schemas::{Budget, Schema};
+use walser_schemas::{Schema, WorkBudget};
 
 /// Parses the request's two Avro schemas and lists the compatibility rules that they violate. If the request has a payload, also decodes and re-encodes it with the writer's schema.
 fn handle_request(request: &Value) -> Result<Value, Box<dyn Error>> {
@@ -25,14 +25,14 @@ fn handle_request(request: &Value) -> Result<Value, Box<dyn Error>> {
     let mut response =
         json!({"reader": text(&reader), "writer": text(&writer), "refusals": parse_errors});
     if let (Ok(reader), Ok(writer)) = (&reader, &writer) {
-        let incompatibilities = reader.breaks(writer, &mut Budget::default())?;
+        let incompatibilities = reader.incompatibilities(writer, &mut WorkBudget::default())?;
         response["rules"] =
             incompatibilities.iter().map(|incompatibility| incompatibility.rule).collect();
     }
 
     if let (Ok(writer), Some(payload)) = (&writer, request["payload"].as_str()) {
         let payload = STANDARD.decode(payload)?;
-        let decoded = writer.row(&payload).and_then(|_| writer.decode(&payload));
+        let decoded = writer.decode_row(&payload).and_then(|_| writer.decode(&payload));
         match decoded.and_then(|value| Ok((writer.encode(&value, None)?, value))) {
             Ok((encoded, value)) => {
                 response["again"] = writer.decode(&encoded)?;

@@ -23,14 +23,16 @@ use serde_json::Value;
 
 use self::schema::Schema;
 use crate::digits::RoundedNumbers;
-use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
+use crate::outcomes::{
+    BudgetExceeded, Incompatibility, InvalidSchema, ValidationError, WorkBudget,
+};
 use crate::size;
 use crate::table::{Cell, Column};
 use crate::values;
 
 impl Schema {
     /// Parses an Avro schema, and checks that the text which the registry would store parses back to the same schema.
-    pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
+    pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, InvalidSchema> {
         let schema = Schema::parse_unchecked(text, imports)?;
         let stored = schema.text();
         size::check_stored(&stored)?;
@@ -40,24 +42,27 @@ impl Schema {
                 .is_ok_and(|reparsed| reparsed.text() == stored)
         {
             let problem = "its names are ambiguous once each type is defined at its first use";
-            return Err(Invalid(format!("{problem}; give every type a namespace")));
+            return Err(InvalidSchema(format!("{problem}; give every type a namespace")));
         }
         Ok(schema)
     }
 
     /// Parses the imports and then `text`, without the checks of [`Schema::parse`].
-    fn parse_unchecked(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
+    fn parse_unchecked(text: &str, imports: &[Import]) -> Result<Schema, InvalidSchema> {
         let mut parser = parse::Parser::default();
         for import in imports {
             parser.parse_document(&import.text).map_err(|problem| {
-                Invalid(format!("in the reference {}: {problem}", values::excerpt(&import.name)))
+                InvalidSchema(format!(
+                    "in the reference {}: {problem}",
+                    values::excerpt(&import.name)
+                ))
             })?;
         }
 
         let first_local_type = parser.types.len();
-        let root = parser.parse_document(text).map_err(Invalid)?;
+        let root = parser.parse_document(text).map_err(InvalidSchema)?;
         let types = parser.types;
-        let printed = print::print(&types, root, first_local_type).map_err(Invalid)?;
+        let printed = print::print(&types, root, first_local_type).map_err(InvalidSchema)?;
         let table = schema::Table::for_schema(&types, root);
         Ok(Schema { types, root, printed, table })
     }
@@ -86,12 +91,12 @@ impl Schema {
     pub(crate) fn incompatibilities(
         &self,
         writer: &Schema,
-        budget: &mut Budget,
-    ) -> Result<Vec<Break>, TooMuchWork> {
+        budget: &mut WorkBudget,
+    ) -> Result<Vec<Incompatibility>, BudgetExceeded> {
         compare::find_incompatibilities(self, writer, budget)
     }
 
-    pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, Misfit> {
+    pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, ValidationError> {
         let mut decoder = decode::Decoder::new(self, payload);
         let value = decoder.decode_value(self.root, 0)?;
         decoder.finish().map(|()| value)
@@ -102,7 +107,7 @@ impl Schema {
         &self,
         value: &Value,
         rounded: &RoundedNumbers<'_>,
-    ) -> Result<Vec<u8>, Misfit> {
+    ) -> Result<Vec<u8>, ValidationError> {
         encode::encode(self, value, rounded)
     }
 
@@ -110,7 +115,7 @@ impl Schema {
         self.table.columns.clone()
     }
 
-    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
+    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, ValidationError> {
         let mut decoder = decode::Decoder::new(self, payload);
         let cells = self.table.decode_row(self.root, &mut decoder)?;
         decoder.finish().map(|()| cells)

@@ -25,7 +25,9 @@ use registry::Import;
 use serde_json::Value;
 
 use crate::limits::DEPTH_MAX;
-use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
+use crate::outcomes::{
+    BudgetExceeded, Incompatibility, InvalidSchema, ValidationError, WorkBudget,
+};
 use crate::size;
 use crate::table::{Cell, Column};
 use crate::values;
@@ -42,10 +44,10 @@ pub(crate) struct Schema {
 }
 
 impl Schema {
-    pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
-        let document = values::parse(text.as_bytes()).map_err(Invalid)?;
+    pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, InvalidSchema> {
+        let document = values::parse(text.as_bytes()).map_err(InvalidSchema)?;
         size::check_stored(&document.to_string())?;
-        let (nodes, root, overrides) = parse::parse(&document, imports).map_err(Invalid)?;
+        let (nodes, root, overrides) = parse::parse(&document, imports).map_err(InvalidSchema)?;
         let table = rows::Table::for_schema(nodes.node(root));
         Ok(Schema { nodes, root, overriding_anchors: overrides, document, table })
     }
@@ -68,8 +70,8 @@ impl Schema {
     pub(crate) fn incompatibilities(
         &self,
         writer: &Schema,
-        budget: &mut Budget,
-    ) -> Result<Vec<Break>, TooMuchWork> {
+        budget: &mut WorkBudget,
+    ) -> Result<Vec<Incompatibility>, BudgetExceeded> {
         if self.overriding_anchors.is_empty() && writer.overriding_anchors.is_empty() {
             return compare::find_incompatibilities(self.root_node(), writer.root_node(), budget);
         }
@@ -89,7 +91,7 @@ impl Schema {
         }
 
         Ok(Vec::from_iter((!is_same).then(|| {
-            Break {
+            Incompatibility {
                 rule: "KEYWORD_CHANGED",
                 path: String::new(),
                 problem: "the schemas differ, and a dynamic anchor overrides another".to_owned(),
@@ -100,19 +102,19 @@ impl Schema {
         })))
     }
 
-    pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, Misfit> {
-        values::parse(payload).map_err(|problem| Misfit::at_path("", problem))
+    pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, ValidationError> {
+        values::parse(payload).map_err(|problem| ValidationError::at_path("", problem))
     }
 
     /// Validates a value against the schema, and returns it as JSON text.
-    pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>, Misfit> {
+    pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>, ValidationError> {
         if !values::is_within_depth(value, DEPTH_MAX) {
-            return Err(Misfit::at_path("", values::too_deep_message()));
+            return Err(ValidationError::at_path("", values::too_deep_message()));
         }
 
         // With such anchors, the target of a reference depends on the path to it, which the validator does not track.
         if !self.overriding_anchors.is_empty() {
-            return Err(Misfit::at_path(
+            return Err(ValidationError::at_path(
                 "",
                 "cannot check a schema in which a dynamic anchor overrides another",
             ));
@@ -126,7 +128,7 @@ impl Schema {
         self.table.columns.clone()
     }
 
-    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
+    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, ValidationError> {
         let text = str::from_utf8(payload).unwrap_or_default().trim_start_matches('\u{feff}');
         self.table.to_row(self.decode(payload)?, text)
     }

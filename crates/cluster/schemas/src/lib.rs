@@ -20,7 +20,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use self::avro::schema;
 use self::digits::{RoundedNumbers, has_duplicate_key, reformats_a_number};
 
-pub use outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
+pub use outcomes::{BudgetExceeded, Incompatibility, InvalidSchema, ValidationError, WorkBudget};
 pub use table::{Cell, Column, ColumnType};
 
 /// A parsed schema, with all that it uses.
@@ -46,7 +46,7 @@ macro_rules! dispatch {
 
 impl Schema {
     /// Parses a schema of any format. Each of `imports` must come after those that it uses itself.
-    pub fn parse(format: Format, text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
+    pub fn parse(format: Format, text: &str, imports: &[Import]) -> Result<Schema, InvalidSchema> {
         size::check_size(text, imports)?;
         let text = text.trim_start_matches('\u{feff}');
         Ok(Schema(match format {
@@ -88,8 +88,7 @@ impl Schema {
 
     /// For Avro, the identity of the text that defines all imported types itself. Generated classes have that text.
     #[must_use]
-    #[deprecated = "RN:pub:8418186:written_out:inlined_identity"]
-    pub fn written_out(&self) -> Option<Vec<u8>> {
+    pub fn inlined_identity(&self) -> Option<Vec<u8>> {
         match &self.0 {
             AnySchema::Avro(schema) => schema.inlined_identity(),
             _ => None,
@@ -98,8 +97,7 @@ impl Schema {
 
     /// For Protobuf, its `FileDescriptorProto` in base64.
     #[must_use]
-    #[deprecated = "RN:pub:9302835:serialized:descriptor_base64"]
-    pub fn serialized(&self) -> Option<String> {
+    pub fn descriptor_base64(&self) -> Option<String> {
         match &self.0 {
             AnySchema::Protobuf(schema) => Some(schema.descriptor_base64()),
             _ => None,
@@ -107,8 +105,11 @@ impl Schema {
     }
 
     /// Lists why this schema, as the reader, cannot read all that `writer` writes. Empty if they are compatible. `budget` limits the work.
-    #[deprecated = "RN:pub:1767216:breaks:incompatibilities"]
-    pub fn breaks(&self, writer: &Schema, budget: &mut Budget) -> Result<Vec<Break>, TooMuchWork> {
+    pub fn incompatibilities(
+        &self,
+        writer: &Schema,
+        budget: &mut WorkBudget,
+    ) -> Result<Vec<Incompatibility>, BudgetExceeded> {
         match (&self.0, &writer.0) {
             (AnySchema::Avro(reader), AnySchema::Avro(writer)) => {
                 reader.incompatibilities(writer, budget)
@@ -119,7 +120,7 @@ impl Schema {
             (AnySchema::Json(reader), AnySchema::Json(writer)) => {
                 reader.incompatibilities(writer, budget)
             }
-            _ => Ok(vec![Break {
+            _ => Ok(vec![Incompatibility {
                 rule: "SCHEMA_TYPE_CHANGED",
                 path: String::new(),
                 problem: format!(
@@ -133,12 +134,12 @@ impl Schema {
     }
 
     /// Decodes a payload to readable JSON. The payload is a record's bytes after the schema id.
-    pub fn decode(&self, payload: &[u8]) -> Result<Value, Misfit> {
+    pub fn decode(&self, payload: &[u8]) -> Result<Value, ValidationError> {
         dispatch!(self, schema => schema.decode(payload))
     }
 
     /// Decodes a payload to JSON text. For JSON Schema it returns the compacted original if printing the parsed value would change a number or drop a duplicate key.
-    pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, Misfit> {
+    pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, ValidationError> {
         let value = self.decode(payload)?;
         let json =
             if matches!(self.0, AnySchema::Json(_)) { str::from_utf8(payload).ok() } else { None };
@@ -148,11 +149,11 @@ impl Schema {
             }
             None => to_raw_value(&value),
         }
-        .map_err(|error| Misfit::at_path("", error))
+        .map_err(|error| ValidationError::at_path("", error))
     }
 
     /// The payload for JSON such as [`Schema::decode`] gives. `message` names a Protobuf message other than the first.
-    pub fn encode(&self, value: &Value, message: Option<&str>) -> Result<Vec<u8>, Misfit> {
+    pub fn encode(&self, value: &Value, message: Option<&str>) -> Result<Vec<u8>, ValidationError> {
         self.encode_parsed(value, "", message)
     }
 
@@ -162,9 +163,9 @@ impl Schema {
         value: &Value,
         text: &str,
         message: Option<&str>,
-    ) -> Result<Vec<u8>, Misfit> {
+    ) -> Result<Vec<u8>, ValidationError> {
         if has_duplicate_key(value, text) {
-            return Err(Misfit::at_path("", "an object has the same name twice"));
+            return Err(ValidationError::at_path("", "an object has the same name twice"));
         }
         match (&self.0, message) {
             (AnySchema::Protobuf(schema), _) => {
@@ -178,13 +179,15 @@ impl Schema {
             (AnySchema::Json(schema), None) => {
                 schema.encode(value).map(|_| forms::json::compact(text).into())
             }
-            _ => Err(Misfit::at_path("", "only a Protobuf schema has messages to choose from")),
+            _ => Err(ValidationError::at_path(
+                "",
+                "only a Protobuf schema has messages to choose from",
+            )),
         }
     }
 
     /// The number of the payload's table. A Protobuf schema has one for each message, and other schemas only number 0.
-    #[deprecated = "RN:pub:1013569:table_of:table_index"]
-    pub fn table_of(&self, payload: &[u8]) -> Result<usize, Misfit> {
+    pub fn table_index(&self, payload: &[u8]) -> Result<usize, ValidationError> {
         match &self.0 {
             AnySchema::Protobuf(schema) => schema.table_index(payload),
             _ => Ok(0),
@@ -205,8 +208,7 @@ impl Schema {
     ///
     /// It may not: a JSON document may have properties that its schema does not name, and a Protobuf message without indexes may be another than the first. The cell of a Protobuf timestamp lacks its nanoseconds, and an extension has no cell. An Avro null in place of a record looks like a record of nulls.
     #[must_use]
-    #[deprecated = "RN:pub:3267513:row_is_whole:is_row_lossless"]
-    pub fn row_is_whole(&self, payload: &[u8]) -> bool {
+    pub fn is_row_lossless(&self, payload: &[u8]) -> bool {
         match &self.0 {
             AnySchema::Avro(schema) => schema.is_row_lossless(payload),
             AnySchema::Protobuf(schema) => schema.is_row_lossless(payload),
@@ -215,8 +217,7 @@ impl Schema {
     }
 
     /// A payload as one cell for each column of its table.
-    #[deprecated = "RN:pub:7069522:row:decode_row"]
-    pub fn row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
+    pub fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, ValidationError> {
         dispatch!(self, schema => schema.decode_row(payload))
     }
 }

@@ -10,33 +10,31 @@ use crate::values::{describe_value, excerpt, join_path};
 /// Why a text is not a valid schema, as a clause in lower case that names the location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-#[deprecated = "RN:pub:1365661:Invalid:InvalidSchema"]
-pub struct Invalid(pub String);
+pub struct InvalidSchema(pub String);
 
 /// Why a payload or a JSON value does not fit its schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}{}{problem}", path, if path.is_empty() { "" } else { ": " })]
-#[deprecated = "RN:pub:2197597:Misfit:ValidationError"]
-pub struct Misfit {
+pub struct ValidationError {
     /// The field, such as `items[2].price`. Empty for the whole.
     pub path: String,
     /// A clause in lower case.
     pub problem: String,
 }
 
-impl Misfit {
-    pub(crate) fn at_path(path: impl Display, problem: impl Display) -> Misfit {
-        Misfit { path: path.to_string(), problem: problem.to_string() }
+impl ValidationError {
+    pub(crate) fn at_path(path: impl Display, problem: impl Display) -> ValidationError {
+        ValidationError { path: path.to_string(), problem: problem.to_string() }
     }
 
     /// Puts the name of the enclosing field before the path.
-    pub(crate) fn in_field(self, name: &str) -> Misfit {
-        Misfit { path: join_path(&excerpt(name), &self.path), ..self }
+    pub(crate) fn in_field(self, name: &str) -> ValidationError {
+        ValidationError { path: join_path(&excerpt(name), &self.path), ..self }
     }
 
     /// Puts the index of the enclosing array item before the path.
-    pub(crate) fn in_item(self, index: usize) -> Misfit {
-        Misfit { path: join_path(&format!("[{index}]"), &self.path), ..self }
+    pub(crate) fn in_item(self, index: usize) -> ValidationError {
+        ValidationError { path: join_path(&format!("[{index}]"), &self.path), ..self }
     }
 }
 
@@ -44,8 +42,7 @@ impl Misfit {
 ///
 /// Either of them can be the new version, so the texts speak of "the reader" and "the writer".
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2481977:Break:Incompatibility"]
-pub struct Break {
+pub struct Incompatibility {
     /// The rule, by the name that Avro or Confluent gives it.
     pub rule: &'static str,
     /// The field, such as `Order.customer.name`. Empty for the whole.
@@ -56,7 +53,7 @@ pub struct Break {
     pub fix: String,
 }
 
-impl Display for Break {
+impl Display for Incompatibility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let location = if self.path.is_empty() { "the top" } else { &self.path };
         write!(f, "{} at {location}: {}. {}.", self.rule, self.problem, self.fix)
@@ -65,19 +62,18 @@ impl Display for Break {
 
 /// The steps that comparisons may still take.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7988700:Budget:WorkBudget"]
-pub struct Budget(usize);
+pub struct WorkBudget(usize);
 
-impl Default for Budget {
-    fn default() -> Budget {
-        Budget(STEPS_MAX)
+impl Default for WorkBudget {
+    fn default() -> WorkBudget {
+        WorkBudget(STEPS_MAX)
     }
 }
 
-impl Budget {
+impl WorkBudget {
     /// Takes steps from the budget.
-    pub fn spend(&mut self, steps: usize) -> Result<(), TooMuchWork> {
-        self.0 = self.0.checked_sub(steps).ok_or(TooMuchWork)?;
+    pub fn spend(&mut self, steps: usize) -> Result<(), BudgetExceeded> {
+        self.0 = self.0.checked_sub(steps).ok_or(BudgetExceeded)?;
         Ok(())
     }
 }
@@ -85,9 +81,8 @@ impl Budget {
 /// A comparison has used up its budget, or goes too deep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the comparison takes more than {STEPS_MAX} steps, or goes too deep")]
-#[deprecated = "RN:pub:7664201:TooMuchWork:BudgetExceeded"]
-pub struct TooMuchWork;
+pub struct BudgetExceeded;
 
-pub(crate) fn expected_error(what: impl std::fmt::Display, value: &Value) -> Misfit {
-    Misfit::at_path("", format!("expected {what}, found {}", describe_value(value)))
+pub(crate) fn expected_error(what: impl std::fmt::Display, value: &Value) -> ValidationError {
+    ValidationError::at_path("", format!("expected {what}, found {}", describe_value(value)))
 }

@@ -32,12 +32,14 @@ use self::print::FieldOrder;
 use self::schema::Schema;
 use crate::digits::RoundedNumbers;
 use crate::limits::TEXT_BYTES_MAX;
-use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
+use crate::outcomes::{
+    BudgetExceeded, Incompatibility, InvalidSchema, ValidationError, WorkBudget,
+};
 use crate::table::{Cell, Column};
 
 impl Schema {
     /// Parses .proto text or a descriptor in Base64, and links it with its imports.
-    pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
+    pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, InvalidSchema> {
         let source = Source::detect(text)?;
         let linked = link::link(&source, imports)?;
         let printed = print::print_file(&linked, FieldOrder::Declared)?;
@@ -48,7 +50,7 @@ impl Schema {
 
         // The registry stores only text, so a descriptor is printed and parsed again. That rejects one which could not be read back.
         let unprintable =
-            |reason: &str| Invalid(format!("the descriptor has no .proto text: {reason}"));
+            |reason: &str| InvalidSchema(format!("the descriptor has no .proto text: {reason}"));
         if printed.len() > TEXT_BYTES_MAX {
             return Err(unprintable(&format!("it would have more than {TEXT_BYTES_MAX} bytes")));
         }
@@ -85,12 +87,12 @@ impl Schema {
     pub(crate) fn incompatibilities(
         &self,
         writer: &Schema,
-        budget: &mut Budget,
-    ) -> Result<Vec<Break>, TooMuchWork> {
+        budget: &mut WorkBudget,
+    ) -> Result<Vec<Incompatibility>, BudgetExceeded> {
         compare::find_incompatibilities(self, writer, budget)
     }
 
-    pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, Misfit> {
+    pub(crate) fn decode(&self, payload: &[u8]) -> Result<Value, ValidationError> {
         let (_, message, body) = self.messages.split_payload(payload)?;
         decode::Decoder::new(&self.messages, body).decode_message(message, &[body], 0)
     }
@@ -101,7 +103,7 @@ impl Schema {
         value: &Value,
         message: Option<&str>,
         rounded: &RoundedNumbers<'_>,
-    ) -> Result<Vec<u8>, Misfit> {
+    ) -> Result<Vec<u8>, ValidationError> {
         let (message, mut payload) = self.messages.find_by_name(message)?;
         payload.extend(encode::Encoder::new(rounded).encode_message(message, value, 0)?);
         Ok(payload)
@@ -119,7 +121,7 @@ impl Schema {
         })
     }
 
-    pub(crate) fn table_index(&self, payload: &[u8]) -> Result<usize, Misfit> {
+    pub(crate) fn table_index(&self, payload: &[u8]) -> Result<usize, ValidationError> {
         self.messages.split_payload(payload).map(|(table, ..)| table)
     }
 
@@ -127,7 +129,7 @@ impl Schema {
         self.messages.get(table).map(rows::columns).unwrap_or_default()
     }
 
-    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, Misfit> {
+    pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, ValidationError> {
         let (_, message, body) = self.messages.split_payload(payload)?;
         rows::decode_row(&mut decode::Decoder::new(&self.messages, body), message, body)
     }

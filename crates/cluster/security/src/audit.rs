@@ -105,7 +105,7 @@ impl AuditLog {
             env::blocking(move || audit.flush());
         }
 
-        pending.text.push_str(&forms::text::harmless_lines(&format!("{line}\n")));
+        pending.text.push_str(&forms::text::escape_controls_multiline(&format!("{line}\n")));
         pending.events += 1 + dropped_events;
     }
 

@@ -9,8 +9,7 @@ use config::SecurityConfig;
 
 /// The sender of a record, with what its permission to send was checked on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5585408:Author:RecordAuthor"]
-pub struct Author<'a> {
+pub struct RecordAuthor<'a> {
     /// `User:NAME`.
     pub principal: &'a str,
     /// Tells it from a later user with its name.
@@ -37,21 +36,21 @@ pub enum Destination<'a> {
     },
 }
 
-impl<'a> Author<'a> {
+impl<'a> RecordAuthor<'a> {
     /// The author with this principal and address. A client without a login has no `user`.
     #[must_use]
     pub fn new(
         (principal, address): (&'a str, IpAddr),
         user: Option<UserId>,
         destination: Destination<'a>,
-    ) -> Author<'a> {
-        Author { principal, user: user.unwrap_or_default(), address, destination }
+    ) -> RecordAuthor<'a> {
+        RecordAuthor { principal, user: user.unwrap_or_default(), address, destination }
     }
 
     /// Encodes the producer of a delayed record for storage, as fields that are separated by NUL. Only the last one can contain a NUL that a client has chosen.
     #[must_use]
     pub fn encode(&self) -> String {
-        let Author { principal, user: UserId(user), address, destination } = self;
+        let RecordAuthor { principal, user: UserId(user), address, destination } = self;
         let identity = format!("{address}\0{principal}\0{user:x}");
         match destination {
             Destination::Topic => format!("{identity}\0t"),
@@ -60,9 +59,9 @@ impl<'a> Author<'a> {
         }
     }
 
-    /// Parses the NUL-separated fields that [`Author::encode`] writes. `None` if they are malformed.
+    /// Parses the NUL-separated fields that [`RecordAuthor::encode`] writes. `None` if they are malformed.
     #[must_use]
-    pub fn decode(bytes: &'a [u8]) -> Option<Author<'a>> {
+    pub fn decode(bytes: &'a [u8]) -> Option<RecordAuthor<'a>> {
         let mut fields = str::from_utf8(bytes).ok()?.splitn(5, '\0');
         let address = fields.next()?.parse().ok()?;
         let principal = fields.next()?;
@@ -75,20 +74,19 @@ impl<'a> Author<'a> {
             }
             _ => Destination::Topic,
         };
-        Some(Author { principal, user, address, destination })
+        Some(RecordAuthor { principal, user, address, destination })
     }
 
     /// The deny ACL that would now stop the author from sending the record, which is stored in `topic`. If the author's user has been deleted since, the ACLs that were kept for the deleted user apply.
     #[must_use]
-    #[deprecated = "RN:pub:7868524:denial:denying_acl"]
-    pub fn denial<'p>(
+    pub fn denying_acl<'p>(
         &self,
         config: &SecurityConfig,
         policy: &'p Policy,
         topic: &str,
     ) -> Option<&'p Acl> {
         let denying_acl_for = |principal: &str| {
-            Author { principal, ..*self }.denying_acl_in(config, policy.acls(), topic)
+            RecordAuthor { principal, ..*self }.denying_acl_in(config, policy.acls(), topic)
         };
         let current_user_id = policy.user_id(self.principal.strip_prefix("User:")?);
         if current_user_id == Some(self.user) {
@@ -108,18 +106,19 @@ impl<'a> Author<'a> {
         acls: &'p Acls,
         topic: &str,
     ) -> Option<&'p Acl> {
-        let Author { principal, address, destination, .. } = *self;
+        let RecordAuthor { principal, address, destination, .. } = *self;
         let is_super_user = || config.super_users.iter().any(|user| user == principal);
-        if !config.is_enforced || !acls.has_denials(principal) || is_super_user() {
+        if !config.enforces_acls || !acls.has_denials(principal) || is_super_user() {
             return None;
         }
 
-        let denying = |name| acls.denying(principal, address, Action::Write, Resource::topic(name));
+        let denying =
+            |name| acls.find_denial(principal, address, Action::Write, Resource::topic(name));
         match destination {
             Destination::Topic => denying(topic),
             Destination::Exchange(exchange) => denying(exchange),
             Destination::Mqtt { client, name } => denying(topic).or_else(|| {
-                acls.deciding_names((principal, address, client), Action::Write, name)
+                acls.find_deciding_mqtt((principal, address, client), Action::Write, name)
                     .filter(|acl| !acl.allows)
             }),
         }
@@ -133,12 +132,12 @@ mod tests {
     #[test]
     fn a_stored_author_is_denied_what_it_could_not_send_now() {
         let mut config = config::BrokerConfig::default().security;
-        config.is_enforced = true;
+        config.enforces_acls = true;
         let mut policy = Policy::default();
         for name in ["pay", "@/late", "mqtt:plant/%c/#"] {
             let acl = Acl::allowing("User:*", Action::Write, Resource::topic(name));
             let acl = Acl { allows: false, host: "10.0.0.0/8".to_owned(), ..acl };
-            policy.apply(&access::Change::AddAcl(acl));
+            policy.apply(&access::PolicyChange::AddAcl(acl));
         }
 
         let valve = Destination::Mqtt { client: "valve", name: "plant/valve/set" };
@@ -152,9 +151,14 @@ mod tests {
             ("User:eve", 10, valve, "mqtt", true),
             ("User:eve", 10, pump, "mqtt", false),
         ] {
-            let author = Author::new((principal, [network, 0, 0, 1].into()), None, destination);
-            assert_eq!(Author::decode(author.encode().as_bytes()), Some(author));
-            assert_eq!(author.denial(&config, &policy, topic).is_some(), is_denied, "{author:?}");
+            let author =
+                RecordAuthor::new((principal, [network, 0, 0, 1].into()), None, destination);
+            assert_eq!(RecordAuthor::decode(author.encode().as_bytes()), Some(author));
+            assert_eq!(
+                author.denying_acl(&config, &policy, topic).is_some(),
+                is_denied,
+                "{author:?}"
+            );
         }
     }
 }

@@ -8,8 +8,8 @@ mod signer;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use access::{Hash, Secret};
-use config::Store;
+use access::{ScramHash, Secret};
+use config::KeyStoreSource;
 use env::Env;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -23,7 +23,7 @@ use crate::error::{SetupError, with_context};
 use crate::limits::{
     AUTHORITY_DAYS, DAY_MS, EXPIRY_NOTICE_MS, NODE_CERTIFICATE_DAYS, STORE_BYTES_MAX,
 };
-use crate::security_dir::{Folder, ReadableBy, write_if_changed};
+use crate::security_dir::{ReadableBy, SecurityDir, write_if_changed};
 use crate::store::{self, StoreContents};
 
 /// The common name of every node. No client gets a certificate with it.
@@ -31,16 +31,15 @@ const NODE_COMMON_NAME: &str = "walser-node";
 
 /// A certificate authority with its key, and the other authorities that a node trusts beside it.
 #[derive(Debug)]
-#[deprecated = "RN:pub:5546855:Authority:CertificateAuthority"]
-pub struct Authority {
+pub struct CertificateAuthority {
     key: PrivateKeyDer<'static>,
     pub(crate) certificate: CertificateDer<'static>,
     also_trusted: Vec<CertificateDer<'static>>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a self-signed CA with a new key. Its name follows from its key, so that two CAs differ in a truststore.
-    pub fn create(env: &Env) -> Result<Authority, SetupError> {
+    pub fn create(env: &Env) -> Result<CertificateAuthority, SetupError> {
         let key = KeyPair::generate().map_err(with_context("cannot create a key"))?;
         let id = key.public_key_raw().last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
 
@@ -49,23 +48,26 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(with_context("cannot sign"))?;
 
-        Authority::from_store(
+        CertificateAuthority::from_store(
             env,
-            &Store::Text(Secret::new(key.serialize_pem() + &certificate.pem())),
+            &KeyStoreSource::Text(Secret::new(key.serialize_pem() + &certificate.pem())),
         )
     }
 
     /// Loads a node's CA from its security directory, or from the external location that is recorded there. `None` if it has none.
-    pub fn load(env: &Env, security_dir: &Folder) -> Result<Option<Authority>, SetupError> {
-        match Authority::external_location(env, security_dir) {
-            Some(path) => Authority::in_file(env, path).map(Some),
-            None => Authority::from_security_dir(env, security_dir),
+    pub fn load(
+        env: &Env,
+        security_dir: &SecurityDir,
+    ) -> Result<Option<CertificateAuthority>, SetupError> {
+        match CertificateAuthority::external_location(env, security_dir) {
+            Some(path) => CertificateAuthority::from_file(env, path).map(Some),
+            None => CertificateAuthority::from_security_dir(env, security_dir),
         }
     }
 
     /// The value of `cluster.authority.location` at the node's last start, as recorded in its security directory.
     #[must_use]
-    pub fn external_location(env: &Env, security_dir: &Folder) -> Option<PathBuf> {
+    pub fn external_location(env: &Env, security_dir: &SecurityDir) -> Option<PathBuf> {
         let path = env.disk.read(&security_dir.ca_location_file(), STORE_BYTES_MAX).ok()?;
         Some(String::from_utf8_lossy(&path).into_owned().into())
     }
@@ -73,25 +75,27 @@ impl Authority {
     /// Loads the CA whose key is in the node's security directory. `None` if the directory has never had a CA.
     pub(crate) fn from_security_dir(
         env: &Env,
-        security_dir: &Folder,
-    ) -> Result<Option<Authority>, SetupError> {
+        security_dir: &SecurityDir,
+    ) -> Result<Option<CertificateAuthority>, SetupError> {
         // A lost key is an error, because a new authority in its place would lock out every client.
         if !env.disk.exists(&security_dir.ca_key_file())
-            && !env.disk.exists(&security_dir.trusted())
+            && !env.disk.exists(&security_dir.trusted_cas_file())
         {
             return Ok(None);
         }
-        Authority::in_file(env, security_dir.ca_key_file()).map(Some)
+        CertificateAuthority::from_file(env, security_dir.ca_key_file()).map(Some)
     }
 
     /// Reads a PEM file, or a directory with `tls.key` and `tls.crt`.
-    #[deprecated = "RN:pub:2612591:in_file:from_file"]
-    pub fn in_file(env: &Env, path: PathBuf) -> Result<Authority, SetupError> {
-        Authority::from_store(env, &Store::File(path, Secret::default()))
+    pub fn from_file(env: &Env, path: PathBuf) -> Result<CertificateAuthority, SetupError> {
+        CertificateAuthority::from_store(env, &KeyStoreSource::File(path, Secret::default()))
     }
 
     /// Reads a CA from a keystore: its key, its certificate, and any further trusted CAs. Fails unless all certificates are self-signed CAs, and the key can sign for the first.
-    pub(crate) fn from_store(env: &Env, store: &Store) -> Result<Authority, SetupError> {
+    pub(crate) fn from_store(
+        env: &Env,
+        store: &KeyStoreSource,
+    ) -> Result<CertificateAuthority, SetupError> {
         let name = store::name(store);
         let StoreContents { key, certificates } =
             StoreContents::load(env, store, &Secret::default())?;
@@ -99,7 +103,8 @@ impl Authority {
         let (Some(key), Some(certificate)) = (key, certificates.next()) else {
             return Err(SetupError(format!("{name} has no key; copy it from another node")));
         };
-        let authority = Authority { key, certificate, also_trusted: certificates.collect() };
+        let authority =
+            CertificateAuthority { key, certificate, also_trusted: certificates.collect() };
 
         // Nodes trust every certificate in the file. With an intermediate authority's chain, its root could issue certificates of nodes.
         let parsed = authority.certificates()?;
@@ -134,7 +139,7 @@ impl Authority {
         self.trusted().map(|der| pem_block("CERTIFICATE", der)).collect()
     }
 
-    /// The key and all certificates, which [`Authority::in_file`] reads.
+    /// The key and all certificates, which [`CertificateAuthority::from_file`] reads.
     #[must_use]
     pub fn secret_pem(&self) -> Secret {
         let tag = match self.key {
@@ -147,32 +152,32 @@ impl Authority {
 
     /// Whether this and `other` sign with the same certificate.
     #[must_use]
-    #[deprecated = "RN:pub:487041:signs_as:has_same_certificate"]
-    pub fn signs_as(&self, other: &Authority) -> bool {
+    pub fn has_same_certificate(&self, other: &CertificateAuthority) -> bool {
         self.certificate == other.certificate
     }
 
     /// Whether this accepts the certificates that `other` signs.
     #[must_use]
-    pub fn trusts(&self, other: &Authority) -> bool {
+    pub fn trusts(&self, other: &CertificateAuthority) -> bool {
         self.trusted().any(|der| *der == other.certificate)
     }
 
     /// A copy that also trusts all that `other` trusts.
     #[must_use]
-    #[deprecated = "RN:pub:680206:trusting:with_trust_of"]
-    pub fn trusting(&self, other: &Authority) -> Authority {
+    pub fn with_trust_of(&self, other: &CertificateAuthority) -> CertificateAuthority {
         let is_new =
             |der: &&CertificateDer<'static>| !self.trusted().any(|trusted| trusted == *der);
         let also_trusted = self.also_trusted.iter().chain(other.trusted().filter(is_new));
-        Authority { also_trusted: also_trusted.cloned().collect(), ..self.alone() }
+        CertificateAuthority {
+            also_trusted: also_trusted.cloned().collect(),
+            ..self.without_other_trust()
+        }
     }
 
     /// A copy that trusts no other authority.
     #[must_use]
-    #[deprecated = "RN:pub:59577:alone:without_other_trust"]
-    pub fn alone(&self) -> Authority {
-        Authority {
+    pub fn without_other_trust(&self) -> CertificateAuthority {
+        CertificateAuthority {
             key: self.key.clone_key(),
             certificate: self.certificate.clone(),
             also_trusted: Vec::new(),
@@ -220,12 +225,12 @@ impl Authority {
     pub fn renew(
         &self,
         env: &Env,
-        security_dir: &Folder,
+        security_dir: &SecurityDir,
         hosts: &[String],
     ) -> Result<(), SetupError> {
         write_if_changed(
             env,
-            &security_dir.node(),
+            &security_dir.node_key_file(),
             self.issue_for_node(env, hosts)?.expose(),
             ReadableBy::Owner,
         )
@@ -237,12 +242,12 @@ impl Authority {
     pub(crate) fn renew_if_due(
         &self,
         env: &Env,
-        security_dir: &Folder,
+        security_dir: &SecurityDir,
         hosts: &[String],
         is_revoked: impl Fn(&Certificate) -> bool,
     ) -> Result<(), SetupError> {
-        let chain =
-            Certificate::in_file(env, &security_dir.node(), &Secret::default()).unwrap_or_default();
+        let chain = Certificate::read_all(env, &security_dir.node_key_file(), &Secret::default())
+            .unwrap_or_default();
         let [leaf, issuer] = chain.as_slice() else { return self.renew(env, security_dir, hosts) };
         let is_from_this_ca = *issuer == Certificate::parse(&self.certificate)?;
 
@@ -256,7 +261,7 @@ impl Authority {
     }
 
     /// Writes this CA to a node's security directory. A running node picks it up within seconds.
-    pub fn save(&self, env: &Env, security_dir: &Folder) -> Result<(), SetupError> {
+    pub fn save(&self, env: &Env, security_dir: &SecurityDir) -> Result<(), SetupError> {
         write_if_changed(
             env,
             &security_dir.ca_key_file(),
@@ -267,10 +272,14 @@ impl Authority {
     }
 
     /// Writes the file that clients need.
-    pub(crate) fn save_trusted(&self, env: &Env, security_dir: &Folder) -> Result<(), SetupError> {
+    pub(crate) fn save_trusted(
+        &self,
+        env: &Env,
+        security_dir: &SecurityDir,
+    ) -> Result<(), SetupError> {
         write_if_changed(
             env,
-            &security_dir.trusted(),
+            &security_dir.trusted_cas_file(),
             self.trusted_pem().as_bytes(),
             ReadableBy::Everybody,
         )
@@ -278,7 +287,7 @@ impl Authority {
 
     /// The HMAC of `message` under the CA's private key, which only a holder of that key can make or check.
     pub(crate) fn hmac(&self, message: &[u8]) -> Secret {
-        Hash::Sha256.sign(&Secret::new(self.key.secret_der()), message)
+        ScramHash::Sha256.sign(&Secret::new(self.key.secret_der()), message)
     }
 
     pub(crate) fn trusted(&self) -> impl Iterator<Item = &CertificateDer<'static>> {

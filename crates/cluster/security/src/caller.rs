@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use access::{Hash, Login, LoginEnded, Method, Policy, UserId, principal_of};
+use access::{AuthMethod, Login, LoginEnded, Policy, ScramHash, UserId, principal_of};
 
 /// A client or another node, as far as it has proved who it is. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub(crate) enum CredentialDetail {
     None,
     /// The stored password, so that a later change can be detected.
     Password {
-        hash: Hash,
+        hash: ScramHash,
         salt: Vec<u8>,
     },
     /// The time at which the bearer token expires.
@@ -59,7 +59,7 @@ impl Caller {
         policy: &Policy,
         user: &str,
         address: IpAddr,
-        method: Method,
+        method: AuthMethod,
         detail: CredentialDetail,
     ) -> Result<Caller, LoginEnded> {
         let login = Login::new(policy, user, method)?;
@@ -86,8 +86,7 @@ impl Caller {
 
     /// Its principal and its address, which ACLs are matched against.
     #[must_use]
-    #[deprecated = "RN:pub:159212:who:principal_and_address"]
-    pub fn who(&self) -> (&str, IpAddr) {
+    pub fn principal_and_address(&self) -> (&str, IpAddr) {
         (self.principal(), self.address)
     }
 
@@ -100,13 +99,13 @@ impl Caller {
     /// Whether it may use the requests for delegation tokens. A token must not prolong itself.
     #[must_use]
     pub fn may_manage_tokens(&self) -> bool {
-        self.login().is_some_and(|login| !matches!(login.method(), Method::Token(_)))
+        self.login().is_some_and(|login| !matches!(login.method(), AuthMethod::Token(_)))
     }
 
     /// The id of its certificate's key, if it is a client that has logged in with a certificate.
     #[must_use]
     pub fn key_id(&self) -> Option<&str> {
-        let Method::Certificate { key_id, .. } = self.login()?.method() else { return None };
+        let AuthMethod::Certificate { key_id, .. } = self.login()?.method() else { return None };
         Some(key_id)
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use access::Secret;
 use access::limits::KEY_ID_DIGITS;
-use config::Store;
+use config::KeyStoreSource;
 use env::Env;
 use ring::digest;
 use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Name};
@@ -33,8 +33,7 @@ pub struct Certificate {
     /// Whether its holder may show it as a server.
     pub is_for_servers: bool,
     /// When it becomes valid.
-    #[deprecated = "RN:pub:1163554:begins_ms:not_before_ms"]
-    pub begins_ms: i64,
+    pub not_before_ms: i64,
     /// When it was issued. For a certificate from another CA, this is the start of its validity.
     pub issued_ms: i64,
     /// When it expires.
@@ -50,14 +49,16 @@ pub struct Certificate {
 
 impl Certificate {
     /// The certificates in a PEM or PKCS#12 file.
-    #[deprecated = "RN:pub:7991510:in_file:read_all"]
-    pub fn in_file(
+    pub fn read_all(
         env: &Env,
         path: &Path,
         password: &Secret,
     ) -> Result<Vec<Certificate>, SetupError> {
-        let contents =
-            StoreContents::load(env, &Store::File(path.to_owned(), password.clone()), password)?;
+        let contents = StoreContents::load(
+            env,
+            &KeyStoreSource::File(path.to_owned(), password.clone()),
+            password,
+        )?;
         contents.certificates.iter().map(|der| Certificate::parse(der)).collect()
     }
 
@@ -88,7 +89,7 @@ impl Certificate {
                 && parsed.key_usage().is_ok_and(|usage| {
                     usage.is_none_or(|extension| extension.value.digital_signature())
                 }),
-            begins_ms: parsed.validity().not_before.timestamp().saturating_mul(1000),
+            not_before_ms: parsed.validity().not_before.timestamp().saturating_mul(1000),
             issued_ms: issued_ms(parsed.raw_serial(), parsed.validity().not_before.timestamp()),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
             is_authority: parsed.is_ca(),

@@ -1,6 +1,6 @@
 //! The guard of one node: its state, and how it starts.
 //!
-//! [`Guard::open`] writes nothing, so that a failed start changes nothing. [`Guard::settle`] writes the security directory once the data directory is this node's. Until [`Guard::set_policy`], there are no users and no ACLs.
+//! [`SecurityGuard::open`] writes nothing, so that a failed start changes nothing. [`SecurityGuard::write_security_dir`] writes the security directory once the data directory is this node's. Until [`SecurityGuard::set_policy`], there are no users and no ACLs.
 
 pub(crate) mod admission;
 pub(crate) mod certificates;
@@ -31,7 +31,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use access::{Administrators, Entity, Policy, QuotaKind, Secret};
+use access::{AdministratorSettings, Policy, QuotaEntity, QuotaKind, Secret};
 use activity::drops::DropDetails;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
@@ -43,9 +43,9 @@ use self::failures::LoginFailures;
 use self::held_resource_table::HeldResources;
 use self::last_check::LastCertificateCheck;
 use self::revocations::Revocations;
-use self::unauthenticated::{Stranger, UnauthenticatedCounts};
+use self::unauthenticated::{UnauthenticatedConnection, UnauthenticatedCounts};
 use crate::audit::{AuditLog, Event, ValueChange, changes_field};
-use crate::authority::Authority;
+use crate::authority::CertificateAuthority;
 use crate::caller::{Authentication, Caller};
 use crate::certificate::Certificate;
 use crate::error::SetupError;
@@ -54,18 +54,17 @@ use crate::limits::STRANGERS_PER_ADDRESS_MAX;
 use crate::meter::TokenBuckets;
 use crate::oauth::TokenIssuer;
 use crate::revoked::RevokedKeys;
-use crate::security_dir::{self, Folder, ReadableBy};
+use crate::security_dir::{self, ReadableBy, SecurityDir};
 
 /// Decides who may connect to this node, and what each caller may do.
 #[derive(Debug)]
-#[deprecated = "RN:pub:2385030:Guard:SecurityGuard"]
-pub struct Guard {
+pub struct SecurityGuard {
     env: Env,
     config: SecurityConfig,
     listeners: Vec<Arc<ListenerState>>,
-    security_dir: Folder,
+    security_dir: SecurityDir,
     /// `None` unless the node issues the certificate of a listener itself.
-    authority: ArcSwapOption<Authority>,
+    authority: ArcSwapOption<CertificateAuthority>,
     revoked_keys: Arc<RevokedKeys>,
     /// The keys of the CAs that the listeners trust.
     trusted_ca_keys: ArcSwap<BTreeSet<String>>,
@@ -83,7 +82,7 @@ pub struct Guard {
     revocations: Revocations,
     held_resources: HeldResources,
     has_quotas: AtomicBool,
-    quota_buckets: Mutex<TokenBuckets<(Entity, QuotaKind)>>,
+    quota_buckets: Mutex<TokenBuckets<(QuotaEntity, QuotaKind)>>,
     login_failures: Mutex<LoginFailures>,
     unauthenticated: UnauthenticatedCounts,
     /// Password checks of MQTT, AMQP, STOMP and NATS clients take at most half of the cores.
@@ -103,15 +102,18 @@ struct ListenerState {
     token_issuer: Option<TokenIssuer>,
 }
 
-impl Guard {
+impl SecurityGuard {
     /// Creates a node's security state from its config: reads each listener's keys, certificates and OAuth settings. If a listener uses the cluster's CA and the node lacks it, fetches or creates that CA. Writes nothing to disk.
     #[env::boxed]
-    pub async fn open(env: &Env, broker_config: &BrokerConfig) -> Result<Arc<Guard>, SetupError> {
+    pub async fn open(
+        env: &Env,
+        broker_config: &BrokerConfig,
+    ) -> Result<Arc<SecurityGuard>, SetupError> {
         let config = broker_config.security.clone();
-        let security_dir = Folder::of(&broker_config.metadata_log_dir);
+        let security_dir = SecurityDir::in_data_dir(&broker_config.metadata_log_dir);
         let revoked_keys = Arc::new(RevokedKeys::load(env, &security_dir));
         let mut authority = None;
-        if config.listeners.iter().any(ListenerSecurity::is_managed) {
+        if config.listeners.iter().any(ListenerSecurity::uses_cluster_ca) {
             authority = Some(find_authority(env, broker_config, &security_dir).await?);
         }
 
@@ -146,11 +148,11 @@ impl Guard {
         // The decoy key derives fake SCRAM credentials for unknown users, so that nobody can tell which users exist.
         let decoy_key = match &authority {
             Some(authority) => decoy_key(authority),
-            None if config.is_enforced => Secret::new(env.random.id()),
+            None if config.enforces_acls => Secret::new(env.random.id()),
             None => Secret::default(),
         };
-        Ok(Arc::new(Guard {
-            audit: (config.is_enforced && config.audits)
+        Ok(Arc::new(SecurityGuard {
+            audit: (config.enforces_acls && config.has_audit_log)
                 .then(|| AuditLog::new(env.clone(), security_dir.audit_log_file())),
             env: env.clone(),
             certificate_hosts: certificate_hosts(broker_config),
@@ -183,9 +185,8 @@ impl Guard {
     }
 
     /// Fails if this node would serve a secured cluster without authentication, unless the operator has asked for that.
-    #[deprecated = "RN:pub:2638106:check_logins_kept:check_authentication_kept"]
-    pub fn check_logins_kept(&self, policy: &Policy) -> Result<(), SetupError> {
-        if self.drops_logins(policy) && !self.config.may_drop_logins {
+    pub fn check_authentication_kept(&self, policy: &Policy) -> Result<(), SetupError> {
+        if self.drops_authentication(policy) && !self.config.may_start_without_authentication {
             let reason = "this cluster is secured, but this start has no authentication, so every client could read and change \
                           everything; start it with its usual settings or with --secure, or add --insecure to open it";
             return Err(SetupError(reason.to_owned()));
@@ -197,26 +198,26 @@ impl Guard {
     ///
     /// Releases before 1.0.0 did not record that in the policy. Their security directories have an audit log, or a certificate while users exist.
     #[must_use]
-    #[deprecated = "RN:pub:4829777:drops_logins:drops_authentication"]
-    pub fn drops_logins(&self, policy: &Policy) -> bool {
+    pub fn drops_authentication(&self, policy: &Policy) -> bool {
         let disk = &self.env.disk;
         let had_certificate =
-            || !policy.users().is_empty() && disk.exists(&self.security_dir.node());
+            || !policy.users().is_empty() && disk.exists(&self.security_dir.node_key_file());
         let had_audit_log = || self.is_open() && disk.exists(&self.security_dir.audit_log_file());
 
         // Passwords that were imported from Mosquitto must not end up behind a public MQTT listener without authentication.
         let opens_mosquitto = || {
-            let mut imported =
-                policy.users().values().filter_map(|hashes| hashes.get(&access::Hash::Imported));
+            let mut imported = policy
+                .users()
+                .values()
+                .filter_map(|hashes| hashes.get(&access::ScramHash::Imported));
             self.has_public_mqtt && imported.any(|credential| credential.to_rabbitmq().is_none())
         };
-        !self.config.has_login()
+        !self.config.has_authentication()
             && (policy.is_secured() || opens_mosquitto() || had_audit_log() || had_certificate())
     }
 
     /// Finishes the start once the data directory is known to be this node's: writes the CA, the node's certificate and its `address` to the security directory, and loads them into the listeners. `address` is where other nodes reach this one.
-    #[deprecated = "RN:pub:953987:settle:write_security_dir"]
-    pub fn settle(&self, address: &str) -> Result<(), SetupError> {
+    pub fn write_security_dir(&self, address: &str) -> Result<(), SetupError> {
         let authority = self.authority.load_full();
         if self.audit.is_some() || authority.is_some() {
             self.security_dir.create(&self.env)?;
@@ -234,7 +235,7 @@ impl Guard {
         self.update_security_files()?;
         security_dir::write_if_changed(
             &self.env,
-            &self.security_dir.address(),
+            &self.security_dir.address_file(),
             address.as_bytes(),
             ReadableBy::Everybody,
         )?;
@@ -260,8 +261,7 @@ impl Guard {
 
     /// A copy of the `Env` (clock, disk and network) whose outgoing connections present this node's certificate, if the inter-broker listener uses TLS.
     #[must_use]
-    #[deprecated = "RN:pub:3732785:env_of_node:inter_broker_env"]
-    pub fn env_of_node(&self) -> Env {
+    pub fn inter_broker_env(&self) -> Env {
         let listener = self.listeners.iter().find(|listener| listener.is_inter_broker);
         match listener.and_then(|listener| listener.keyring.clone()) {
             Some(keyring) if keyring.tls_configs.load().for_nodes.is_some() => {
@@ -275,7 +275,7 @@ impl Guard {
     #[inline]
     #[must_use]
     pub fn is_open(&self) -> bool {
-        !self.config.is_enforced
+        !self.config.enforces_acls
     }
 
     /// The users, ACLs, quotas and tokens in force.
@@ -287,7 +287,7 @@ impl Guard {
     /// Puts new users, ACLs, quotas and tokens in force, also for open connections. If that revokes logins, wakes their connections and releases what they hold.
     pub fn set_policy(&self, policy: &Arc<Policy>) {
         let previous = self.policy.swap(policy.clone());
-        if policy.ends_logins_of(&previous) {
+        if policy.may_end_sessions_of(&previous) {
             self.revocations.announce();
             self.release_revoked_resources();
         }
@@ -299,7 +299,7 @@ impl Guard {
 
     /// Collects the settings that decide who can manage users: the super users, and who can authenticate without a stored credential. `None` if everybody may do everything.
     #[must_use]
-    pub fn administrators(&self) -> Option<Administrators> {
+    pub fn administrators(&self) -> Option<AdministratorSettings> {
         if self.is_open() {
             return None;
         }
@@ -308,14 +308,15 @@ impl Guard {
         let super_user_names =
             self.config.super_users.iter().filter_map(|user| user.strip_prefix("User:"));
         let jaas_users = listeners.iter().flat_map(|listener| listener.plain_users.keys().cloned());
-        let admits_anonymous = listeners.iter().any(|listener| !listener.has_login());
-        Some(Administrators {
+        let admits_anonymous = listeners.iter().any(|listener| !listener.has_authentication());
+        Some(AdministratorSettings {
             super_users: super_user_names.map(str::to_owned).collect(),
             listed_users: jaas_users
                 .chain(admits_anonymous.then(|| "ANONYMOUS".to_owned()))
                 .collect(),
             trusts_issuers: listeners.iter().any(|listener| {
-                listener.oauth.is_some() || (listener.has_login() && !listener.protocol.has_sasl())
+                listener.oauth.is_some()
+                    || (listener.has_authentication() && !listener.protocol.has_sasl())
             }),
             allows_without_acl: self.config.allows_without_acl,
         })
@@ -329,27 +330,29 @@ impl Guard {
 
     /// This node as a caller, with all permissions.
     #[must_use]
-    #[deprecated = "RN:pub:9651697:own_node:local_node_caller"]
-    pub fn own_node(&self) -> Caller {
+    pub fn local_node_caller(&self) -> Caller {
         Caller::new("this-node", std::net::Ipv4Addr::LOCALHOST.into(), Authentication::Node)
     }
 
     /// Counts a new connection until it authenticates. `None` if its address has too many of those, and it has to be closed.
     #[must_use]
-    pub fn count_stranger(&self, address: IpAddr) -> Option<Stranger> {
+    pub fn count_stranger(&self, address: IpAddr) -> Option<UnauthenticatedConnection> {
         let limit = (!self.is_open()).then_some(STRANGERS_PER_ADDRESS_MAX);
         self.unauthenticated.track(address, limit)
     }
 
     /// Writes a change to the audit log.
-    #[deprecated = "RN:pub:4883102:changed:audit_change"]
-    pub fn changed(&self, caller: &Caller, operation: &str, subject: &str, result: &str) {
+    pub fn audit_change(&self, caller: &Caller, operation: &str, subject: &str, result: &str) {
         self.audit_event(Event::Change, caller, [operation, subject, result]);
     }
 
     /// Writes a change to the audit log, with the old and new values. `texts` has the operation, its subject and its result.
-    #[deprecated = "RN:pub:9478635:changed_values:audit_change_with_values"]
-    pub fn changed_values(&self, caller: &Caller, texts: [&str; 3], changes: &[ValueChange]) {
+    pub fn audit_change_with_values(
+        &self,
+        caller: &Caller,
+        texts: [&str; 3],
+        changes: &[ValueChange],
+    ) {
         if let Some(audit) = &self.audit {
             let field = (!changes.is_empty()).then(|| ("changes", changes_field(changes)));
             audit.record(Event::Change, caller, texts, field);
@@ -360,7 +363,7 @@ impl Guard {
     fn audit_event(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
         if let (Event::LoginFailed, [mechanism, _, reason]) = (event, texts) {
             let detail = format!("{} with {mechanism}: {reason}", caller.principal());
-            activity::drops::note("", "login_failed", 1, DropDetails::detail(&detail));
+            activity::drops::record("", "login_failed", 1, DropDetails::detail(&detail));
         }
         if let Some(audit) = &self.audit {
             audit.record(event, caller, texts, None);
@@ -389,7 +392,7 @@ impl Guard {
 }
 
 /// All nodes derive the same key, so that they show the same salt for a user that does not exist.
-fn decoy_key(authority: &Authority) -> Secret {
+fn decoy_key(authority: &CertificateAuthority) -> Secret {
     authority.hmac(b"decoy")
 }
 
@@ -397,14 +400,14 @@ fn decoy_key(authority: &Authority) -> Secret {
 async fn find_authority(
     env: &Env,
     config: &BrokerConfig,
-    security_dir: &Folder,
-) -> Result<Authority, SetupError> {
+    security_dir: &SecurityDir,
+) -> Result<CertificateAuthority, SetupError> {
     if let Some(path) = &config.security.authority_location {
-        return Authority::in_file(env, path.clone());
+        return CertificateAuthority::from_file(env, path.clone());
     }
 
     // A key from before the setting may still be in the directory, and may be one that has leaked.
-    if let Some(path) = Authority::external_location(env, security_dir) {
+    if let Some(path) = CertificateAuthority::external_location(env, security_dir) {
         return Err(SetupError(format!(
             "this node has read its CA from {}; set cluster.authority.location again, or copy that CA to {} and \
              delete {}",
@@ -422,10 +425,10 @@ async fn find_authority(
                     .to_owned(),
             ));
         };
-        return Authority::fetch(env, token, &config.cluster_join).await;
+        return CertificateAuthority::fetch(env, token, &config.cluster_join).await;
     }
 
-    match (Authority::from_security_dir(env, security_dir)?, &config.security.join_token) {
+    match (CertificateAuthority::from_security_dir(env, security_dir)?, &config.security.join_token) {
         (Some(authority), token) => {
             // This is no error, because a member may still have the token from before its authority was replaced.
             if token.as_ref().is_some_and(|token| !authority.trusts_join_token(token)) {
@@ -437,8 +440,8 @@ async fn find_authority(
             }
             Ok(authority)
         }
-        (None, Some(token)) => Authority::fetch(env, token, &config.cluster_join).await,
-        (None, None) if config.cluster_join.is_empty() => Authority::create(env),
+        (None, Some(token)) => CertificateAuthority::fetch(env, token, &config.cluster_join).await,
+        (None, None) if config.cluster_join.is_empty() => CertificateAuthority::create(env),
         (None, None) => Err(SetupError(
             "a node needs a token to join a cluster with TLS; run 'walser cluster token' on a member, and pass \
              its output to --join, or give all nodes the same cluster.authority.location".to_owned(),
@@ -449,9 +452,8 @@ async fn find_authority(
 /// Every host name and address by which clients may reach this node, which its certificate has to list.
 fn certificate_hosts(config: &BrokerConfig) -> Vec<String> {
     let listeners = config.advertised_listeners.iter().chain(&config.listeners);
-    let listener_hosts = listeners
-        .filter(|listener| !listener.is_every_address())
-        .map(|listener| listener.host.as_str());
+    let listener_hosts =
+        listeners.filter(|listener| !listener.is_wildcard()).map(|listener| listener.host.as_str());
     let extra_hosts = config.security.certificate_hosts.iter().map(String::as_str);
     let loopback = ["localhost", "127.0.0.1", "::1"];
     let mut hosts: Vec<_> =

@@ -8,12 +8,12 @@ use std::time::Duration;
 use access::Secret;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use config::Store;
+use config::KeyStoreSource;
 use env::Env;
 use env::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::authority::Authority;
+use crate::authority::CertificateAuthority;
 use crate::error::{SetupError, with_context};
 use crate::limits::{FETCH_WITHIN, STORE_BYTES_MAX};
 use crate::tls::{self, FINGERPRINT_BYTES};
@@ -22,7 +22,7 @@ const TOKEN_PREFIX: &str = "walser-";
 const SIGNED_BYTES: usize = FINGERPRINT_BYTES + size_of::<i64>();
 const TICKET_BYTES: usize = SIGNED_BYTES + 32;
 
-impl Authority {
+impl CertificateAuthority {
     /// A token with which nodes can join through the member at `address` until `expires_ms`.
     #[must_use]
     pub fn join_token(&self, address: &str, expires_ms: i64) -> String {
@@ -62,7 +62,7 @@ impl Authority {
         env: &Env,
         token: &Secret,
         members: &[String],
-    ) -> Result<Authority, SetupError> {
+    ) -> Result<CertificateAuthority, SetupError> {
         let Some(ticket) = decode_ticket(token) else {
             return Err(SetupError(
                 "the token is incomplete; copy the whole line of 'walser cluster token'".to_owned(),
@@ -85,7 +85,12 @@ impl Authority {
                         "{member} refuses the token, which may have expired; 'walser cluster token' prints a new one"
                     )));
                 }
-                Ok(pem) => return Authority::from_store(env, &Store::Text(Secret::new(pem))),
+                Ok(pem) => {
+                    return CertificateAuthority::from_store(
+                        env,
+                        &KeyStoreSource::Text(Secret::new(pem)),
+                    );
+                }
                 Err(error) => {
                     last_error = with_context(format!("cannot join through {member}"))(error);
                 }

@@ -8,18 +8,18 @@ use std::sync::Arc;
 
 use access::Secret;
 use arc_swap::ArcSwap;
-use config::{ClientAuth, ListenerSecurity, Store, TlsSettings};
+use config::{ClientAuth, KeyStoreSource, ListenerSecurity, TlsSettings};
 use env::Env;
 use env::net::{Handshake, PendingStream, Stream};
 use parking_lot::Mutex;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::authority::Authority;
+use crate::authority::CertificateAuthority;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::mapping::PrincipalMapping;
 use crate::revoked::RevokedKeys;
-use crate::security_dir::Folder;
+use crate::security_dir::SecurityDir;
 use crate::store;
 use crate::tls::renewal::CertificateAudience;
 use crate::tls::{self, Peer, PeerRole, TlsConnection, TlsMaterial, TlsPeers};
@@ -67,21 +67,23 @@ impl Keyring {
     pub(crate) fn open(
         env: &Env,
         listener: &ListenerSecurity,
-        authority: Option<&Authority>,
-        security_dir: &Folder,
+        authority: Option<&CertificateAuthority>,
+        security_dir: &SecurityDir,
         revoked: Arc<RevokedKeys>,
     ) -> Result<Keyring, SetupError> {
-        let authority = authority.filter(|_| listener.is_managed());
+        let authority = authority.filter(|_| listener.uses_cluster_ca());
         let mut settings = listener.tls.clone();
         let mut initial_settings = listener.tls.clone();
         if let Some(authority) = authority {
-            settings.keys = Some(Store::File(security_dir.node(), Secret::default()));
-            initial_settings.keys =
-                Some(Store::Text(authority.issue_for_node(env, &["localhost".to_owned()])?));
+            settings.keystore =
+                Some(KeyStoreSource::File(security_dir.node_key_file(), Secret::default()));
+            initial_settings.keystore = Some(KeyStoreSource::Text(
+                authority.issue_for_node(env, &["localhost".to_owned()])?,
+            ));
         }
 
         // If all client certificates come from the cluster's CA, their common name is the user name.
-        let trusts_only_cluster_ca = authority.is_some() && settings.trust.is_none();
+        let trusts_only_cluster_ca = authority.is_some() && settings.truststore.is_none();
         let default_rules = if trusts_only_cluster_ca { "RULE:CN=(.*)/$1/" } else { "DEFAULT" };
         Ok(Keyring {
             last_contents: Mutex::new(read_store_contents(env, &initial_settings, authority)),
@@ -108,7 +110,7 @@ impl Keyring {
     pub(crate) fn reload(
         &self,
         env: &Env,
-        authority: Option<&Authority>,
+        authority: Option<&CertificateAuthority>,
         audience: CertificateAudience<'_>,
     ) -> Result<bool, SetupError> {
         let authority = authority.filter(|_| self.is_managed);
@@ -135,7 +137,7 @@ impl Keyring {
             return Ok(true);
         };
 
-        let name = self.settings.keys.as_ref().map(store::name).unwrap_or_default();
+        let name = self.settings.keystore.as_ref().map(store::name).unwrap_or_default();
         *self.rejection.lock() =
             Some(SetupError(format!("the new certificate in {name} {defect}")));
         let has_new_trust = !loaded.material.has_same_truststore(&in_use.material);
@@ -232,9 +234,9 @@ impl Handshake for NodeDialer {
 fn read_store_contents(
     env: &Env,
     settings: &TlsSettings,
-    authority: Option<&Authority>,
+    authority: Option<&CertificateAuthority>,
 ) -> Vec<Option<Secret>> {
-    let stores = settings.keys.iter().chain(&settings.trust);
+    let stores = settings.keystore.iter().chain(&settings.truststore);
     let trusted = authority.map(|authority| Secret::new(authority.trusted_pem()));
     stores.map(|store| store::read(env, store).ok()).chain([trusted]).collect()
 }
@@ -245,20 +247,20 @@ impl TlsConfigs {
         env: &Env,
         settings: &TlsSettings,
         client_auth: ClientAuth,
-        authority: Option<&Authority>,
+        authority: Option<&CertificateAuthority>,
         keys: Option<&TlsMaterial>,
     ) -> Result<TlsConfigs, SetupError> {
         let cluster_ca =
-            authority.map(|authority| Store::Text(Secret::new(authority.trusted_pem())));
+            authority.map(|authority| KeyStoreSource::Text(Secret::new(authority.trusted_pem())));
         let client_settings = TlsSettings {
-            trust: settings.trust.clone().or_else(|| cluster_ca.clone()),
+            truststore: settings.truststore.clone().or_else(|| cluster_ca.clone()),
             ..settings.clone()
         };
 
         // Managed nodes trust their own authority alone. It issues server certificates only to nodes, so any host will do.
         let node_settings = match cluster_ca {
             Some(trust) => {
-                TlsSettings { trust: Some(trust), ignores_host: true, ..settings.clone() }
+                TlsSettings { truststore: Some(trust), ignores_host: true, ..settings.clone() }
             }
             None => settings.clone(),
         };
@@ -287,7 +289,7 @@ impl NodeConfigs {
         settings: &TlsSettings,
         keys: &TlsMaterial,
     ) -> Result<Option<NodeConfigs>, SetupError> {
-        if settings.trust.is_none() {
+        if settings.truststore.is_none() {
             return Ok(None);
         }
 

@@ -1,6 +1,6 @@
 //! Protects one node: TLS and certificates, logins, permission checks, quotas, the audit log.
 //!
-//! Front ends ask the [`Guard`]. It admits connections, turns credentials into a [`Caller`], and decides what
+//! Front ends ask the [`SecurityGuard`]. It admits connections, turns credentials into a [`Caller`], and decides what
 //! that caller may do. The users and ACLs themselves are cluster metadata (`access::Policy`).
 //!
 //! Deliberately absent: protocols, and which request needs which permission.
@@ -28,25 +28,25 @@ mod tls;
 pub mod web;
 
 pub use audit::ValueChange;
-pub use author::{Author, Destination};
-pub use authority::Authority;
+pub use author::{Destination, RecordAuthor};
+pub use authority::CertificateAuthority;
 pub use caller::Caller;
 pub use certificate::Certificate;
 pub use error::SetupError;
-pub use guard::Guard;
-pub use guard::admission::Admitted;
-pub use guard::certificates::RefusedCertificate;
-pub use guard::front_ends::{Entrance, TooWeak};
-pub use guard::login::{LoginFailed, TurnedAway};
-pub use guard::logout::Logout;
-pub use guard::permissions::Decision;
-pub use guard::sasl::{Login, Step};
-pub use guard::stamps::SourceFilter;
-pub use guard::unauthenticated::Stranger;
-pub use oauth::endpoint::{NoToken, OauthClient, TokenEndpoint};
-pub use pool::{Pool, Portion};
+pub use guard::SecurityGuard;
+pub use guard::admission::AdmittedConnection;
+pub use guard::certificates::RejectedCertificate;
+pub use guard::front_ends::{AuthenticationTooWeak, Entrance};
+pub use guard::login::{LoginError, LoginFailed};
+pub use guard::logout::LogoutWatcher;
+pub use guard::permissions::AccessDecision;
+pub use guard::sasl::{SaslExchange, SaslStep};
+pub use guard::stamps::DeadLetterFilter;
+pub use guard::unauthenticated::UnauthenticatedConnection;
+pub use oauth::endpoint::{OauthClient, TokenEndpoint, TokenError};
+pub use pool::{PoolReservation, ResourcePool};
 pub use random::random_text;
-pub use security_dir::Folder;
+pub use security_dir::SecurityDir;
 pub use tls::{Connector, Secured, connect, dial_as_node, dial_trusting, dial_with_tls};
 
-pub use throttle::{Allowance, Pause};
+pub use throttle::{ClientQuota, ClientThrottle};

@@ -21,7 +21,7 @@ use self::token::{JsonWebKeySet, TokenRejection};
 use crate::error::{SetupError, with_context};
 use crate::limits::{FETCH_WITHIN, KEYS_READ_PAUSE, REDIRECTS_MAX, STORE_BYTES_MAX};
 use crate::tls;
-use crate::web::{self, Connection, Failure};
+use crate::web::{self, Connection, HttpError};
 
 #[derive(Debug)]
 pub(crate) struct TokenIssuer {
@@ -126,7 +126,7 @@ impl TokenIssuer {
     }
 
     /// Reads the issuer's key set (JWKS) from its file or server, and replaces the cached keys. Skips a byte order mark.
-    async fn read_keys(&self) -> Result<(), Failure> {
+    async fn read_keys(&self) -> Result<(), HttpError> {
         let json = match &self.key_source {
             KeySource::File(path) => self.env.disk.read(path, STORE_BYTES_MAX)?.into(),
             KeySource::Server { url, allows_insecure } => env::clock::timeout(
@@ -167,7 +167,7 @@ fn resolve_redirect(url: &Uri, location: &str) -> Option<Uri> {
 }
 
 /// Downloads an issuer's key set (JWKS), and follows up to [`REDIRECTS_MAX`] redirects. Each URL needs TLS, unless it is local or `allows_insecure`.
-async fn download_keys(env: &Env, mut url: Uri, allows_insecure: bool) -> Result<Bytes, Failure> {
+async fn download_keys(env: &Env, mut url: Uri, allows_insecure: bool) -> Result<Bytes, HttpError> {
     for _ in 0..=REDIRECTS_MAX {
         permitted_address(&url, allows_insecure).ok_or_else(|| format!("{url} has no TLS"))?;
         let mut connection = Connection::open(env, &url).await?;
@@ -175,7 +175,7 @@ async fn download_keys(env: &Env, mut url: Uri, allows_insecure: bool) -> Result
         let location = response.headers().get("location").and_then(|value| value.to_str().ok());
         url = match (response.status(), location) {
             (hyper::StatusCode::OK, _) => {
-                return web::body(response, usize::try_from(STORE_BYTES_MAX)?).await;
+                return web::read_body(response, usize::try_from(STORE_BYTES_MAX)?).await;
             }
             (status, Some(location)) if status.is_redirection() => resolve_redirect(&url, location)
                 .ok_or_else(|| {

@@ -2,37 +2,40 @@
 
 use std::sync::Arc;
 
-use access::share::Holdings;
+use access::share::UsageByOwner;
 use parking_lot::Mutex;
 
 use crate::caller::Caller;
 
 /// Counts the use of one limited resource, in total and by user. Clones share the counts.
 #[derive(Clone, Debug, Default)]
-#[deprecated = "RN:pub:2600224:Pool:ResourcePool"]
-pub struct Pool(Arc<Mutex<Holdings>>);
+pub struct ResourcePool(Arc<Mutex<UsageByOwner>>);
 
 /// An amount taken from a pool. Dropping it returns the amount.
 #[derive(Debug)]
-#[deprecated = "RN:pub:4858188:Portion:PoolReservation"]
-pub struct Portion {
-    pool: Pool,
+pub struct PoolReservation {
+    pool: ResourcePool,
     owner: Option<Arc<str>>,
     amount: usize,
 }
 
-impl Pool {
+impl ResourcePool {
     /// Takes `amount` for a caller. `None` if that would exceed `max` in total, or the per-user limit. Callers without a login have no
     /// per-user limit.
     #[must_use]
-    pub fn take(&self, caller: &Caller, amount: usize, max: usize) -> Option<Portion> {
+    pub fn take(&self, caller: &Caller, amount: usize, max: usize) -> Option<PoolReservation> {
         self.take_for(caller.user().cloned(), amount, max)
     }
 
     /// Takes `amount` for `owner`. `None` if that would exceed `max` in total, or the per-user limit.
     #[must_use]
-    pub fn take_for(&self, owner: Option<Arc<str>>, amount: usize, max: usize) -> Option<Portion> {
-        let mut reservation = Portion { pool: self.clone(), owner, amount: 0 };
+    pub fn take_for(
+        &self,
+        owner: Option<Arc<str>>,
+        amount: usize,
+        max: usize,
+    ) -> Option<PoolReservation> {
+        let mut reservation = PoolReservation { pool: self.clone(), owner, amount: 0 };
         reservation.resize(amount, max).then_some(reservation)
     }
 
@@ -43,23 +46,25 @@ impl Pool {
         owner: &Arc<str>,
         amount: usize,
         max: usize,
-    ) -> Option<Portion> {
+    ) -> Option<PoolReservation> {
         let mut usage = self.0.lock();
-        (usage.of(owner) == 0 || usage.admit(Some(owner), amount, max)).then(|| {
-            usage.add(Some(owner), amount);
-            Portion { pool: self.clone(), owner: Some(owner.clone()), amount }
-        })
+        (usage.usage_of(owner) == 0 || usage.has_capacity_for(Some(owner), amount, max)).then(
+            || {
+                usage.add(Some(owner), amount);
+                PoolReservation { pool: self.clone(), owner: Some(owner.clone()), amount }
+            },
+        )
     }
 }
 
-impl Portion {
+impl PoolReservation {
     /// Changes the reserved amount to `amount`. Returns false, and changes nothing, if the pool's `max` or the per-user limit forbids that.
     pub fn resize(&mut self, amount: usize, max: usize) -> bool {
         let mut usage = self.pool.0.lock();
         let owner = self.owner.as_deref();
         match amount.saturating_sub(self.amount) {
             0 => usage.remove(owner, self.amount - amount),
-            increase if usage.admit(owner, increase, max) => usage.add(owner, increase),
+            increase if usage.has_capacity_for(owner, increase, max) => usage.add(owner, increase),
             _ => return false,
         }
         self.amount = amount;
@@ -67,7 +72,7 @@ impl Portion {
     }
 }
 
-impl Drop for Portion {
+impl Drop for PoolReservation {
     fn drop(&mut self) {
         self.resize(0, 0);
     }

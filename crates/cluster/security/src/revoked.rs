@@ -10,7 +10,7 @@ use env::Env;
 
 use crate::error::SetupError;
 use crate::limits::STORE_BYTES_MAX;
-use crate::security_dir::{Folder, ReadableBy, write_if_changed};
+use crate::security_dir::{ReadableBy, SecurityDir, write_if_changed};
 
 /// The subject of each revoked key, by the key's id.
 pub(crate) type SubjectsByKeyId = BTreeMap<String, String>;
@@ -20,7 +20,7 @@ pub(crate) struct RevokedKeys(pub(crate) ArcSwap<SubjectsByKeyId>);
 
 impl RevokedKeys {
     /// Reads the copy in the security directory, which has one id on each line.
-    pub(crate) fn load(env: &Env, security_dir: &Folder) -> RevokedKeys {
+    pub(crate) fn load(env: &Env, security_dir: &SecurityDir) -> RevokedKeys {
         let bytes =
             env.disk.read(&security_dir.revoked_keys_file(), STORE_BYTES_MAX).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
@@ -33,7 +33,7 @@ impl RevokedKeys {
     }
 
     /// Writes the revoked key ids to the security directory, for a start that has not read the metadata yet. Creates no file while there are none.
-    pub(crate) fn save(&self, env: &Env, security_dir: &Folder) -> Result<(), SetupError> {
+    pub(crate) fn save(&self, env: &Env, security_dir: &SecurityDir) -> Result<(), SetupError> {
         let path = security_dir.revoked_keys_file();
         let text: String = self.0.load().keys().flat_map(|id| [id.as_str(), "\n"]).collect();
         if text.is_empty() && !env.disk.exists(&path) {

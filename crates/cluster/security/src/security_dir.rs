@@ -10,35 +10,30 @@ use crate::error::{SetupError, with_context};
 
 /// The directory `security` in a data directory.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:7702595:Folder:SecurityDir"]
-pub struct Folder(PathBuf);
+pub struct SecurityDir(PathBuf);
 
-impl Folder {
+impl SecurityDir {
     /// The security directory in the data directory that has the cluster metadata.
     #[must_use]
-    #[deprecated = "RN:pub:1842072:of:in_data_dir"]
-    pub fn of(data_dir: &Path) -> Folder {
-        Folder(data_dir.join("security"))
+    pub fn in_data_dir(data_dir: &Path) -> SecurityDir {
+        SecurityDir(data_dir.join("security"))
     }
 
     /// The certificates of the trusted authorities, which clients need. This file is not secret.
     #[must_use]
-    #[deprecated = "RN:pub:948238:trusted:trusted_cas_file"]
-    pub fn trusted(&self) -> PathBuf {
+    pub fn trusted_cas_file(&self) -> PathBuf {
         self.0.join("ca.pem")
     }
 
     /// The key and the certificates of this node.
     #[must_use]
-    #[deprecated = "RN:pub:5673053:node:node_key_file"]
-    pub fn node(&self) -> PathBuf {
+    pub fn node_key_file(&self) -> PathBuf {
         self.0.join("node.pem")
     }
 
     /// The address at which other nodes reach this one, as of its last start.
     #[must_use]
-    #[deprecated = "RN:pub:9204487:address:address_file"]
-    pub fn address(&self) -> PathBuf {
+    pub fn address_file(&self) -> PathBuf {
         self.0.join("address")
     }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use access::Secret;
-use config::Store;
+use config::KeyStoreSource;
 use env::Env;
 use p12_keystore::{KeyStore, KeyStoreEntry, Pkcs12ImportPolicy};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -23,7 +23,7 @@ impl StoreContents {
     /// Reads a keystore or truststore in PEM, DER or PKCS#12, and detects the format from its content. Fails if it has no certificate.
     pub(crate) fn load(
         env: &Env,
-        store: &Store,
+        store: &KeyStoreSource,
         key_password: &Secret,
     ) -> Result<StoreContents, SetupError> {
         let bytes = read(env, store)?;
@@ -36,7 +36,7 @@ impl StoreContents {
                 Ok(StoreContents { key: None, certificates: vec![der.to_vec().into()] })
             }
             // PKCS#12 begins with an ASN.1 sequence whose length is in the long or the indefinite form.
-            (Store::File(_, password), der @ [0x30, 0x80..=0x84, ..]) => {
+            (KeyStoreSource::File(_, password), der @ [0x30, 0x80..=0x84, ..]) => {
                 StoreContents::from_pkcs12(der, password)
             }
             (_, text) => StoreContents::from_pem(text, key_password),
@@ -106,15 +106,15 @@ fn decrypt(der: &[u8], password: &Secret) -> Result<PrivateKeyDer<'static>, &'st
 }
 
 /// Reads the bytes of a keystore or truststore. A directory stands for its files `tls.key` and `tls.crt`, which is how Kubernetes mounts a TLS secret.
-pub(crate) fn read(env: &Env, store: &Store) -> Result<Secret, SetupError> {
+pub(crate) fn read(env: &Env, store: &KeyStoreSource) -> Result<Secret, SetupError> {
     match store {
-        Store::Text(text) => Ok(text.clone()),
-        Store::File(path, _) if env.disk.exists(&path.join("tls.crt")) => {
+        KeyStoreSource::Text(text) => Ok(text.clone()),
+        KeyStoreSource::File(path, _) if env.disk.exists(&path.join("tls.crt")) => {
             let key = read_file(env, &path.join("tls.key"))?;
             let certificates = read_file(env, &path.join("tls.crt"))?;
             Ok(Secret::new([key.expose(), b"\n", certificates.expose()].concat()))
         }
-        Store::File(path, _) => read_file(env, path),
+        KeyStoreSource::File(path, _) => read_file(env, path),
     }
 }
 
@@ -124,9 +124,9 @@ fn read_file(env: &Env, path: &Path) -> Result<Secret, SetupError> {
 }
 
 /// The store's name for messages.
-pub(crate) fn name(store: &Store) -> String {
+pub(crate) fn name(store: &KeyStoreSource) -> String {
     match store {
-        Store::File(path, _) => path.display().to_string(),
-        Store::Text(_) => "the PEM text in the settings".to_owned(),
+        KeyStoreSource::File(path, _) => path.display().to_string(),
+        KeyStoreSource::Text(_) => "the PEM text in the settings".to_owned(),
     }
 }

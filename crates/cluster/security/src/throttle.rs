@@ -9,58 +9,54 @@ use access::QuotaKind;
 use env::clock::{Deadline, Timer};
 
 use crate::caller::Caller;
-use crate::guard::Guard;
+use crate::guard::SecurityGuard;
 
 /// How often a waiting client looks at its quota.
 const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One quota of one client.
 #[derive(Clone)]
-#[deprecated = "RN:pub:8425048:Allowance:ClientQuota"]
-pub struct Allowance {
+pub struct ClientQuota {
     /// The guard that meters it.
-    pub guard: Arc<Guard>,
+    pub guard: Arc<SecurityGuard>,
     /// The client's user.
     pub caller: Caller,
     /// The client's id.
-    #[deprecated = "RN:pub:9423327:client:client_id"]
-    pub client: Arc<str>,
+    pub client_id: Arc<str>,
     /// What the quota limits.
     pub kind: QuotaKind,
 }
 
-impl std::fmt::Debug for Allowance {
+impl std::fmt::Debug for ClientQuota {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:?} of {}", self.kind, self.client)
+        write!(f, "{:?} of {}", self.kind, self.client_id)
     }
 }
 
-impl Allowance {
+impl ClientQuota {
     /// How long the client would have to wait under the present quota.
     #[must_use]
-    #[deprecated = "RN:pub:3063767:debt:throttle_time"]
-    pub fn debt(&self) -> Duration {
-        self.guard.charge(&self.caller, &self.client, self.kind, 0.0)
+    pub fn throttle_time(&self) -> Duration {
+        self.guard.charge(&self.caller, &self.client_id, self.kind, 0.0)
     }
 }
 
 /// Ends after its length. What other clients with the same quota use meanwhile does not prolong it.
-#[deprecated = "RN:pub:7908863:Pause:ClientThrottle"]
-pub struct Pause(Box<ThrottleState>);
+pub struct ClientThrottle(Box<ThrottleState>);
 
 struct ThrottleState {
-    quota: Allowance,
+    quota: ClientQuota,
     timer: Timer,
     /// What remains once the timer is due.
     remaining: Duration,
 }
 
-impl Pause {
+impl ClientThrottle {
     /// Begins to throttle a client for `length`. The wait runs in steps, so that it can end early if the quota is raised.
     #[must_use]
-    pub fn new(quota: Allowance, length: Duration) -> Pause {
+    pub fn new(quota: ClientQuota, length: Duration) -> ClientThrottle {
         let step = length.min(QUOTA_CHECK_INTERVAL);
-        Pause(Box::new(ThrottleState {
+        ClientThrottle(Box::new(ThrottleState {
             quota,
             timer: Timer::at(Deadline::after(step)),
             remaining: length.saturating_sub(step),
@@ -73,7 +69,7 @@ impl Pause {
         loop {
             ready!(timer.poll(context));
             if !remaining.is_zero() {
-                *remaining = quota.debt().min(*remaining);
+                *remaining = quota.throttle_time().min(*remaining);
             }
             if remaining.is_zero() {
                 return Poll::Ready(());
@@ -86,10 +82,10 @@ impl Pause {
     }
 }
 
-impl Future for Pause {
+impl Future for ClientThrottle {
     type Output = ();
 
-    fn poll(self: Pin<&mut Pause>, context: &mut Context<'_>) -> Poll<()> {
-        Pause::poll(self.get_mut(), context)
+    fn poll(self: Pin<&mut ClientThrottle>, context: &mut Context<'_>) -> Poll<()> {
+        ClientThrottle::poll(self.get_mut(), context)
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::Secret;
-use config::{ClientAuth, Store, TlsSettings};
+use config::{ClientAuth, KeyStoreSource, TlsSettings};
 use env::net::{Handshake, PendingStream, Stream};
 use env::{Env, Net};
 use rustls::crypto::CryptoProvider;
@@ -92,7 +92,7 @@ impl TlsMaterial {
             chain: Vec::new(),
         };
 
-        if let Some(keys) = &settings.keys {
+        if let Some(keys) = &settings.keystore {
             let StoreContents { key, certificates } =
                 StoreContents::load(env, keys, &settings.key_password)?;
             let name = store::name(keys);
@@ -111,7 +111,7 @@ impl TlsMaterial {
             material.certified_key = Some(Arc::new(certified_key));
         }
 
-        if let Some(trust) = &settings.trust {
+        if let Some(trust) = &settings.truststore {
             material.trusted =
                 StoreContents::load(env, trust, &settings.key_password)?.certificates;
             let mut roots = RootCertStore::empty();
@@ -127,7 +127,7 @@ impl TlsMaterial {
         settings: &TlsSettings,
         other: &TlsMaterial,
     ) -> Result<TlsMaterial, SetupError> {
-        let material = TlsMaterial::load(env, &TlsSettings { keys: None, ..settings.clone() })?;
+        let material = TlsMaterial::load(env, &TlsSettings { keystore: None, ..settings.clone() })?;
         Ok(TlsMaterial {
             certified_key: other.certified_key.clone(),
             chain: other.chain.clone(),
@@ -313,8 +313,8 @@ pub fn dial_with_tls(env: &Env, settings: &TlsSettings) -> Result<Env, SetupErro
 
 /// A copy of `env` that dials with TLS. It trusts the authorities in this file, or else those of the operating system.
 pub fn dial_trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, SetupError> {
-    let trust = authorities.map(|path| Store::File(path.to_owned(), Secret::default()));
-    dial_with_tls(env, &TlsSettings { trust, ..TlsSettings::default() })
+    let trust = authorities.map(|path| KeyStoreSource::File(path.to_owned(), Secret::default()));
+    dial_with_tls(env, &TlsSettings { truststore: trust, ..TlsSettings::default() })
 }
 
 /// A copy of `env` that presents its certificate as a node's. A node that waits for its cluster answers only such peers.
@@ -341,7 +341,7 @@ pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupEr
 /// Connects to the first address of a host that accepts.
 #[env::boxed]
 pub async fn connect(env: &Env, host_and_port: &str) -> io::Result<Stream> {
-    env.net.shake_hands(connect_plain(env, host_and_port).await?, host_and_port).await
+    env.net.run_handshake(connect_plain(env, host_and_port).await?, host_and_port).await
 }
 
 /// Connects to the first address of a host that accepts, without the TLS handshake that `env` may have.

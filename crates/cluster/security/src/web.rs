@@ -20,8 +20,7 @@ use self::proxy::Proxy;
 use crate::tls;
 
 /// Why a request has no response. The text holds no part of the request.
-#[deprecated = "RN:pub:1512573:Failure:HttpError"]
-pub type Failure = Box<dyn Error + Send + Sync>;
+pub type HttpError = Box<dyn Error + Send + Sync>;
 
 /// The most memory that the head of a response can make us reserve.
 const RESERVED_BYTES_MAX: usize = 8 << 20;
@@ -48,7 +47,7 @@ pub struct Connection {
 impl Connection {
     /// Opens an HTTP/1.1 connection to the server of `url`, through the proxy in `HTTPS_PROXY` if that applies. Sends no request yet.
     #[env::boxed]
-    pub async fn open(env: &Env, url: &Uri) -> Result<Connection, Failure> {
+    pub async fn open(env: &Env, url: &Uri) -> Result<Connection, HttpError> {
         let address = address(url).ok_or("the URL is neither http nor https")?;
         let stream = match Proxy::for_url(url, &|name| std::env::var(name).ok())? {
             Some(proxy) => proxy.tunnel(env, &address).await?,
@@ -82,7 +81,7 @@ impl Connection {
         url: &Uri,
         headers: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<Response<Incoming>, Failure> {
+    ) -> Result<Response<Incoming>, HttpError> {
         let target = match url.query() {
             Some(query) => format!("{}?{query}", url.path()),
             None => url.path().to_owned(),
@@ -103,8 +102,7 @@ impl Connection {
 }
 
 /// Reads the body of an HTTP response. Fails if it has more than `bytes_max`.
-#[deprecated = "RN:pub:5403934:body:read_body"]
-pub async fn body(response: Response<Incoming>, bytes_max: usize) -> Result<Bytes, Failure> {
+pub async fn read_body(response: Response<Incoming>, bytes_max: usize) -> Result<Bytes, HttpError> {
     let mut body = Limited::new(response.into_body(), bytes_max);
     let declared_len = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     // Each part is copied while it is in the processor's cache, and the connection can reuse its buffer.

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::admin::{Mode, RecoverPartitions};
+use broker::admin::{ExecutionMode, RecoverPartitions};
 use broker::security::Caller;
-use broker::{ADMINISTERED, BalanceCommand};
+use broker::{ADMIN_REQUEST_PREFIX, BalanceCommand};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
@@ -23,7 +23,9 @@ use crate::gateway::Gateway;
 use crate::operations::accounts::Accounts;
 use crate::operations::backup::BackupRequest;
 use crate::operations::certificates::CertificateRequest;
-pub use crate::operations::redrive::{LetterAction, SettleLetters, SettledLetters, TURN_PAUSE};
+pub use crate::operations::redrive::{
+    DeadLetterAction, LEASE_RETRY_BACKOFF, SettleDeadLetters, SettledDeadLetters,
+};
 pub use crate::operations::settings::PreviewNodeSetting;
 use crate::operations::users::UserRequest;
 
@@ -35,7 +37,7 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
     /// Its name in JSON, which never changes.
     const NAME: &'static str;
 
-    /// Performs the request for the agent's caller. Returns the result, encoded with [`json`].
+    /// Performs the request for the agent's caller. Returns the result, encoded with [`encode_response`].
     fn handle(self, agent: Agent) -> impl Future<Output = Vec<u8>> + Send;
 
     /// Encodes the request as the body of an Envelope request.
@@ -49,20 +51,18 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
 /// This is [`AdminRequest::encode`] for a caller that cannot name the type of the request.
 pub fn encode(name: &str, request: &impl Serialize) -> Vec<u8> {
     let request_by_name = BTreeMap::from([(name, request)]);
-    [ADMINISTERED, &serde_json::to_vec(&request_by_name).unwrap_or_default()].concat()
+    [ADMIN_REQUEST_PREFIX, &serde_json::to_vec(&request_by_name).unwrap_or_default()].concat()
 }
 
 /// Encodes the result of a request as JSON for the command line.
-#[deprecated = "RN:pub:5431778:json:encode_response"]
-pub fn json<T: Serialize>(result: &Result<T>) -> Vec<u8> {
+pub fn encode_response<T: Serialize>(result: &Result<T>) -> Vec<u8> {
     serde_json::to_vec(result).unwrap_or_default()
 }
 
-/// Decodes a response that [`json`] has encoded.
-#[deprecated = "RN:pub:5925536:read:decode_response"]
-pub fn read<T: DeserializeOwned>(response: &[u8]) -> Result<T> {
+/// Decodes a response that [`encode_response`] has encoded.
+pub fn decode_response<T: DeserializeOwned>(response: &[u8]) -> Result<T> {
     serde_json::from_slice(response).map_err(|error| {
-        Kind::Failed.because(format_args!("The node's answer cannot be read: {error}"))
+        Kind::Failed.error(format_args!("The node's answer cannot be read: {error}"))
     })?
 }
 
@@ -77,40 +77,38 @@ struct Handlers {
 
 impl Gateway {
     /// Registers the handler for requests of type `A`.
-    #[deprecated = "RN:pub:605192:administer:register_admin_handler"]
-    pub fn administer<A: AdminRequest>(&self) {
+    pub fn register_admin_handler<A: AdminRequest>(&self) {
         let handler: Handler = |arguments_json, agent| {
             Ok(serde_json::from_str::<A>(arguments_json)?.handle(agent).boxed())
         };
-        self.part_or(Handlers::default).by_name.write().insert(A::NAME, handler);
+        self.extension_or_init(Handlers::default).by_name.write().insert(A::NAME, handler);
     }
 
     /// Registers the built-in admin handlers, and starts to serve the requests of other nodes and of the command line.
     ///
     /// Attach all protocols before calling this.
-    #[deprecated = "RN:pub:140849:open:start_serving"]
-    pub fn open(self: &Arc<Gateway>) {
-        self.administer::<finding::FindRequest>();
-        self.administer::<GetStampPolicy>();
-        self.administer::<ConsumedLetters>();
-        self.administer::<Accounts>();
-        self.administer::<BackupRequest>();
-        self.administer::<CertificateRequest>();
-        self.administer::<UserRequest>();
-        self.administer::<SettleLetters>();
-        self.administer::<PreviewNodeSetting>();
-        self.administer::<BalanceCommand>();
-        self.administer::<RecoverPartitions>();
+    pub fn start_serving(self: &Arc<Gateway>) {
+        self.register_admin_handler::<finding::FindRequest>();
+        self.register_admin_handler::<GetStampPolicy>();
+        self.register_admin_handler::<ConsumedLetters>();
+        self.register_admin_handler::<Accounts>();
+        self.register_admin_handler::<BackupRequest>();
+        self.register_admin_handler::<CertificateRequest>();
+        self.register_admin_handler::<UserRequest>();
+        self.register_admin_handler::<SettleDeadLetters>();
+        self.register_admin_handler::<PreviewNodeSetting>();
+        self.register_admin_handler::<BalanceCommand>();
+        self.register_admin_handler::<RecoverPartitions>();
 
         self.router.link().complete_handlers();
         let gateway = Arc::downgrade(self);
         self.register_dead_letter_queue_lookup();
-        let inbox = self.broker.inbox();
-        inbox.administer_with(move |caller, request| {
+        let inbox = self.broker.admin_dispatcher();
+        inbox.set_handler(move |caller, request| {
             Some(dispatch_request(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
                 let error = Kind::Unsupported
-                    .because(format_args!("The node does not know this request: {error}"));
-                std::future::ready(json::<()>(&Err(error))).boxed()
+                    .error(format_args!("The node does not know this request: {error}"));
+                std::future::ready(encode_response::<()>(&Err(error))).boxed()
             }))
         });
     }
@@ -123,7 +121,7 @@ fn dispatch_request(
     request: &[u8],
 ) -> serde_json::Result<ResponseFuture> {
     let arguments_by_name: BTreeMap<&str, &RawValue> = serde_json::from_slice(request)?;
-    let handlers = gateway.part::<Handlers>();
+    let handlers = gateway.extension::<Handlers>();
     let matching_handler = arguments_by_name
         .iter()
         .find_map(|(name, arguments)| Some((*handlers.by_name.read().get(name)?, arguments.get())));
@@ -137,7 +135,7 @@ impl AdminRequest for finding::FindRequest {
     const NAME: &'static str = "find";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.handle_find_request(self).await)
+        encode_response(&agent.handle_find_request(self).await)
     }
 }
 
@@ -145,7 +143,7 @@ impl AdminRequest for BalanceCommand {
     const NAME: &'static str = "balance";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.steer_balancer(self).await)
+        encode_response(&agent.send_balancer_command(self).await)
     }
 }
 
@@ -153,7 +151,7 @@ impl AdminRequest for RecoverPartitions {
     const NAME: &'static str = "recover_partitions";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.execute(self, Mode::Apply).await)
+        encode_response(&agent.execute(self, ExecutionMode::Apply).await)
     }
 }
 
@@ -161,15 +159,15 @@ impl AdminRequest for PreviewNodeSetting {
     const NAME: &'static str = "preview_node_setting";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.overruling_value(self).await)
+        encode_response(&agent.overriding_cluster_value(self).await)
     }
 }
 
-impl AdminRequest for SettleLetters {
+impl AdminRequest for SettleDeadLetters {
     const NAME: &'static str = "settle_letters";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.settle_letters(self).await)
+        encode_response(&agent.settle_dead_letters(self).await)
     }
 }
 
@@ -178,11 +176,13 @@ impl AdminRequest for UserRequest {
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         match self {
-            UserRequest::Delete(user) => json(&agent.delete_user(&user).await),
-            UserRequest::CheckDeletion(user) => json(&agent.check_user_deletion(&user).await),
-            UserRequest::Salt(user) => json(&agent.password_salt(&user)),
+            UserRequest::Delete(user) => encode_response(&agent.delete_user(&user).await),
+            UserRequest::CheckDeletion(user) => {
+                encode_response(&agent.check_user_deletion(&user).await)
+            }
+            UserRequest::Salt(user) => encode_response(&agent.password_salt(&user)),
             UserRequest::HasCredential(user, hash, credential) => {
-                json(&agent.has_credential(&user, hash, &credential))
+                encode_response(&agent.has_credential(&user, hash, &credential))
             }
         }
     }
@@ -196,11 +196,11 @@ impl AdminRequest for GetStampPolicy {
     const NAME: &'static str = "stamp_policy";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&Ok(agent.stamp_policy()))
+        encode_response(&Ok(agent.stamp_policy()))
     }
 }
 
-/// [`Agent::consumed_letters`] of a topic.
+/// [`Agent::consumed_dead_letters`] of a topic.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ConsumedLetters(pub String);
 
@@ -208,7 +208,7 @@ impl AdminRequest for ConsumedLetters {
     const NAME: &'static str = "consumed_letters";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.consumed_letters(&self.0).await)
+        encode_response(&agent.consumed_dead_letters(&self.0).await)
     }
 }
 
@@ -217,18 +217,18 @@ impl AdminRequest for Accounts {
     const NAME: &'static str = "import_accounts";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&agent.import_accounts(self).await)
+        encode_response(&agent.import_accounts(self).await)
     }
 }
 
-/// [`Agent::back_up`]. Its bytes follow a zero byte, because JSON would make them four times as large.
+/// [`Agent::handle_backup_request`]. Its bytes follow a zero byte, because JSON would make them four times as large.
 impl AdminRequest for BackupRequest {
     const NAME: &'static str = "backup";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        match agent.back_up(self, vec![0]).await {
+        match agent.handle_backup_request(self, vec![0]).await {
             Ok(answer) => answer,
-            Err(error) => json::<()>(&Err(error)),
+            Err(error) => encode_response::<()>(&Err(error)),
         }
     }
 }
@@ -239,10 +239,12 @@ impl AdminRequest for CertificateRequest {
     async fn handle(self, agent: Agent) -> Vec<u8> {
         match self {
             CertificateRequest::Revoke { id, subject } => {
-                json(&agent.revoke_key(id, subject).await)
+                encode_response(&agent.revoke_key(id, subject).await)
             }
-            CertificateRequest::ListRevoked => json(&agent.revoked_keys()),
-            CertificateRequest::RevokeTokens { user } => json(&agent.revoke_tokens(user).await),
+            CertificateRequest::ListRevoked => encode_response(&agent.revoked_keys()),
+            CertificateRequest::RevokeTokens { user } => {
+                encode_response(&agent.revoke_tokens(user).await)
+            }
         }
     }
 }

@@ -12,10 +12,10 @@ mod tls;
 
 use std::path::Path;
 
-use broker::Security;
+use broker::SecurityProtocol;
 use broker::access::scram::Mechanism;
-use broker::access::{Hash, Secret};
-use broker::config::{Store, TlsSettings};
+use broker::access::{ScramHash, Secret};
+use broker::config::{KeyStoreSource, TlsSettings};
 use broker::security::dial_with_tls;
 use client::Login;
 use env::Env;
@@ -40,22 +40,21 @@ pub struct ClientOverrides<'a> {
 /// Resolves the connection settings from a client's properties file and `overrides`. Reads the files for TLS.
 ///
 /// Returns an `Env` whose connections use TLS if the settings require it, and the SASL credentials if there are any.
-#[deprecated = "RN:pub:4751246:resolve:resolve_connection_settings"]
-pub fn resolve(
+pub fn resolve_connection_settings(
     env: &Env,
     file: &ClientFile,
     overrides: ClientOverrides<'_>,
 ) -> Result<(Env, Option<Login>), ClientSettingsError> {
     let protocol = match file.get("security.protocol") {
-        Some(name) => Security::named(name).ok_or_else(|| {
+        Some(name) => SecurityProtocol::from_name(name).ok_or_else(|| {
             file.unsupported_value_error(
                 "security.protocol",
                 "PLAINTEXT, SSL, SASL_PLAINTEXT and SASL_SSL",
             )
         })?,
-        None if overrides.user.is_some() => Security::SaslTls,
-        None if overrides.ca.is_some() || overrides.cert.is_some() => Security::Tls,
-        None => file.require_plaintext().map(|()| Security::Plaintext)?,
+        None if overrides.user.is_some() => SecurityProtocol::SaslTls,
+        None if overrides.ca.is_some() || overrides.cert.is_some() => SecurityProtocol::Tls,
+        None => file.require_plaintext().map(|()| SecurityProtocol::Plaintext)?,
     };
     let login = protocol
         .has_sasl()
@@ -65,12 +64,13 @@ pub fn resolve(
         return Ok((env.clone(), login));
     }
 
-    let file_store =
-        |path: Option<&Path>| path.map(|path| Store::File(path.to_owned(), Secret::default()));
+    let file_store = |path: Option<&Path>| {
+        path.map(|path| KeyStoreSource::File(path.to_owned(), Secret::default()))
+    };
     let tls = tls::read_settings(env, file, "")?;
     let tls = TlsSettings {
-        trust: file_store(overrides.ca).or(tls.trust),
-        keys: file_store(overrides.cert).or(tls.keys),
+        truststore: file_store(overrides.ca).or(tls.truststore),
+        keystore: file_store(overrides.cert).or(tls.keystore),
         ..tls
     };
     Ok((dial_with_tls(env, &tls).map_err(ClientSettingsError::Tls)?, login))
@@ -88,13 +88,13 @@ fn sasl_credentials(
     }
 
     let mechanism = match file.get("sasl.mechanism") {
-        Some(name) => Mechanism::named(name).ok_or_else(|| {
+        Some(name) => Mechanism::from_name(name).ok_or_else(|| {
             file.unsupported_value_error(
                 "sasl.mechanism",
                 "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER",
             )
         })?,
-        None => Mechanism::Scram(Hash::Sha512),
+        None => Mechanism::Scram(ScramHash::Sha512),
     };
     file.check_login_handler()?;
 
@@ -114,8 +114,8 @@ fn sasl_credentials(
         mechanism,
         user,
         password,
-        is_token: is_delegation_token,
-        tokens: None,
+        is_delegation_token,
+        token_source: None,
         extensions: Vec::new(),
     })
 }

@@ -1,12 +1,12 @@
 //! Why an operation fails, and how the errors of the layers below map to that.
 
-use broker::topology::TopologyRefusal;
+use broker::topology::TopologyError;
 use std::fmt::Display;
 
-use broker::error::{PartitionError, QuorumUnavailable, ReadRefusal};
+use broker::error::{PartitionError, PartitionReadError, QuorumUnavailable};
 use broker::groups::GroupError;
 use broker::queues::SettleError;
-use broker::{AppendError, AppendRefusal, PendingRefusal, Refusal, TopicRefusal};
+use broker::{AppendError, ControllerError, PartitionAppendError, PendingMessageError, TopicError};
 use client::ClientError;
 use serde::{Deserialize, Serialize};
 use wire::ErrorCode;
@@ -101,19 +101,18 @@ impl From<Kind> for i32 {
 
 impl From<link::CallError> for Error {
     fn from(error: link::CallError) -> Error {
-        use link::{CallError, Cause, Rejection};
+        use link::{CallError, FailureCause, Rejection};
 
         let kind = match error {
             CallError::Rejected(Rejection::Unsupported) => Kind::Unsupported,
-            CallError::OutcomeUnknown(Cause::TimedOut | Cause::Aborted(Rejection::Expired)) => {
-                Kind::TimedOut
-            }
-            CallError::NotSent(Cause::Malformed) | CallError::OutcomeUnknown(Cause::Malformed) => {
-                Kind::Failed
-            }
+            CallError::OutcomeUnknown(
+                FailureCause::TimedOut | FailureCause::Aborted(Rejection::Expired),
+            ) => Kind::TimedOut,
+            CallError::NotSent(FailureCause::Malformed)
+            | CallError::OutcomeUnknown(FailureCause::Malformed) => Kind::Failed,
             _ => Kind::Unavailable,
         };
-        kind.because(error)
+        kind.error(error)
     }
 }
 
@@ -128,15 +127,13 @@ pub struct Error {
 
 impl Kind {
     /// Creates an error of this kind.
-    #[deprecated = "RN:pub:5328413:because:error"]
-    pub fn because(self, message: impl Display) -> Error {
+    pub fn error(self, message: impl Display) -> Error {
         Error { kind: self, message: message.to_string() }
     }
 
     /// Fails with an error of this kind if `condition` is false.
-    #[deprecated = "RN:pub:5416779:unless:ensure"]
-    pub fn unless(self, condition: bool, message: impl Display) -> Result<()> {
-        if condition { Ok(()) } else { Err(self.because(message)) }
+    pub fn ensure(self, condition: bool, message: impl Display) -> Result<()> {
+        if condition { Ok(()) } else { Err(self.error(message)) }
     }
 
     /// Maps a Kafka error code to a kind.
@@ -159,10 +156,9 @@ impl Kind {
 
 impl Error {
     /// Logs and counts the error if a limit caused it. A protocol calls this when it reports the error to its client.
-    #[deprecated = "RN:pub:4462099:note_limit:record_if_limit_exceeded"]
-    pub fn note_limit(&self, protocol: &'static str) {
+    pub fn record_if_limit_exceeded(&self, protocol: &'static str) {
         if matches!(self.kind, Kind::TooLarge | Kind::Busy) {
-            broker::refusals::note(protocol, &self.message);
+            broker::refusals::record_limit_hit(protocol, &self.message);
         }
     }
 
@@ -175,27 +171,25 @@ impl Error {
 
 /// Creates a retriable error of kind [`Kind::Unavailable`].
 pub fn unavailable(reason: impl Display) -> Error {
-    Kind::Unavailable.because(reason)
+    Kind::Unavailable.error(reason)
 }
 
 /// Creates the error for a resource that does not exist.
-#[deprecated = "RN:pub:6028204:no_such:not_found"]
-pub fn no_such(resource_type: &str, name: impl Display) -> Error {
-    Kind::NotFound.because(format_args!("There is no {resource_type} '{name}'."))
+pub fn not_found(resource_type: &str, name: impl Display) -> Error {
+    Kind::NotFound.error(format_args!("There is no {resource_type} '{name}'."))
 }
 
 /// Creates the error for a response that has the wrong type or lacks a requested part.
 #[must_use]
-#[deprecated = "RN:pub:2752244:incomplete:incomplete_response"]
-pub fn incomplete() -> Error {
-    Kind::Failed.because("A node left out a part of its answer.")
+pub fn incomplete_response() -> Error {
+    Kind::Failed.error("A node left out a part of its answer.")
 }
 
 /// Converts the Kafka error code in a node's response into a result.
 pub(crate) fn check_error_code(code: i16, message: Option<&str>) -> Result<()> {
     ErrorCode::from_wire(code)
         .ok()
-        .map_err(|code| Kind::from_kafka_code(code).because(message.unwrap_or(code.message())))
+        .map_err(|code| Kind::from_kafka_code(code).error(message.unwrap_or(code.message())))
 }
 
 impl From<ClientError> for Error {
@@ -208,7 +202,7 @@ impl From<ClientError> for Error {
             ClientError::Encode { .. } => Kind::Invalid,
             other => other.code().map_or(Kind::Unavailable, Kind::from_kafka_code),
         };
-        kind.because(error)
+        kind.error(error)
     }
 }
 
@@ -216,8 +210,8 @@ impl From<dead_letters::Error> for Error {
     fn from(error: dead_letters::Error) -> Error {
         match error {
             dead_letters::Error::Client(error) => error.into(),
-            dead_letters::Error::Stuck { .. } | dead_letters::Error::Late => {
-                Kind::Unavailable.because(error)
+            dead_letters::Error::FetchStalled { .. } | dead_letters::Error::DeliveryTimedOut => {
+                Kind::Unavailable.error(error)
             }
         }
     }
@@ -225,45 +219,47 @@ impl From<dead_letters::Error> for Error {
 
 impl From<QuorumUnavailable> for Error {
     fn from(error: QuorumUnavailable) -> Error {
-        Kind::Unavailable.because(error)
+        Kind::Unavailable.error(error)
     }
 }
 
-impl From<broker::admin::ClusterRefusal> for Error {
-    fn from(cause: broker::admin::ClusterRefusal) -> Error {
-        use broker::admin::ClusterRefusal::{Declined, Unavailable};
+impl From<broker::admin::ClusterOperationError> for Error {
+    fn from(cause: broker::admin::ClusterOperationError) -> Error {
+        use broker::admin::ClusterOperationError::{Rejected, Unavailable};
         match cause {
-            Declined(Refusal::UnknownBroker { node }) => no_such("node", node),
-            Declined(Refusal::UnknownTopic { name }) => no_such("topic", name),
-            Declined(cause) => Kind::Invalid.because(cause),
+            Rejected(ControllerError::UnknownBroker { node }) => not_found("node", node),
+            Rejected(ControllerError::UnknownTopic { name }) => not_found("topic", name),
+            Rejected(cause) => Kind::Invalid.error(cause),
             Unavailable(error) => error.into(),
         }
     }
 }
 
-impl From<TopicRefusal> for Error {
-    fn from(error: TopicRefusal) -> Error {
+impl From<TopicError> for Error {
+    fn from(error: TopicError) -> Error {
         let kind = match &error {
-            TopicRefusal::Declined(Refusal::TopicExists { .. })
-            | TopicRefusal::DeletionDisabled => Kind::Conflict,
-            TopicRefusal::Declined(
-                Refusal::UnknownTopic { .. } | Refusal::UnknownTopicId { .. },
+            TopicError::Rejected(ControllerError::TopicExists { .. })
+            | TopicError::DeletionDisabled => Kind::Conflict,
+            TopicError::Rejected(
+                ControllerError::UnknownTopic { .. } | ControllerError::UnknownTopicId { .. },
             ) => Kind::NotFound,
-            TopicRefusal::Declined(_) | TopicRefusal::Config(_) => Kind::Invalid,
-            TopicRefusal::Unavailable(_) => Kind::Unavailable,
+            TopicError::Rejected(_) | TopicError::Config(_) => Kind::Invalid,
+            TopicError::Unavailable(_) => Kind::Unavailable,
         };
-        kind.because(error)
+        kind.error(error)
     }
 }
 
-impl From<broker::AlterRefusal> for Error {
-    fn from(error: broker::AlterRefusal) -> Error {
+impl From<broker::AlterConfigError> for Error {
+    fn from(error: broker::AlterConfigError) -> Error {
         let kind = match &error {
-            broker::AlterRefusal::Declined(Refusal::UnknownTopic { .. }) => Kind::NotFound,
-            broker::AlterRefusal::Unavailable(_) => Kind::Unavailable,
+            broker::AlterConfigError::Rejected(ControllerError::UnknownTopic { .. }) => {
+                Kind::NotFound
+            }
+            broker::AlterConfigError::Unavailable(_) => Kind::Unavailable,
             _ => Kind::Invalid,
         };
-        kind.because(error)
+        kind.error(error)
     }
 }
 
@@ -274,41 +270,41 @@ impl From<PartitionError> for Error {
     }
 }
 
-impl From<AppendRefusal> for Error {
-    fn from(error: AppendRefusal) -> Error {
+impl From<PartitionAppendError> for Error {
+    fn from(error: PartitionAppendError) -> Error {
         match error {
-            AppendRefusal::Log(
+            PartitionAppendError::Log(
                 AppendError::BatchTooLarge { .. } | AppendError::LargerThanSegment { .. },
             ) => Kind::TooLarge,
-            AppendRefusal::Log(AppendError::InvalidRecord { .. }) => Kind::Invalid,
-            AppendRefusal::Log(AppendError::InvalidTimestamp { .. }) => Kind::BadTime,
-            AppendRefusal::Mirrored => Kind::Denied,
-            AppendRefusal::Log(
+            PartitionAppendError::Log(AppendError::InvalidRecord { .. }) => Kind::Invalid,
+            PartitionAppendError::Log(AppendError::InvalidTimestamp { .. }) => Kind::BadTime,
+            PartitionAppendError::Mirrored => Kind::Denied,
+            PartitionAppendError::Log(
                 AppendError::OutOfOrderSequence { .. } | AppendError::ProducerFenced { .. },
             ) => Kind::OutOfSequence,
-            AppendRefusal::Log(_)
-            | AppendRefusal::NotEnoughReplicas { .. }
-            | AppendRefusal::NotLeader => Kind::Unavailable,
+            PartitionAppendError::Log(_)
+            | PartitionAppendError::NotEnoughReplicas { .. }
+            | PartitionAppendError::NotLeader => Kind::Unavailable,
         }
-        .because(error)
+        .error(error)
     }
 }
 
-impl From<ReadRefusal> for Error {
-    fn from(error: ReadRefusal) -> Error {
+impl From<PartitionReadError> for Error {
+    fn from(error: PartitionReadError) -> Error {
         match error {
-            ReadRefusal::Partition(_)
-            | ReadRefusal::NotInMemory
-            | ReadRefusal::Repairing
-            | ReadRefusal::Downloading(_)
-            | ReadRefusal::BucketAway(_) => Kind::Unavailable,
-            ReadRefusal::OutOfRange { .. } => Kind::OutOfRange,
-            ReadRefusal::Denied => Kind::Denied,
-            ReadRefusal::Damaged(_) | ReadRefusal::Storage(_) | ReadRefusal::LostInBucket(_) => {
-                Kind::Failed
-            }
+            PartitionReadError::Partition(_)
+            | PartitionReadError::NotInMemory
+            | PartitionReadError::Repairing
+            | PartitionReadError::Downloading(_)
+            | PartitionReadError::BucketUnavailable(_) => Kind::Unavailable,
+            PartitionReadError::OutOfRange { .. } => Kind::OutOfRange,
+            PartitionReadError::Denied => Kind::Denied,
+            PartitionReadError::Damaged(_)
+            | PartitionReadError::Storage(_)
+            | PartitionReadError::LostInBucket(_) => Kind::Failed,
         }
-        .because(error)
+        .error(error)
     }
 }
 
@@ -316,23 +312,25 @@ impl From<SettleError> for Error {
     fn from(error: SettleError) -> Error {
         match error {
             SettleError::Partition(_) => Kind::Unavailable,
-            SettleError::NotHeld(_) | SettleError::NoRenewal => Kind::NotHeld,
+            SettleError::NotHeld(_) | SettleError::RenewalDisabled => Kind::NotHeld,
             SettleError::TimedOut => Kind::TimedOut,
         }
-        .because(error)
+        .error(error)
     }
 }
 
-impl From<PendingRefusal> for Error {
-    fn from(error: PendingRefusal) -> Error {
+impl From<PendingMessageError> for Error {
+    fn from(error: PendingMessageError) -> Error {
         match error {
-            PendingRefusal::Append(error) => return error.into(),
-            PendingRefusal::Unavailable(_) => Kind::Unavailable,
-            PendingRefusal::Full | PendingRefusal::NoShare => Kind::Busy,
-            PendingRefusal::NotWaiting => Kind::Invalid,
-            PendingRefusal::Ended(_) => Kind::Ended,
+            PendingMessageError::Append(error) => return error.into(),
+            PendingMessageError::Unavailable(_) => Kind::Unavailable,
+            PendingMessageError::PartitionLimitReached | PendingMessageError::UserLimitReached => {
+                Kind::Busy
+            }
+            PendingMessageError::NotWaiting => Kind::Invalid,
+            PendingMessageError::AlreadyEnded(_) => Kind::Ended,
         }
-        .because(error)
+        .error(error)
     }
 }
 
@@ -343,23 +341,23 @@ impl From<GroupError> for Error {
             | GroupError::CoordinatorNotAvailable
             | GroupError::CoordinatorLoadInProgress => unavailable(error),
             GroupError::InvalidRequest => {
-                Kind::Busy.because("the coordinator of this group stores too many queues")
+                Kind::Busy.error("the coordinator of this group stores too many queues")
             }
-            _ => Kind::BadGroup.because(format_args!(
+            _ => Kind::BadGroup.error(format_args!(
                 "{error}; a group with offsets cannot also receive messages or have Kafka members"
             )),
         }
     }
 }
 
-impl From<TopologyRefusal> for Error {
-    fn from(error: TopologyRefusal) -> Error {
+impl From<TopologyError> for Error {
+    fn from(error: TopologyError) -> Error {
         match error {
-            TopologyRefusal::NotFound(_) => Kind::NotFound,
-            TopologyRefusal::Forbidden(_) => Kind::Denied,
-            TopologyRefusal::Locked(_) => Kind::NotHeld,
-            TopologyRefusal::Refused(_) => Kind::Conflict,
+            TopologyError::NotFound(_) => Kind::NotFound,
+            TopologyError::Forbidden(_) => Kind::Denied,
+            TopologyError::Locked(_) => Kind::NotHeld,
+            TopologyError::PreconditionFailed(_) => Kind::Conflict,
         }
-        .because(error)
+        .error(error)
     }
 }

@@ -64,7 +64,7 @@ impl Selector {
 impl Filter {
     /// Parses a JMS selector. An empty one matches every message.
     fn parse_selector(text: &str) -> Result<Filter> {
-        Kind::BadFilter.unless(
+        Kind::BadFilter.ensure(
             text.len() <= FILTER_BYTES_MAX,
             format_args!("a selector can have at most {FILTER_BYTES_MAX} bytes"),
         )?;
@@ -77,7 +77,7 @@ impl Filter {
 
     /// Parses a RocketMQ filter: an SQL condition, or tags separated by `||`. An empty filter and `*` match every message.
     pub(crate) fn parse(Expression { kind, expression }: &Expression) -> Result<Filter> {
-        Kind::BadFilter.unless(
+        Kind::BadFilter.ensure(
             expression.len() <= FILTER_BYTES_MAX,
             format_args!("a filter can have at most {FILTER_BYTES_MAX} bytes"),
         )?;
@@ -91,7 +91,7 @@ impl Filter {
         let tags = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty());
         // A filter that can never match would skip every message permanently.
         let can_match = tags.clone().next().is_some() && !tags.clone().any(|tag| tag.contains('|'));
-        Kind::BadFilter.unless(can_match, "a tag filter is *, or tags with || between them")?;
+        Kind::BadFilter.ensure(can_match, "a tag filter is *, or tags with || between them")?;
         let tags = tags.map(|tag| Filter::Constant(Value::Text(tag.to_owned().into()))).collect();
         Ok(Filter::In(Box::new(Filter::Property("TAGS".to_owned())), tags))
     }

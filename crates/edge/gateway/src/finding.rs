@@ -5,11 +5,13 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use broker::TopicId;
-use messages::{FIRST_ID, GIVEN_IDS, ID_HEADER, KEY_HEADER, derived_id, without_checksum};
+use messages::{
+    APPLICATION_ID_HEADERS, ID_HEADER, KEY_HEADER, ORIGINAL_ID_HEADER, derived_id, without_checksum,
+};
 use records::Record;
 use serde::{Deserialize, Serialize};
 
-use crate::stored::Stored;
+use crate::stored::StoredRecord;
 
 /// The hexadecimal digits of the offset at the end of a derived id.
 const OFFSET_DIGITS: usize = 12;
@@ -18,8 +20,7 @@ const TIMESTAMP_START: usize = 8;
 
 /// The key or id that a search matches.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:1744833:Term:SearchTerm"]
-pub enum Term {
+pub enum SearchTerm {
     /// A record key, or one of the keys of a RocketMQ message.
     Key(Vec<u8>),
     /// A message id.
@@ -32,7 +33,7 @@ pub enum Term {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SearchQuery {
     /// The key or id to match.
-    pub term: Term,
+    pub term: SearchTerm,
     /// The range of timestamps to match.
     pub times: RangeInclusive<i64>,
     /// The most records to return.
@@ -43,7 +44,7 @@ pub struct SearchQuery {
 #[derive(Debug)]
 pub struct SearchResult {
     /// The newest matching records, newest first.
-    pub messages: Vec<Stored>,
+    pub messages: Vec<StoredRecord>,
     /// False if the time ran out before all was searched, a partition failed, or the records were too large for one response.
     pub is_complete: bool,
 }
@@ -63,15 +64,14 @@ pub struct SearchRange {
 
 /// The result of some steps through partitions.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:210260:Page:SearchPage"]
-pub struct Page {
+pub struct SearchPage {
     /// The matches of each partition, in the order of its search.
-    pub messages: Vec<Stored>,
+    pub messages: Vec<StoredRecord>,
     /// The ranges that are still to be searched.
     pub rest: Vec<SearchRange>,
 }
 
-/// The request of the command line. Its response is a [`Page`], or `None` if the topic has no index.
+/// The request of the command line. Its response is a [`SearchPage`], or `None` if the topic has no index.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FindRequest {
     /// The topic.
@@ -96,19 +96,18 @@ pub(crate) struct SearchStep {
 impl SearchQuery {
     /// A search for up to `count` records with any timestamp.
     #[must_use]
-    #[deprecated = "RN:pub:2872288:ever:for_all_time"]
-    pub fn ever(term: Term, count: usize) -> SearchQuery {
+    pub fn for_all_time(term: SearchTerm, count: usize) -> SearchQuery {
         SearchQuery { term, times: i64::MIN..=i64::MAX, count }
     }
 }
 
-impl Term {
+impl SearchTerm {
     /// The bytes to look up in the key index. `None` if the index may lack some matches.
     pub(crate) fn index_key(&self) -> Option<&[u8]> {
         match self {
-            Term::Key(key) => Some(key),
-            Term::Id(id) => Some(id.as_bytes()),
-            Term::Any(_) => None,
+            SearchTerm::Key(key) => Some(key),
+            SearchTerm::Id(id) => Some(id.as_bytes()),
+            SearchTerm::Any(_) => None,
         }
     }
 
@@ -116,7 +115,7 @@ impl Term {
     ///
     /// Such an id ends with the record's timestamp, partition and offset in hexadecimal.
     pub(crate) fn encoded_offset(&self, topic: &str, partition: i32) -> Option<i64> {
-        let (Term::Id(id) | Term::Any(id)) = self else { return None };
+        let (SearchTerm::Id(id) | SearchTerm::Any(id)) = self else { return None };
         let id = without_checksum(id);
         let (prefix, offset_digits) = id.split_at_checked(id.len().checked_sub(OFFSET_DIGITS)?)?;
         let offset = i64::from_str_radix(offset_digits, 16).ok().filter(|offset| *offset >= 0)?;
@@ -146,21 +145,21 @@ impl Term {
             Some(header_id) => header_id == id,
             None => {
                 let id = without_checksum(id);
-                let original_ids =
-                    header_values(FIRST_ID).filter_map(|value| str::from_utf8(value).ok());
+                let original_ids = header_values(ORIGINAL_ID_HEADER)
+                    .filter_map(|value| str::from_utf8(value).ok());
                 original_ids.map(without_checksum).any(|original_id| original_id == id)
                     || derive_id().is_some_and(|derive_id| derive_id == id)
             }
         };
 
         match self {
-            Term::Key(key) => has_key(key),
-            Term::Id(id) => has_id(id.as_str()),
-            Term::Any(text) => {
+            SearchTerm::Key(key) => has_key(key),
+            SearchTerm::Id(id) => has_id(id.as_str()),
+            SearchTerm::Any(text) => {
                 let header_equals_text =
                     |name| header_values(name).any(|value| value == text.as_bytes());
                 has_key(text.as_bytes())
-                    || GIVEN_IDS.into_iter().any(header_equals_text)
+                    || APPLICATION_ID_HEADERS.into_iter().any(header_equals_text)
                     || has_id(text)
             }
         }
@@ -180,14 +179,14 @@ mod tests {
     #[test]
     fn a_derived_id_names_its_place_and_no_other() {
         for (partition, offset, time) in [(0, 0, 0), (7, 99, 1 << 41), (70_000, 1 << 40, -1)] {
-            let term = Term::Id(derived_id("t", partition, offset, time));
+            let term = SearchTerm::Id(derived_id("t", partition, offset, time));
             assert_eq!(term.encoded_offset("t", partition), Some(offset));
             assert_eq!(term.encoded_offset("t", partition + 1), None);
             assert_eq!(term.encoded_offset("u", partition), None);
         }
         for id in ["", "7", "ääääääääääääääääää7", "000000000000000000000000-00000000001"]
         {
-            assert_eq!(Term::Id(id.to_owned()).encoded_offset("t", 0), None);
+            assert_eq!(SearchTerm::Id(id.to_owned()).encoded_offset("t", 0), None);
         }
     }
 

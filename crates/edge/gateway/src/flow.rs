@@ -14,15 +14,14 @@ use bytes::Bytes;
 use env::clock::timeout;
 
 use crate::error::{Kind, Result};
-use crate::limits::{CALL_TIME_MAX, HELD_AFTER};
+use crate::limits::{BLOCKED_AFTER, CALL_TIME_MAX};
 use crate::producer::Producer;
 use crate::router::{RequestDeadlines, Router};
 use crate::stored::Response;
 
 /// Tracks the writes of one client, which block while a disk is full. Clones share their state.
 #[derive(Clone)]
-#[deprecated = "RN:pub:5319769:Flow:WriteFlow"]
-pub struct Flow(Arc<Inner>);
+pub struct WriteFlow(Arc<Inner>);
 
 struct Inner {
     router: Arc<Router>,
@@ -30,14 +29,14 @@ struct Inner {
     /// The number of appends that are blocked on a full disk.
     blocked_appends: AtomicUsize,
     /// A flow that also counts this flow's blocked appends.
-    parent: Option<Flow>,
+    parent: Option<WriteFlow>,
 }
 
 /// Counts an append as blocked until the guard is dropped.
-struct BlockedGuard<'a>(&'a Flow);
+struct BlockedGuard<'a>(&'a WriteFlow);
 
 impl<'a> BlockedGuard<'a> {
-    fn new(flow: &'a Flow) -> BlockedGuard<'a> {
+    fn new(flow: &'a WriteFlow) -> BlockedGuard<'a> {
         for counter in flow.blocked_counters() {
             counter.fetch_add(1, Relaxed);
         }
@@ -53,20 +52,19 @@ impl Drop for BlockedGuard<'_> {
     }
 }
 
-impl Flow {
+impl WriteFlow {
     /// Creates a flow that takes writes until the node's current epoch ends.
-    pub(crate) fn new(router: Arc<Router>) -> Flow {
+    pub(crate) fn new(router: Arc<Router>) -> WriteFlow {
         let epoch = router.link().epoch();
-        Flow(Arc::new(Inner { router, epoch, blocked_appends: 0.into(), parent: None }))
+        WriteFlow(Arc::new(Inner { router, epoch, blocked_appends: 0.into(), parent: None }))
     }
 
     /// Creates a child flow. While an append of the child is blocked, this flow counts as blocked too.
     #[must_use]
-    #[deprecated = "RN:pub:2213719:part:child"]
-    pub fn part(&self) -> Flow {
+    pub fn child(&self) -> WriteFlow {
         let router = self.0.router.clone();
         let epoch = self.0.epoch;
-        Flow(Arc::new(Inner {
+        WriteFlow(Arc::new(Inner {
             router,
             epoch,
             blocked_appends: 0.into(),
@@ -76,14 +74,12 @@ impl Flow {
 
     /// Whether an append waits for disk space. The result changes only while the append is polled or dropped.
     #[must_use]
-    #[deprecated = "RN:pub:8326055:is_held:is_blocked"]
-    pub fn is_held(&self) -> bool {
+    pub fn is_blocked(&self) -> bool {
         self.0.blocked_appends.load(Relaxed) > 0
     }
 
     /// Runs the final work of a closing connection. Returns `None` after `time_limit`, which restarts while an append is blocked on a full disk.
-    #[deprecated = "RN:pub:5087565:finish:finish_with_timeout"]
-    pub async fn finish<T>(
+    pub async fn finish_with_timeout<T>(
         &self,
         time_limit: Duration,
         work: impl Future<Output = T>,
@@ -91,18 +87,20 @@ impl Flow {
         let mut work = pin!(work);
         let mut remaining = time_limit;
         while !remaining.is_zero() {
-            if let Some(outcome) = timeout(HELD_AFTER.min(remaining), &mut work).await {
+            if let Some(outcome) = timeout(BLOCKED_AFTER.min(remaining), &mut work).await {
                 return Some(outcome);
             }
-            remaining =
-                if self.is_held() { time_limit } else { remaining.saturating_sub(HELD_AFTER) };
+            remaining = if self.is_blocked() {
+                time_limit
+            } else {
+                remaining.saturating_sub(BLOCKED_AFTER)
+            };
         }
         None
     }
 
     /// Fails once the cluster has fenced this node, because the flow's client may have moved on to another node.
-    #[deprecated = "RN:pub:2396281:require_epoch:require_not_fenced"]
-    pub fn require_epoch(&self) -> Result<()> {
+    pub fn require_not_fenced(&self) -> Result<()> {
         self.0.router.require_epoch(self.0.epoch)
     }
 
@@ -132,20 +130,20 @@ impl Flow {
         topic_partition: (&str, i32),
         write: impl FnOnce(RequestDeadlines) -> F,
     ) -> Result<T> {
-        self.require_epoch()?;
+        self.require_not_fenced()?;
 
-        let mut write = pin!(write(RequestDeadlines::ENDLESS));
-        for _ in 0..CALL_TIME_MAX.as_millis() / HELD_AFTER.as_millis() {
-            if let Some(outcome) = timeout(HELD_AFTER, &mut write).await {
+        let mut write = pin!(write(RequestDeadlines::UNLIMITED));
+        for _ in 0..CALL_TIME_MAX.as_millis() / BLOCKED_AFTER.as_millis() {
+            if let Some(outcome) = timeout(BLOCKED_AFTER, &mut write).await {
                 return outcome;
             }
-            if self.lacks_room(topic_partition) {
+            if self.has_full_or_failed_disk(topic_partition) {
                 // The write counts as blocked even after space is freed, while the replicas catch up.
                 let _blocked = BlockedGuard::new(self);
                 return write.await;
             }
         }
-        Err(Kind::TimedOut.because("the partition has no leader, or its replicas did not answer"))
+        Err(Kind::TimedOut.error("the partition has no leader, or its replicas did not answer"))
     }
 
     /// The counters of blocked appends of this flow and its ancestors.
@@ -156,8 +154,7 @@ impl Flow {
 
     /// Whether a replica of the partition is on a disk that is full or has failed.
     #[must_use]
-    #[deprecated = "RN:pub:9764226:lacks_room:has_full_or_failed_disk"]
-    pub fn lacks_room(&self, topic_partition: (&str, i32)) -> bool {
+    pub fn has_full_or_failed_disk(&self, topic_partition: (&str, i32)) -> bool {
         let (topic_name, partition_index) = topic_partition;
         let local = &self.0.router.local;
         let local_replica = local
@@ -176,7 +173,8 @@ impl Flow {
         let Some(partition) = topic.partition(partition_index) else { return false };
         let is_on_bad_disk = |node: NodeId| {
             let directory = image.directory_of(topic, partition_index, node);
-            directory.is_some_and(|directory| image.ailing(node).contains(&directory))
+            directory
+                .is_some_and(|directory| image.unwritable_directories(node).contains(&directory))
         };
         partition.replicas.iter().any(|node| is_on_bad_disk(*node))
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use broker::config::{BrokerConfig, GroupSettings};
-use broker::security::Guard;
-use broker::{Broker, Condition, Image, NodeId, QuorumStatus, TopicId, TopicImage, TopicRef};
+use broker::security::SecurityGuard;
+use broker::{Broker, ClusterHealth, Image, NodeId, QuorumStatus, TopicId, TopicImage, TopicRef};
 use client::Pipes;
 use env::Env;
 use monitor::metrics::Metric;
@@ -14,43 +14,47 @@ use parking_lot::Mutex;
 
 use crate::error::{Kind, Result};
 use crate::leader::{self, RequestHandler};
-use crate::peers::{KafkaClientPool, OwnClients};
-use crate::remote::Remote;
+use crate::peers::{KafkaClientFactory, KafkaClientPool};
+use crate::remote::InternalClient;
 use crate::router::Router;
-use crate::surveyor::Surveyor;
+use crate::surveyor::StatsCollector;
 
 /// The gateway of a node. A node without a listener for a protocol needs it too, to serve the requests of other nodes.
 pub struct Gateway {
     pub(crate) broker: Arc<Broker>,
     pub(crate) router: Arc<Router>,
     pub(crate) kafka_clients: Arc<KafkaClientPool>,
-    internal_client: Arc<Remote>,
-    stats_collector: Arc<Surveyor>,
+    internal_client: Arc<InternalClient>,
+    stats_collector: Arc<StatsCollector>,
     /// The state that protocols have attached on this node, at most one value of each type.
     extensions: ArcSwap<Vec<Arc<dyn Any + Send + Sync>>>,
     metrics: Mutex<Vec<&'static Metric>>,
 }
 
 impl Gateway {
-    /// Builds the gateway and registers its handlers for the requests of other nodes. [`Gateway::open`] then starts to serve them.
+    /// Builds the gateway and registers its handlers for the requests of other nodes. [`Gateway::start_serving`] then starts to serve them.
     ///
     /// `pipes` are in-process connections to this node's Kafka listener, with a node's permissions.
     #[must_use]
     pub fn start(broker: Arc<Broker>, pipes: Pipes) -> Arc<Gateway> {
-        let node = broker.member();
+        let node = broker.local_node();
         let replicas = broker.replicas().clone();
         let drivers = broker.drivers().clone();
         let local = Arc::new(RequestHandler::new(node.clone(), replicas, drivers));
         local.register_handlers();
-        node.link()
-            .serve(&broker, |broker, monitor::GetReport, _| monitor::Report::encoded(broker));
+        node.link().serve(&broker, |broker, monitor::GetReport, _| {
+            monitor::NodeReport::collect_encoded(broker)
+        });
 
         let router = Arc::new(Router { local });
-        let internal_client = Arc::new(Remote::new(router.clone(), broker.guard().clone()));
+        let internal_client = Arc::new(InternalClient::new(router.clone(), broker.guard().clone()));
 
         let kafka_clients = Arc::new(KafkaClientPool::new(node.clone(), pipes));
-        let stats_collector =
-            Arc::new(Surveyor::new(broker.clone(), kafka_clients.clone(), internal_client.clone()));
+        let stats_collector = Arc::new(StatsCollector::new(
+            broker.clone(),
+            kafka_clients.clone(),
+            internal_client.clone(),
+        ));
         Arc::new(Gateway {
             broker,
             router,
@@ -69,45 +73,39 @@ impl Gateway {
 
     /// The client that a protocol's background tasks use. It has a node's permissions.
     #[must_use]
-    #[deprecated = "RN:pub:6774470:remote:internal_client"]
-    pub fn remote(&self) -> &Arc<Remote> {
+    pub fn internal_client(&self) -> &Arc<InternalClient> {
         &self.internal_client
     }
 
     /// A factory for Kafka clients of this cluster with a node's permissions, for tasks that need Kafka's admin requests.
     #[must_use]
-    #[deprecated = "RN:pub:4557912:own_clients:kafka_client_factory"]
-    pub fn own_clients(&self) -> OwnClients {
-        OwnClients(self.kafka_clients.clone())
+    pub fn kafka_client_factory(&self) -> KafkaClientFactory {
+        KafkaClientFactory(self.kafka_clients.clone())
     }
 
-    /// Stores a protocol's state, which [`Gateway::part`] finds by its type. The state must not hold a reference to the gateway.
-    #[deprecated = "RN:pub:5517429:attach:attach_extension"]
-    pub fn attach<T: Any + Send + Sync>(&self, extension: &Arc<T>) {
+    /// Stores a protocol's state, which [`Gateway::extension`] finds by its type. The state must not hold a reference to the gateway.
+    pub fn attach_extension<T: Any + Send + Sync>(&self, extension: &Arc<T>) {
         self.extensions.rcu(|attached| [&attached[..], &[extension.clone() as _]].concat());
     }
 
     /// The attached value of a type, if there is one.
     #[must_use]
-    #[deprecated = "RN:pub:9467613:find_part:find_extension"]
-    pub fn find_part<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
+    pub fn find_extension<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
         self.extensions.load().iter().find(|extension| extension.is::<T>())?.clone().downcast().ok()
     }
 
     /// The value of a type that a protocol has attached. Panics if the protocol is used before it is attached.
     #[must_use]
-    #[deprecated = "RN:pub:5433734:part:extension"]
-    pub fn part<T: Any + Send + Sync>(&self) -> Arc<T> {
-        self.find_part().expect("a protocol is attached before it is used")
+    pub fn extension<T: Any + Send + Sync>(&self) -> Arc<T> {
+        self.find_extension().expect("a protocol is attached before it is used")
     }
 
     /// The attached value of a type. On first use, creates it with `create` and attaches it.
-    #[deprecated = "RN:pub:4656519:part_or:extension_or_init"]
-    pub fn part_or<T: Any + Send + Sync>(&self, create: impl FnOnce() -> T) -> Arc<T> {
-        self.find_part().unwrap_or_else(|| {
-            self.attach(&Arc::new(create()));
+    pub fn extension_or_init<T: Any + Send + Sync>(&self, create: impl FnOnce() -> T) -> Arc<T> {
+        self.find_extension().unwrap_or_else(|| {
+            self.attach_extension(&Arc::new(create()));
             // If two tasks create a value at once, both get the one that was attached first.
-            self.part()
+            self.extension()
         })
     }
 
@@ -130,9 +128,8 @@ impl Gateway {
 
     /// The id of this node.
     #[must_use]
-    #[deprecated = "RN:pub:9313070:node:node_id"]
-    pub fn node(&self) -> NodeId {
-        self.broker.node()
+    pub fn node_id(&self) -> NodeId {
+        self.broker.node_id()
     }
 
     /// The current settings.
@@ -149,7 +146,7 @@ impl Gateway {
 
     /// Authenticates and authorizes callers.
     #[must_use]
-    pub fn guard(&self) -> &Arc<Guard> {
+    pub fn guard(&self) -> &Arc<SecurityGuard> {
         self.broker.guard()
     }
 
@@ -167,8 +164,7 @@ impl Gateway {
 
     /// The source of cluster-wide statistics.
     #[must_use]
-    #[deprecated = "RN:pub:8776722:surveyor:stats_collector"]
-    pub fn surveyor(&self) -> &Arc<Surveyor> {
+    pub fn stats_collector(&self) -> &Arc<StatsCollector> {
         &self.stats_collector
     }
 
@@ -180,28 +176,26 @@ impl Gateway {
 
     /// The health of the cluster: the problems that keep it from working.
     #[must_use]
-    #[deprecated = "RN:pub:5468794:condition:cluster_health"]
-    pub fn condition(&self) -> Condition {
-        self.broker.cluster().condition()
+    pub fn cluster_health(&self) -> ClusterHealth {
+        self.broker.cluster().health()
     }
 
     /// The problem that slows this node down, if there is one.
     #[must_use]
-    #[deprecated = "RN:pub:5434533:slowness:slowdown_cause"]
-    pub fn slowness(&self) -> Option<broker::Problem> {
-        self.broker.cluster().own_slowness()
+    pub fn slowdown_cause(&self) -> Option<broker::HealthProblem> {
+        self.broker.cluster().local_slowness_problem()
     }
 
     /// The leader and the voters of the metadata quorum.
     #[must_use]
     pub fn quorum_status(&self) -> QuorumStatus {
-        self.broker.member().quorum_status()
+        self.broker.local_node().quorum_status()
     }
 
     /// The settings of a group.
     #[must_use]
     pub fn group_settings(&self, group: &str) -> Arc<GroupSettings> {
-        self.broker.member().group_settings(group)
+        self.broker.local_node().group_settings(group)
     }
 
     /// The settings of a topic, once this node has applied it.
@@ -212,9 +206,8 @@ impl Gateway {
 
     /// The number of group resets and deletions that this node has seen.
     #[must_use]
-    #[deprecated = "RN:pub:2394676:queues_forgotten:group_reset_count"]
-    pub fn queues_forgotten(&self) -> u64 {
-        self.broker.queues().queues_forgotten()
+    pub fn group_reset_count(&self) -> u64 {
+        self.broker.queues().invalidation_count()
     }
 
     /// The memory budget for requests and responses in flight.
@@ -225,7 +218,7 @@ impl Gateway {
 
     /// A topic by its name.
     pub fn topic(&self, name: &str) -> Result<Arc<TopicImage>> {
-        leader::find_topic(self.broker.member(), name)
+        leader::find_topic(self.broker.local_node(), name)
     }
 
     /// The settings of a topic. Waits if the topic is so new that this node has not applied it.
@@ -233,31 +226,36 @@ impl Gateway {
         if let Some(config) = self.topic_config(id) {
             return Ok(config);
         }
-        Box::pin(self.broker.member().catch_up()).await;
-        self.topic_config(id).ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
+        Box::pin(self.broker.local_node().wait_until_applied()).await;
+        self.topic_config(id).ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))
     }
 
     /// Looks a topic up by id in the current metadata. Fails if it was deleted.
-    #[deprecated = "RN:pub:7613445:current:topic_by_id"]
-    pub fn current(&self, id: TopicId) -> Result<Arc<TopicImage>> {
-        self.kafka_clients.current(id)
+    pub fn topic_by_id(&self, id: TopicId) -> Result<Arc<TopicImage>> {
+        self.kafka_clients.topic_by_id(id)
     }
 
     /// Whether the node has been partitioned from the cluster for so long that its clients should move to another node.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
-        self.broker.member().is_isolated()
+        self.broker.local_node().is_isolated()
     }
 
     /// The reason why this node cannot serve clients, or `None` if it can.
     #[must_use]
-    #[deprecated = "RN:pub:440220:obstacle:unavailable_reason"]
-    pub fn obstacle(&self) -> Option<&'static str> {
-        let has_no_disk = self.broker.log_dirs().dirs().all(|log_dir| log_dir.fenced().is_some());
+    pub fn unavailable_reason(&self) -> Option<&'static str> {
+        let has_no_disk =
+            self.broker.log_dirs().dirs().all(|log_dir| log_dir.fatal_error().is_some());
         let checks = [
-            (self.broker.member().quorum.is_cut_off_by_hung_disk(), "A disk of the node hangs."),
-            (self.broker.member().is_cut_off(), "The node cannot reach a majority of the cluster."),
-            (!self.image().is_alive(self.node()), "The cluster has not admitted the node."),
+            (
+                self.broker.local_node().quorum.is_cut_off_by_hung_disk(),
+                "A disk of the node hangs.",
+            ),
+            (
+                self.broker.local_node().is_cut_off_from_quorum(),
+                "The node cannot reach a majority of the cluster.",
+            ),
+            (!self.image().is_alive(self.node_id()), "The cluster has not admitted the node."),
             (has_no_disk, "All log directories have failed."),
         ];
         checks.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)

@@ -6,7 +6,7 @@
 //! The producer epoch therefore says how often the topic had grown, and a retry can ask the
 //! partitions what they have.
 
-use broker::access::{Hash, Secret};
+use broker::access::{ScramHash, Secret};
 use bytes::Bytes;
 use records::{ProducerEpoch, ProducerId};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ impl IdempotencyKey {
     /// Scopes a client's key to a principal, so that others can use the same key. `checksum` is a checksum of the request.
     pub(crate) fn new(principal: &str, key: &[u8], checksum: u32) -> IdempotencyKey {
         IdempotencyKey {
-            key: Hash::Sha256.sign(&Secret::new(principal), key),
+            key: ScramHash::Sha256.sign(&Secret::new(principal), key),
             content: checksum,
             growths: 0,
         }
@@ -35,22 +35,22 @@ impl IdempotencyKey {
 
     /// Bytes from which to choose a partition. Every retry of a request gets the same bytes.
     #[must_use]
-    #[deprecated = "RN:pub:8465131:seed:partitioning_seed"]
-    pub fn seed(&self) -> &[u8] {
+    pub fn partitioning_seed(&self) -> &[u8] {
         self.key.expose()
     }
 
     /// The key for records that are assigned to the partitions which the topic had after `expansion_count` increases of its partition count.
     #[must_use]
-    #[deprecated = "RN:pub:7829807:after_growths:with_expansion_count"]
-    pub fn after_growths(&self, expansion_count: usize) -> IdempotencyKey {
+    pub fn with_expansion_count(&self, expansion_count: usize) -> IdempotencyKey {
         IdempotencyKey { growths: expansion_count.try_into().unwrap_or(i16::MAX), ..self.clone() }
     }
 
     /// Derives the producer id, epoch and first sequence number of the request's `batch_index`th batch in a partition.
     pub(crate) fn derive_producer(&self, batch_index: usize) -> (ProducerId, ProducerEpoch, i32) {
-        let digest = Hash::Sha256.sign(&self.key, &batch_index.to_be_bytes());
-        let id = ProducerId::of_key(digest.expose().first_chunk().copied().unwrap_or_default());
+        let digest = ScramHash::Sha256.sign(&self.key, &batch_index.to_be_bytes());
+        let id = ProducerId::for_idempotency_key(
+            digest.expose().first_chunk().copied().unwrap_or_default(),
+        );
         (id, ProducerEpoch(self.growths), (self.content >> 2).cast_signed())
     }
 
@@ -58,7 +58,7 @@ impl IdempotencyKey {
     pub(crate) fn set_producer(&self, batch: &[u8], batch_index: usize) -> Result<Bytes> {
         let (id, epoch, sequence) = self.derive_producer(batch_index);
         records::batch::with_producer(batch, id, epoch, sequence)
-            .map_err(|error| Kind::Invalid.because(error))
+            .map_err(|error| Kind::Invalid.error(error))
     }
 }
 

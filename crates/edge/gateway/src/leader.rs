@@ -12,14 +12,14 @@ mod writing;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::groups::delay::End;
+use broker::groups::delay::HalfOutcome;
 use broker::groups::queue::{LastAttempt, Lease};
 use broker::{Drivers, Node, Partition, Replicas, TopicImage, TopicRef};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use crate::error::{Kind, Result};
-use crate::relays::Relays;
+use crate::relays::ResponsePools;
 use crate::request::{Pull, Read, Request};
 use crate::stored::{Response, TopicAndPartition};
 
@@ -63,13 +63,13 @@ pub(crate) struct RequestHandler {
     pub node: Arc<Node>,
     pub replicas: Arc<Replicas>,
     pub drivers: Arc<Drivers>,
-    pub response_pools: Relays,
+    pub response_pools: ResponsePools,
 }
 
 /// Looks a topic up by name in the node's metadata.
 pub(crate) fn find_topic(node: &Node, name: &str) -> Result<Arc<TopicImage>> {
     let topic = node.image().topic(name).cloned();
-    topic.ok_or_else(|| Kind::NoTopic.because(format_args!("there is no topic {name}")))
+    topic.ok_or_else(|| Kind::NoTopic.error(format_args!("there is no topic {name}")))
 }
 
 impl RequestHandler {
@@ -78,7 +78,12 @@ impl RequestHandler {
         replicas: Arc<Replicas>,
         drivers: Arc<Drivers>,
     ) -> RequestHandler {
-        RequestHandler { response_pools: Relays::new(replicas.clone()), node, replicas, drivers }
+        RequestHandler {
+            response_pools: ResponsePools::new(replicas.clone()),
+            node,
+            replicas,
+            drivers,
+        }
     }
 
     /// Registers the handlers for the requests that gateways send to this node, such as appends and reads.
@@ -133,7 +138,7 @@ impl RequestHandler {
         topic_partition: &TopicAndPartition,
     ) -> Result<Arc<Partition>> {
         let (topic, partition_index) = topic_partition;
-        Ok(self.replicas.topic(TopicRef::Name(topic))?.partition(*partition_index)?)
+        Ok(self.replicas.topic(TopicRef::Name(topic))?.leader_partition(*partition_index)?)
     }
 
     /// Dispatches a request to its handler. With an `owner`, an `End` or a `Recall` touches only that owner's message.
@@ -158,7 +163,8 @@ impl RequestHandler {
                 .prepare_half_message(topic_partition, batch, check_after_ms, Attempt::Retry)
                 .boxed(),
             Request::End { place: topic_partition, offset, message_id, commits } => {
-                let decision = if commits { End::Committed } else { End::RolledBack };
+                let decision =
+                    if commits { HalfOutcome::Committed } else { HalfOutcome::RolledBack };
                 self.end_half_message(
                     topic_partition,
                     offset,

@@ -1,7 +1,7 @@
 //! Gives every protocol access to the whole cluster from any node: authorization, routing and storage. Protocols own all other decisions.
 //!
 //! A connection gets an [`Agent`], whose operations check the caller's permissions. A protocol's background tasks get the
-//! [`Remote`], which has a node's permissions. Both send requests, which the [`Router`] takes to a leader, over the link if that is
+//! [`InternalClient`], which has a node's permissions. Both send requests, which the [`Router`] takes to a leader, over the link if that is
 //! another node. A protocol adds its own requests with [`Rpc`] and [`admin::AdminRequest`].
 //!
 //! Invariant: nothing here is durable. All state is in logs, so a client can continue at any other node.
@@ -31,12 +31,12 @@ pub mod stored;
 pub mod surveyor;
 pub mod transactions;
 
-pub use agent::{Agent, refuse_internal};
+pub use agent::{Agent, reject_internal_topic};
 pub use broker::link;
-pub use error::{Error, Kind, Result, incomplete, no_such, unavailable};
+pub use error::{Error, Kind, Result, incomplete_response, not_found, unavailable};
 pub use eviction::Eviction;
 pub use filter::Expression;
-pub use flow::Flow;
+pub use flow::WriteFlow;
 pub use gateway::Gateway;
 pub use idempotency::IdempotencyKey;
 pub use operations::accounts::{Accounts, ImportedAccounts};
@@ -44,18 +44,20 @@ pub use operations::backup::BackupRequest;
 pub use operations::batches::FetchedBatches;
 pub use operations::certificates::CertificateRequest;
 pub use operations::groups::CommittedOffsets;
-pub use operations::letters::{DeadLetterCursor, LetterQueues};
+pub use operations::letters::{DeadLetterCursor, DeadLetterQueueHooks};
 pub use operations::queues::{LeaseOptions, ProducerDecision};
-pub use operations::settings::SettingsOf;
+pub use operations::settings::SettingsTarget;
 pub use operations::users::{PasswordSalt, UserRequest};
 pub use operations::writing::Deferral;
-pub use peers::{END, Offsets, OwnClients, START, insist};
-pub use producer::{Producer, join};
+pub use peers::{
+    EARLIEST_TIMESTAMP, KafkaClientFactory, LATEST_TIMESTAMP, Offsets, retry_while_unavailable,
+};
+pub use producer::{Producer, merge_batches};
 pub use recoveries::RecoveryCheck;
-pub use relays::Relays;
-pub use remote::{AbortOnDrop, Remote};
+pub use relays::ResponsePools;
+pub use remote::{AbortOnDrop, InternalClient};
 pub use request::{
-    AppendUnless, Disposition, LiteTopics, Position, Pull, PullResult, Source, Start,
+    AppendUnless, Disposition, KeySeekTarget, LeaseSource, LiteTopics, Position, Pull, PullResult,
 };
 pub use router::{RequestDeadlines, Router, Rpc};
-pub use stored::{PartitionId, Response, Stored, TopicAndPartition};
+pub use stored::{PartitionId, Response, StoredRecord, TopicAndPartition};

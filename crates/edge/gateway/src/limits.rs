@@ -21,15 +21,13 @@ pub(crate) const FILTER_DEPTH_MAX: usize = 100;
 /// The bytes of one-way messages (signals) that may be queued for the connection to one node.
 pub(crate) const SIGNAL_BYTES_MAX: usize = 64 << 20;
 /// The timeout of one request to a node.
-#[deprecated = "RN:pub:2887176:NODE_WAIT:NODE_TIMEOUT"]
-pub const NODE_WAIT: Duration = Duration::from_secs(15);
+pub const NODE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request is retried while leaders change.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a leader waits for its followers, for a caller without a deadline.
 pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// An append that takes this long counts as blocked if a disk of its partition is full.
-#[deprecated = "RN:pub:2086316:HELD_AFTER:BLOCKED_AFTER"]
-pub const HELD_AFTER: Duration = Duration::from_secs(1);
+pub const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 /// Batches on their way from one node to one partition. Each has a producer id, which the partition remembers.
 pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 32;
 /// The messages of one connection that are appended together, unless one is larger.
@@ -45,16 +43,13 @@ pub(crate) const SLOT_IDLE_MAX: Duration = Duration::from_secs(60);
 /// The bytes that may be buffered for a consumer at one node. One message may be larger.
 pub const WAITING_DELIVERY_BYTES_MAX: usize = 256 << 10;
 /// A node that cannot reach its cluster for this long disconnects its AMQP and STOMP clients.
-#[deprecated = "RN:pub:8539809:OBSTACLE_TIME_MAX:UNAVAILABLE_TIME_MAX"]
-pub const OBSTACLE_TIME_MAX: Duration = Duration::from_secs(8);
+pub const UNAVAILABLE_TIME_MAX: Duration = Duration::from_secs(8);
 pub use broker::limits::SPREAD_WAIT;
 /// The backoff before a background task retries a call.
-#[deprecated = "RN:pub:5601953:RETRY_PAUSE:RETRY_BACKOFF"]
-pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Subscribers of a node that read the log at the same time. As many again may read from the bucket.
 pub(crate) const CATCH_UP_READS_MAX: usize = 32;
 
 /// Metadata and settings reach all nodes within this time.
-#[deprecated = "RN:pub:8323269:SETTLED_AFTER:METADATA_PROPAGATION_TIME"]
-pub const SETTLED_AFTER: Duration = Duration::from_secs(2);
+pub const METADATA_PROPAGATION_TIME: Duration = Duration::from_secs(2);

@@ -16,8 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::Request;
 use wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
-use crate::error::{Kind, Result, check_error_code, incomplete, no_such};
-use crate::limits::{NODE_WAIT, RETRY_TIMEOUT};
+use crate::error::{Kind, Result, check_error_code, incomplete_response, not_found};
+use crate::limits::{NODE_TIMEOUT, RETRY_TIMEOUT};
 
 /// Unused connections that are kept for each node.
 const IDLE_CONNECTIONS_MAX: usize = 32;
@@ -28,11 +28,9 @@ const FETCHES_MAX: usize = 4;
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The timestamp that asks for the start of a log.
-#[deprecated = "RN:pub:4734810:START:EARLIEST_TIMESTAMP"]
-pub const START: i64 = -2;
+pub const EARLIEST_TIMESTAMP: i64 = -2;
 /// The timestamp that asks for the end of a log.
-#[deprecated = "RN:pub:2268206:END:LATEST_TIMESTAMP"]
-pub const END: i64 = -1;
+pub const LATEST_TIMESTAMP: i64 = -1;
 
 /// An offset for each partition of a topic.
 pub type Offsets = BTreeMap<i32, i64>;
@@ -44,15 +42,14 @@ pub(crate) struct KafkaClientPool {
     fetch_permits: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
 }
 
-/// See [`crate::Gateway::own_clients`].
+/// See [`crate::Gateway::kafka_client_factory`].
 #[derive(Clone)]
-#[deprecated = "RN:pub:8846416:OwnClients:KafkaClientFactory"]
-pub struct OwnClients(pub(crate) Arc<KafkaClientPool>);
+pub struct KafkaClientFactory(pub(crate) Arc<KafkaClientPool>);
 
-impl OwnClients {
+impl KafkaClientFactory {
     /// A new client.
     pub async fn connect(&self) -> Result<Cluster> {
-        self.0.cluster().await
+        self.0.connect_to_cluster().await
     }
 }
 
@@ -60,8 +57,8 @@ impl KafkaClientPool {
     pub fn new(node: Arc<Node>, pipes: Pipes) -> KafkaClientPool {
         let options = ClientOptions {
             connect_timeout: Duration::from_secs(3),
-            request_timeout: NODE_WAIT,
-            shortcut: node.address_of(node.id).map(|local_address| (local_address, pipes)),
+            request_timeout: NODE_TIMEOUT,
+            in_process_broker: node.address_of(node.id).map(|local_address| (local_address, pipes)),
             // Brokers without authentication exempt such client ids from quotas. The caller was charged already.
             ..ClientOptions::named("walser-broker-http")
         };
@@ -75,15 +72,13 @@ impl KafkaClientPool {
 
     /// A client for one request that needs coordinators. It starts with empty caches.
     #[env::boxed]
-    #[deprecated = "RN:pub:5674863:cluster:connect_to_cluster"]
-    pub async fn cluster(&self) -> Result<Cluster> {
+    pub async fn connect_to_cluster(&self) -> Result<Cluster> {
         let local_address = self.address(self.node.id)?;
         Ok(Box::pin(Cluster::connect(&self.node.env, &local_address, self.options.clone())).await?)
     }
 
     /// Sends a Kafka request to a node over a pooled or new connection, and returns the connection to the pool after a response.
-    #[deprecated = "RN:pub:6360247:ask:send_request"]
-    pub async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
+    pub async fn send_request<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         let idle = self.idle_connections.lock().get_mut(&node).and_then(|idle| {
             idle.retain(|connection| !connection.is_lost());
             idle.pop()
@@ -106,8 +101,7 @@ impl KafkaClientPool {
 
     /// Waits for one of the `FETCHES_MAX` permits for fetches from `node`.
     #[env::boxed]
-    #[deprecated = "RN:pub:2163872:fetch_turn:acquire_fetch_permit"]
-    pub async fn fetch_turn(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
+    pub async fn acquire_fetch_permit(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
         let semaphore = self
             .fetch_permits
             .lock()
@@ -118,34 +112,32 @@ impl KafkaClientPool {
     }
 
     fn address(&self, node: NodeId) -> Result<String> {
-        self.node.address_of(node).ok_or_else(|| no_such("node", node))
+        self.node.address_of(node).ok_or_else(|| not_found("node", node))
     }
 
     /// Looks a topic up by id in the current metadata. Fails if it was deleted.
-    #[deprecated = "RN:pub:4712069:current:topic_by_id"]
-    pub fn current(&self, id: TopicId) -> Result<Arc<TopicImage>> {
+    pub fn topic_by_id(&self, id: TopicId) -> Result<Arc<TopicImage>> {
         self.node
             .image()
             .topic_by_id(id)
             .cloned()
-            .ok_or_else(|| Kind::NotFound.because("The topic was deleted."))
+            .ok_or_else(|| Kind::NotFound.error("The topic was deleted."))
     }
 
     /// The node that leads a partition, according to this node's metadata.
     pub fn leader(&self, id: TopicId, partition: i32) -> Result<NodeId> {
-        let topic = self.current(id)?;
+        let topic = self.topic_by_id(id)?;
         let leader =
-            topic.partition(partition).ok_or_else(|| no_such("partition", partition))?.leader;
+            topic.partition(partition).ok_or_else(|| not_found("partition", partition))?.leader;
         leader.ok_or_else(|| {
             Kind::Unavailable
-                .because(format!("Partition {partition} of '{}' has no leader.", topic.name))
+                .error(format!("Partition {partition} of '{}' has no leader.", topic.name))
         })
     }
 
-    /// Looks up the offsets of partitions at `timestamp`, which may be [`START`] or [`END`]. A time after the last record gives the end.
+    /// Looks up the offsets of partitions at `timestamp`, which may be [`EARLIEST_TIMESTAMP`] or [`LATEST_TIMESTAMP`]. A time after the last record gives the end.
     #[env::boxed]
-    #[deprecated = "RN:pub:4753264:offsets:list_offsets"]
-    pub async fn offsets(
+    pub async fn list_offsets(
         &self,
         topic: &TopicImage,
         partitions: &[i32],
@@ -153,12 +145,15 @@ impl KafkaClientPool {
         isolation: Isolation,
     ) -> Result<Offsets> {
         // Look up the end first, so that a record which arrives between the two look-ups is not skipped.
-        let mut offsets =
-            insist(|| self.list_offsets_once(topic, partitions, timestamp.min(END), isolation))
-                .await?;
-        if timestamp > END {
-            let offsets_at_timestamp =
-                insist(|| self.list_offsets_once(topic, partitions, timestamp, isolation)).await?;
+        let mut offsets = retry_while_unavailable(|| {
+            self.list_offsets_once(topic, partitions, timestamp.min(LATEST_TIMESTAMP), isolation)
+        })
+        .await?;
+        if timestamp > LATEST_TIMESTAMP {
+            let offsets_at_timestamp = retry_while_unavailable(|| {
+                self.list_offsets_once(topic, partitions, timestamp, isolation)
+            })
+            .await?;
             offsets.extend(offsets_at_timestamp.into_iter().filter(|(_, offset)| *offset >= 0));
         }
         Ok(offsets)
@@ -191,7 +186,7 @@ impl KafkaClientPool {
                 ..Default::default()
             };
             for result in self
-                .ask(leader, &request)
+                .send_request(leader, &request)
                 .await?
                 .topics
                 .iter()
@@ -205,14 +200,15 @@ impl KafkaClientPool {
         if partitions.iter().all(|partition| offsets.contains_key(partition)) {
             Ok(offsets)
         } else {
-            Err(incomplete())
+            Err(incomplete_response())
         }
     }
 }
 
 /// Retries `attempt` for up to `RETRY_TIMEOUT` while it fails with [`Kind::Unavailable`].
-#[deprecated = "RN:pub:4130655:insist:retry_while_unavailable"]
-pub async fn insist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
+pub async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T> {
     let deadline = Deadline::after(RETRY_TIMEOUT);
     loop {
         match attempt().await {

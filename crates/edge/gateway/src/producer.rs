@@ -23,7 +23,7 @@ use records::{Batch, BatchBuilder, Codec, ProducerEpoch, ProducerId, Record, seq
 use tokio::sync::oneshot;
 
 use crate::error::{Error, Kind, Result, unavailable};
-use crate::limits::{BATCHES_IN_FLIGHT_MAX, HELD_AFTER};
+use crate::limits::{BATCHES_IN_FLIGHT_MAX, BLOCKED_AFTER};
 use crate::request::Request;
 use crate::router::{RequestDeadlines, Router};
 use crate::stored::{Response, TopicAndPartition};
@@ -89,7 +89,7 @@ impl Drop for SlotGuard<'_> {
 enum Rejections {
     /// An earlier attempt may have stored the batch.
     MayBeStored,
-    /// The batch is not stored. See [`Producer::append_surely`].
+    /// The batch is not stored. See [`Producer::append_with_definite_rejection`].
     Definite,
 }
 
@@ -158,8 +158,7 @@ impl Producer {
     ///
     /// The rejection of a retry becomes [`Kind::Unavailable`], because the first attempt may be stored.
     /// `batch` holds the bytes and whether they are delayed.
-    #[deprecated = "RN:pub:7236710:append_surely:append_with_definite_rejection"]
-    pub fn append_surely(
+    pub fn append_with_definite_rejection(
         &self,
         topic_partition: (&TopicImage, i32),
         batch: (Bytes, bool),
@@ -185,7 +184,7 @@ impl Producer {
         let node_epoch = self.router.link().epoch();
 
         if is_unmergeable
-            && self.router.now() < deadlines.until
+            && self.router.now() < deadlines.attempt_deadline
             && let Some(mut guard) = writer.take_slot_if_idle()
         {
             let callers = Callers { deadlines, node_epoch, rejections, appends: &[] };
@@ -206,11 +205,11 @@ impl Producer {
         if deadlines.is_unlimited() {
             return outcome_receiver.await.map_err(unavailable)?;
         }
-        let time_left = deadlines.until.saturating_sub(self.router.now());
+        let time_left = deadlines.attempt_deadline.saturating_sub(self.router.now());
         match env::clock::timeout(time_left, outcome_receiver).await {
             Some(received) => received.map_err(unavailable)?,
             None => {
-                Err(Kind::TimedOut.because("the replicas of the partition did not answer in time"))
+                Err(Kind::TimedOut.error("the replicas of the partition did not answer in time"))
             }
         }
     }
@@ -245,7 +244,7 @@ impl PartitionWriter {
     fn enqueue(self: &Arc<Self>, append: PendingAppend) {
         let mut state = self.state.lock();
         if self.is_unavailable.load(Relaxed) && self.router.now() >= state.next_purge_at {
-            state.next_purge_at = self.router.now() + HELD_AFTER;
+            state.next_purge_at = self.router.now() + BLOCKED_AFTER;
             state.queue.retain(|waiting| !waiting.is_abandoned());
         }
 
@@ -350,7 +349,7 @@ impl PartitionWriter {
         let Some(first) = appends.first() else { return Ok(Response::default()) };
         let is_merged = appends.len() > 1;
         let batch = if is_merged {
-            join(appends.iter().map(|append| &append.batch))?
+            merge_batches(appends.iter().map(|append| &append.batch))?
         } else {
             first.batch.clone()
         };
@@ -379,17 +378,17 @@ impl PartitionWriter {
         let topic_partition = self.topic_partition.clone();
 
         let record_count =
-            Batch::parse(&batch).map_err(|error| Kind::Invalid.because(error))?.header.record_count;
+            Batch::parse(&batch).map_err(|error| Kind::Invalid.error(error))?.header.record_count;
         loop {
             let is_new_producer = slot.is_none();
             let ProducerState { id, epoch, next_sequence } =
                 slot.take().unwrap_or_else(|| ProducerState {
-                    id: ProducerId::of_gateway(node.env.random.next_u64()),
+                    id: ProducerId::for_gateway(node.env.random.next_u64()),
                     epoch: ProducerEpoch(0),
                     next_sequence: 0,
                 });
             let batch = records::batch::with_producer(&batch, id, epoch, next_sequence)
-                .map_err(|error| Kind::Invalid.because(error))?;
+                .map_err(|error| Kind::Invalid.error(error))?;
             let request = Request::Store {
                 place: topic_partition.clone(),
                 topic: self.topic,
@@ -427,11 +426,17 @@ impl PartitionWriter {
     async fn send_with_retries(&self, request: &Request, callers: Callers<'_>) -> Result<Response> {
         let Callers { deadlines, node_epoch, rejections, appends } = callers;
         let require_topic = || self.router.require_topic_exists(self.topic);
-        let no_retries = RequestDeadlines { retries_until: Duration::ZERO, ..deadlines };
+        let no_retries = RequestDeadlines { retry_deadline: Duration::ZERO, ..deadlines };
 
         let outcome = match self
             .router
-            .repeat(&self.topic_partition, request, no_retries, node_epoch, require_topic)
+            .call_leader_with_precondition(
+                &self.topic_partition,
+                request,
+                no_retries,
+                node_epoch,
+                require_topic,
+            )
             .await
         {
             Err(error) if error.is(Kind::Unavailable) => {
@@ -439,13 +444,19 @@ impl PartitionWriter {
                 let may_retry = || {
                     let is_awaited =
                         appends.is_empty() || appends.iter().any(|append| !append.is_abandoned());
-                    Kind::Unavailable.unless(is_awaited, "nobody waits for the batch")?;
+                    Kind::Unavailable.ensure(is_awaited, "nobody waits for the batch")?;
                     require_topic()
                 };
                 // The first attempt may be stored, so the messages must not be reported as rejected, or resent one by one.
                 match self
                     .router
-                    .repeat(&self.topic_partition, request, deadlines, node_epoch, may_retry)
+                    .call_leader_with_precondition(
+                        &self.topic_partition,
+                        request,
+                        deadlines,
+                        node_epoch,
+                        may_retry,
+                    )
                     .await
                 {
                     Err(error)
@@ -480,17 +491,16 @@ fn is_content_rejection(error: &Error) -> bool {
 }
 
 /// Builds one batch from the records of several uncompressed batches.
-#[deprecated = "RN:pub:1496916:join:merge_batches"]
-pub fn join<'a>(batches: impl IntoIterator<Item = &'a Bytes>) -> Result<Bytes> {
+pub fn merge_batches<'a>(batches: impl IntoIterator<Item = &'a Bytes>) -> Result<Bytes> {
     let mut builder = BatchBuilder::new(Codec::None);
     for batch in batches {
-        let batch = Batch::parse(batch).map_err(|error| Kind::Invalid.because(error))?;
+        let batch = Batch::parse(batch).map_err(|error| Kind::Invalid.error(error))?;
         for record in batch.records(batch.record_section()) {
-            let record = record.map_err(|error| Kind::Invalid.because(error))?;
+            let record = record.map_err(|error| Kind::Invalid.error(error))?;
             let offset_delta = builder.record_count();
             builder
                 .push_record(record.timestamp(&batch.header), &Record { offset_delta, ..record });
         }
     }
-    builder.build().map_err(|error| Kind::Invalid.because(error))
+    builder.build().map_err(|error| Kind::Invalid.error(error))
 }

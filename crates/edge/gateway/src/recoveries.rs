@@ -19,23 +19,21 @@ pub struct RecoveryCheck {
 impl RecoveryCheck {
     /// Records the epoch of the partition's last forced recovery. Call this when an append has just ended.
     #[must_use]
-    #[deprecated = "RN:pub:2825869:now:capture"]
-    pub fn now(node: &Node, topic: TopicId, partition: i32) -> RecoveryCheck {
+    pub fn capture(node: &Node, topic: TopicId, partition: i32) -> RecoveryCheck {
         let image = node.image();
         let partition_image =
             image.topic_by_id(topic).and_then(|topic_image| topic_image.partition(partition));
         RecoveryCheck {
             topic,
             partition,
-            recovery_epoch: partition_image.map(|metadata| metadata.safety.forced_epoch()),
+            recovery_epoch: partition_image.map(|metadata| metadata.safety.unclean_epoch()),
         }
     }
 
     /// Fails if the partition has had a forced recovery since this check was created, which may have discarded the append.
-    #[deprecated = "RN:pub:2741684:confirm:require_no_recovery_since"]
-    pub fn confirm(&self, node: &Node) -> Result<()> {
-        let is_recovered = RecoveryCheck::now(node, self.topic, self.partition).recovery_epoch
+    pub fn require_no_recovery_since(&self, node: &Node) -> Result<()> {
+        let is_recovered = RecoveryCheck::capture(node, self.topic, self.partition).recovery_epoch
             > self.recovery_epoch;
-        Kind::Unavailable.unless(!is_recovered, "a recovery may have discarded its messages")
+        Kind::Unavailable.ensure(!is_recovered, "a recovery may have discarded its messages")
     }
 }

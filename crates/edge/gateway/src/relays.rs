@@ -11,23 +11,22 @@ use broker::{NodeId, Replicas};
 use parking_lot::Mutex;
 
 use crate::error::Result;
-use crate::stored::{self, Response, Stored};
+use crate::stored::{self, Response, StoredRecord};
 
 /// The memory pools for responses to other nodes, one for each node.
-#[deprecated = "RN:pub:3294730:Relays:ResponsePools"]
-pub struct Relays {
+pub struct ResponsePools {
     replicas: Arc<Replicas>,
     pools: Mutex<BTreeMap<NodeId, Deliveries>>,
 }
 
-impl Relays {
-    pub(crate) fn new(replicas: Arc<Replicas>) -> Relays {
-        Relays { replicas, pools: Mutex::default() }
+impl ResponsePools {
+    pub(crate) fn new(replicas: Arc<Replicas>) -> ResponsePools {
+        ResponsePools { replicas, pools: Mutex::default() }
     }
 
     /// The memory pool for responses to `node`, created on first use. `None` for this node.
     fn pool(&self, node: NodeId) -> Option<Deliveries> {
-        let new_pool = || self.replicas.budget.new_relay();
+        let new_pool = || self.replicas.budget.new_relay_pool();
         (node != self.replicas.node.id)
             .then(|| self.pools.lock().entry(node).or_insert_with(new_pool).clone())
     }
@@ -36,11 +35,11 @@ impl Relays {
     pub async fn read<T, F: Future<Output = Result<T>>>(
         &self,
         node: NodeId,
-        messages: fn(&mut T) -> &mut [Stored],
+        messages: fn(&mut T) -> &mut [StoredRecord],
         mut read: impl FnMut() -> F,
     ) -> Result<T> {
         match self.pool(node) {
-            Some(pool) => stored::within(pool.room(), messages, read).await,
+            Some(pool) => stored::read_within_budget(pool.new_reservation(), messages, read).await,
             None => read().await,
         }
     }
@@ -52,13 +51,13 @@ impl Relays {
         acquire: impl Future<Output = Result<Response>>,
     ) -> Result<Response> {
         let Some(pool) = self.pool(node) else { return acquire.await };
-        pool.until_room().await;
+        pool.wait_for_free_memory().await;
 
         let mut response = acquire.await?;
         // Reserve one byte first: a non-empty reservation may always grow, so the messages are accepted.
-        let mut reservation = pool.room();
-        reservation.count(1);
-        stored::keep(&mut reservation, &mut response.messages);
+        let mut reservation = pool.new_reservation();
+        reservation.force_resize(1);
+        stored::try_reserve_memory(&mut reservation, &mut response.messages);
         Ok(response)
     }
 }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::coordinator::{Coordinator, Machine};
-use broker::security::Guard;
+use broker::security::SecurityGuard;
 use broker::{Drivers, Node, Partition, Replicas, TopicImage};
 use bytes::Bytes;
 use env::JoinSet;
@@ -18,21 +18,20 @@ use tokio::task::{AbortHandle, JoinHandle};
 use crate::error::{Kind, Result, unavailable};
 use crate::leader;
 use crate::limits::CATCH_UP_READS_MAX;
-use crate::peers::insist;
+use crate::peers::retry_while_unavailable;
 use crate::producer::Producer;
 use crate::request::{Position, Pull, PullResult, Request};
 use crate::router::{RequestDeadlines, Router, Rpc};
 use crate::stored::{PartitionId, Response, TopicAndPartition};
 
 /// A client of the cluster with a node's permissions. It checks no ACL, so the code of a connection never gets it.
-#[deprecated = "RN:pub:4652238:Remote:InternalClient"]
-pub struct Remote {
+pub struct InternalClient {
     /// Sends requests to other nodes.
     pub router: Arc<Router>,
     /// Appends batches exactly once.
     pub producer: Arc<Producer>,
     /// Decides what users may do.
-    pub guard: Arc<Guard>,
+    pub guard: Arc<SecurityGuard>,
     /// The partitions of this node.
     pub replicas: Arc<Replicas>,
     /// The groups, queues and delayed messages of this node.
@@ -72,9 +71,9 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-impl Remote {
-    pub(crate) fn new(router: Arc<Router>, guard: Arc<Guard>) -> Remote {
-        Remote {
+impl InternalClient {
+    pub(crate) fn new(router: Arc<Router>, guard: Arc<SecurityGuard>) -> InternalClient {
+        InternalClient {
             producer: Arc::new(Producer::new(router.clone())),
             guard,
             replicas: router.local.replicas.clone(),
@@ -97,8 +96,7 @@ impl Remote {
 
     /// The timestamp for a new message.
     #[must_use]
-    #[deprecated = "RN:pub:5078209:stamp_ms:message_timestamp_ms"]
-    pub fn stamp_ms(&self) -> i64 {
+    pub fn message_timestamp_ms(&self) -> i64 {
         self.node().env.clock.latest_ms()
     }
 
@@ -125,14 +123,12 @@ impl Remote {
 
     /// The memory for messages on their way to consumers.
     #[must_use]
-    #[deprecated = "RN:pub:5864715:deliveries:delivery_budget"]
-    pub fn deliveries(&self) -> &broker::budget::Deliveries {
+    pub fn delivery_budget(&self) -> &broker::budget::Deliveries {
         self.replicas.budget.deliveries()
     }
 
     /// Returns a topic, and runs `create` first if it is missing.
-    #[deprecated = "RN:pub:1733917:ensure:ensure_topic"]
-    pub async fn ensure<T>(
+    pub async fn ensure_topic<T>(
         &self,
         name: &str,
         create: impl Future<Output = T>,
@@ -145,22 +141,20 @@ impl Remote {
                 drop(Box::pin(create).await);
             }
         }
-        insist(|| std::future::ready(find())).await
+        retry_while_unavailable(|| std::future::ready(find())).await
     }
 
     /// Runs a state machine over the partitions of its topic that this node leads, until the gateway stops.
-    #[deprecated = "RN:pub:7563332:run:run_coordinator"]
-    pub fn run<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
-        self.drivers.register(coordinator);
-        self.spawn(coordinator.clone().keep_time());
+    pub fn run_coordinator<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
+        self.drivers.register_coordinator(coordinator);
+        self.spawn(coordinator.clone().run_timer_loop());
     }
 
     /// Calls `evict` whenever the cluster has fenced this node. The node's existing connections can store nothing after that.
-    #[deprecated = "RN:pub:8096957:when_given_up:on_fenced"]
-    pub fn when_given_up(&self, evict: impl Fn() + Send + 'static) {
+    pub fn on_fenced(&self, evict: impl Fn() + Send + 'static) {
         let local = self.router.local.clone();
         self.spawn(async move {
-            let mut metadata_updates = local.node.applied.subscribe();
+            let mut metadata_updates = local.node.applied_version.subscribe();
             let mut current_epoch = local.node.link().epoch();
             while metadata_updates.changed().await.is_ok() {
                 let previous_epoch = current_epoch;
@@ -178,15 +172,13 @@ impl Remote {
     }
 
     /// A partition that this node leads.
-    #[deprecated = "RN:pub:8774308:led:leader_partition"]
-    pub fn led(&self, topic_partition: &TopicAndPartition) -> Result<Arc<Partition>> {
+    pub fn leader_partition(&self, topic_partition: &TopicAndPartition) -> Result<Arc<Partition>> {
         self.router.local.leader_partition(topic_partition)
     }
 
     /// Reads from a partition that this node leads.
     #[env::boxed]
-    #[deprecated = "RN:pub:2872896:read_led:read_leader_partition"]
-    pub async fn read_led(&self, pull: Pull) -> Result<PullResult> {
+    pub async fn read_leader_partition(&self, pull: Pull) -> Result<PullResult> {
         self.router.local.read_filtered(pull).await
     }
 
@@ -194,19 +186,22 @@ impl Remote {
     pub(crate) fn topic_partition_of(&self, partition: PartitionId) -> Result<TopicAndPartition> {
         let name =
             self.node().image().topic_by_id(partition.topic_id()).map(|topic| topic.name.clone());
-        Ok((name.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))?, partition.number))
+        Ok((name.ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))?, partition.number))
     }
 
     /// Sends a request to the leader of a partition, and retries through a failover until `timeout`.
-    #[deprecated = "RN:pub:7858561:at:call_leader"]
-    pub async fn at<R: Rpc>(
+    pub async fn call_leader<R: Rpc>(
         &self,
         partition: PartitionId,
         request: &R,
         timeout: Duration,
     ) -> Result<R::Reply> {
         self.router
-            .at_leader(&self.topic_partition_of(partition)?, request, self.router.within(timeout))
+            .call_leader(
+                &self.topic_partition_of(partition)?,
+                request,
+                self.router.deadlines_after(timeout),
+            )
             .await
     }
 
@@ -221,28 +216,30 @@ impl Remote {
         let request = Request::Locate { place: topic_partition.clone(), at: position };
         Ok(self
             .router
-            .at_leader(topic_partition, &request, self.router.within(timeout))
+            .call_leader(topic_partition, &request, self.router.deadlines_after(timeout))
             .await?
             .offset)
     }
 
     /// The offset that a group has committed. Fails with [`Kind::NoOffset`] if it has none.
     #[env::boxed]
-    #[deprecated = "RN:pub:8584396:committed:committed_offset"]
-    pub async fn committed(
+    pub async fn committed_offset(
         &self,
         group: &Arc<str>,
         topic_partition: TopicAndPartition,
         timeout: Duration,
     ) -> Result<i64> {
         let request = Request::FetchOffset { group: group.clone(), place: topic_partition };
-        Ok(self.router.at_coordinator(group, &request, self.router.within(timeout)).await?.offset)
+        Ok(self
+            .router
+            .call_coordinator(group, &request, self.router.deadlines_after(timeout))
+            .await?
+            .offset)
     }
 
     /// Appends a batch that already has a producer id, and retries through a failover unless the topic is deleted.
     #[env::boxed]
-    #[deprecated = "RN:pub:3240107:store:append_with_producer_id"]
-    pub async fn store(
+    pub async fn append_with_producer_id(
         &self,
         partition: PartitionId,
         batch: Bytes,
@@ -258,16 +255,19 @@ impl Remote {
         };
         let node_epoch = self.router.link().epoch();
         self.router
-            .repeat(&topic_partition, &request, deadlines, node_epoch, || {
-                self.router.require_topic_exists(topic_id)
-            })
+            .call_leader_with_precondition(
+                &topic_partition,
+                &request,
+                deadlines,
+                node_epoch,
+                || self.router.require_topic_exists(topic_id),
+            )
             .await
     }
 
     /// Waits until all live nodes have the metadata that this one has.
     #[env::boxed]
-    #[deprecated = "RN:pub:5911319:spread_metadata:wait_for_metadata_propagation"]
-    pub async fn spread_metadata(&self) {
-        self.node().spread_metadata().await;
+    pub async fn wait_for_metadata_propagation(&self) {
+        self.node().wait_for_metadata_on_all_nodes().await;
     }
 }

@@ -5,22 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::TopicId;
-use broker::queues::{Disposal, Extension, Verdict};
+use broker::queues::{AcknowledgeType, LeaseExtension, LeaseUpdate};
 use bytes::Bytes;
 use link::Effect;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
 use crate::filter::Expression;
-use crate::stored::{PartitionId, Response, Stored, TopicAndPartition};
+use crate::stored::{PartitionId, Response, StoredRecord, TopicAndPartition};
 
 /// The keys that a consumer reads, each as a queue of its own.
 pub type LiteTopics = Arc<BTreeSet<Arc<str>>>;
 
 /// A group, and partitions of a topic that one node leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:1866631:Source:LeaseSource"]
-pub struct Source {
+pub struct LeaseSource {
     /// The group.
     pub group: Arc<str>,
     /// The topic.
@@ -51,7 +50,7 @@ pub(crate) enum Request {
         due: i64,
     },
     Lease {
-        source: Source,
+        source: LeaseSource,
         token: i64,
         time: Duration,
         is_sequential: bool,
@@ -62,12 +61,12 @@ pub(crate) enum Request {
     },
     /// Reads the messages of an earlier lease again.
     Repeat {
-        source: Source,
+        source: LeaseSource,
         token: i64,
     },
     /// Ends when a lease may find messages.
     Wait {
-        source: Source,
+        source: LeaseSource,
     },
     Settle {
         place: TopicAndPartition,
@@ -106,7 +105,7 @@ pub(crate) enum Request {
         place: TopicAndPartition,
         group: Arc<str>,
         key: Arc<str>,
-        start: Start,
+        start: KeySeekTarget,
     },
     /// An `End` or a `Recall` that touches only a message of this owner.
     Owned {
@@ -181,7 +180,7 @@ pub struct AppendUnless {
     pub header: Option<(String, String)>,
 }
 
-link::request!(AppendUnless, "gateway.append_unless", IdempotentWrite, Data => Result<Option<crate::stored::Stored>>);
+link::request!(AppendUnless, "gateway.append_unless", IdempotentWrite, Data => Result<Option<crate::stored::StoredRecord>>);
 
 /// Waits until one of the partitions has records at its fetch offset. The response is false after a timeout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -237,8 +236,7 @@ impl link::Request for TransactionStep {
 
 /// Where a group begins to read a key.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3417686:Start:KeySeekTarget"]
-pub enum Start {
+pub enum KeySeekTarget {
     /// At the start, at the end, or at a time.
     At(Position),
     /// At an offset.
@@ -262,14 +260,14 @@ pub enum Disposition {
     Suspend(Duration),
 }
 
-impl From<Disposition> for Disposal {
-    fn from(disposition: Disposition) -> Disposal {
+impl From<Disposition> for LeaseUpdate {
+    fn from(disposition: Disposition) -> LeaseUpdate {
         match disposition {
-            Disposition::Accept => Disposal::Settle(Verdict::Accept),
-            Disposition::Reject => Disposal::Settle(Verdict::Reject),
-            Disposition::Renew(time) => Disposal::Extend(Extension::Renew, time),
-            Disposition::Postpone(time) => Disposal::Extend(Extension::Replace, time),
-            Disposition::Suspend(time) => Disposal::Extend(Extension::Suspend, time),
+            Disposition::Accept => LeaseUpdate::Settle(AcknowledgeType::Accept),
+            Disposition::Reject => LeaseUpdate::Settle(AcknowledgeType::Reject),
+            Disposition::Renew(time) => LeaseUpdate::Extend(LeaseExtension::Renew, time),
+            Disposition::Postpone(time) => LeaseUpdate::Extend(LeaseExtension::Replace, time),
+            Disposition::Suspend(time) => LeaseUpdate::Extend(LeaseExtension::Suspend, time),
         }
     }
 }
@@ -310,7 +308,7 @@ pub struct Pull {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct PullResult {
     /// The messages.
-    pub messages: Vec<Stored>,
+    pub messages: Vec<StoredRecord>,
     /// The offset to go on from. It is below that of the pull if the log ends before.
     pub next: i64,
     /// The first offset of the log.

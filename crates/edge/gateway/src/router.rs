@@ -12,7 +12,7 @@ use link::{CallError, Link, NodeEpoch, Rejection, Request, Signal, SignalReader}
 use crate::error::{Kind, Result, unavailable};
 use crate::leader::{self, RequestHandler};
 use crate::limits::{CALL_TIME_MAX, SIGNAL_BYTES_MAX};
-use crate::relays::Relays;
+use crate::relays::ResponsePools;
 use crate::stored::TopicAndPartition;
 
 /// The first backoff before a retry. Each further one is twice as long.
@@ -34,21 +34,18 @@ impl<T: Send, R: Request<Response = Result<T>>> Rpc for R {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestDeadlines {
     /// An attempt times out at this time.
-    #[deprecated = "RN:pub:5223619:until:attempt_deadline"]
-    pub until: Duration,
+    pub attempt_deadline: Duration,
     /// No further attempt begins after this.
-    #[deprecated = "RN:pub:3206619:retries_until:retry_deadline"]
-    pub retries_until: Duration,
+    pub retry_deadline: Duration,
 }
 
 impl RequestDeadlines {
     /// The request is retried until its caller leaves, also if the replicas do not respond.
-    #[deprecated = "RN:pub:9170770:ENDLESS:UNLIMITED"]
-    pub const ENDLESS: RequestDeadlines =
-        RequestDeadlines { until: Duration::MAX, retries_until: Duration::MAX };
+    pub const UNLIMITED: RequestDeadlines =
+        RequestDeadlines { attempt_deadline: Duration::MAX, retry_deadline: Duration::MAX };
 
     pub(crate) fn is_unlimited(self) -> bool {
-        self.until == Duration::MAX
+        self.attempt_deadline == Duration::MAX
     }
 }
 
@@ -66,10 +63,9 @@ impl Router {
 
     /// Deadlines that end both attempts and retries `timeout` from now.
     #[must_use]
-    #[deprecated = "RN:pub:9387144:within:deadlines_after"]
-    pub fn within(&self, timeout: Duration) -> RequestDeadlines {
+    pub fn deadlines_after(&self, timeout: Duration) -> RequestDeadlines {
         let deadline = self.now() + timeout;
-        RequestDeadlines { until: deadline, retries_until: deadline }
+        RequestDeadlines { attempt_deadline: deadline, retry_deadline: deadline }
     }
 
     /// The link to all nodes, including this one.
@@ -80,8 +76,7 @@ impl Router {
 
     /// The memory for messages that a handler returns to another node.
     #[must_use]
-    #[deprecated = "RN:pub:8016736:relays:response_pools"]
-    pub fn relays(&self) -> &Relays {
+    pub fn response_pools(&self) -> &ResponsePools {
         &self.local.response_pools
     }
 
@@ -98,8 +93,7 @@ impl Router {
     /// Registers a receiver for the one-way messages (signals) with this name from the cluster's registered nodes.
     ///
     /// Calls `new_reader` once for each batch of signals that arrives from a node.
-    #[deprecated = "RN:pub:9736665:receive:receive_signals"]
-    pub fn receive<S: Send + Sync + 'static>(
+    pub fn receive_signals<S: Send + Sync + 'static>(
         &self,
         name: &str,
         server: &Arc<S>,
@@ -107,7 +101,7 @@ impl Router {
     ) {
         let server = Arc::downgrade(server);
         let node = Arc::downgrade(&self.local.node);
-        self.link().receive(name, move |sender| {
+        self.link().receive_signals(name, move |sender| {
             node.upgrade()?.image().broker(sender)?;
             Some(new_reader(server.upgrade()?, sender))
         });
@@ -116,15 +110,18 @@ impl Router {
     /// Sends a one-way message (signal) to a node. Returns how many bytes are queued for the node, or `None` if the queue is full.
     ///
     /// A signal that `may_be_lost` can use only half of the queue.
-    #[deprecated = "RN:pub:5482263:signal:send_signal"]
-    pub fn signal(&self, node: NodeId, signal: &impl Signal, may_be_lost: bool) -> Option<usize> {
+    pub fn send_signal(
+        &self,
+        node: NodeId,
+        signal: &impl Signal,
+        may_be_lost: bool,
+    ) -> Option<usize> {
         let backlog_max = if may_be_lost { SIGNAL_BYTES_MAX / 2 } else { SIGNAL_BYTES_MAX };
-        self.link().signal(node, signal, backlog_max)
+        self.link().send_signal(node, signal, backlog_max)
     }
 
     /// Sends a request to a node, without retries.
-    #[deprecated = "RN:pub:7983010:at_node:call_node"]
-    pub async fn at_node<R: Rpc>(
+    pub async fn call_node<R: Rpc>(
         &self,
         node: NodeId,
         request: &R,
@@ -134,19 +131,17 @@ impl Router {
     }
 
     /// Sends a request to the leader of a partition, and retries through a failover.
-    #[deprecated = "RN:pub:2125388:at_leader:call_leader"]
-    pub async fn at_leader<R: Rpc>(
+    pub async fn call_leader<R: Rpc>(
         &self,
         topic_partition: &TopicAndPartition,
         request: &R,
         deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        self.at_leader_then(topic_partition, request, request, deadlines).await
+        self.call_leader_with_retry_request(topic_partition, request, request, deadlines).await
     }
 
-    /// Like [`Router::at_leader`], but every retry sends `retry` instead of `first`. They differ if the request must change once an earlier attempt may have taken effect.
-    #[deprecated = "RN:pub:5381243:at_leader_then:call_leader_with_retry_request"]
-    pub async fn at_leader_then<R: Rpc>(
+    /// Like [`Router::call_leader`], but every retry sends `retry` instead of `first`. They differ if the request must change once an earlier attempt may have taken effect.
+    pub async fn call_leader_with_retry_request<R: Rpc>(
         &self,
         topic_partition: &TopicAndPartition,
         first: &R,
@@ -163,9 +158,8 @@ impl Router {
         .await
     }
 
-    /// Like [`Router::at_leader`], for a request that has arrived from its client in the node epoch `epoch`. Calls `precondition` before each attempt, and stops at its error.
-    #[deprecated = "RN:pub:7518383:repeat:call_leader_with_precondition"]
-    pub async fn repeat<R: Rpc>(
+    /// Like [`Router::call_leader`], for a request that has arrived from its client in the node epoch `epoch`. Calls `precondition` before each attempt, and stops at its error.
+    pub async fn call_leader_with_precondition<R: Rpc>(
         &self,
         topic_partition: &TopicAndPartition,
         request: &R,
@@ -179,13 +173,13 @@ impl Router {
 
     /// Fails permanently once the cluster has fenced this node, which ends its `epoch`.
     pub fn require_epoch(&self, epoch: NodeEpoch) -> Result<()> {
-        Kind::Unavailable.unless(epoch.is_current(self.link().epoch()), Rejection::StaleEpoch)
+        Kind::Unavailable.ensure(epoch.is_current(self.link().epoch()), Rejection::StaleEpoch)
     }
 
     /// Fails once a topic is deleted. Its name could lead to a new topic.
     pub(crate) fn require_topic_exists(&self, topic: TopicId) -> Result<()> {
         let exists = self.local.node.image().topic_by_id(topic).is_some();
-        Kind::NoTopic.unless(exists, "The topic was deleted.")
+        Kind::NoTopic.ensure(exists, "The topic was deleted.")
     }
 
     /// Sends `first` to the leader of a partition, and then `retry` with exponential backoff while the partition is unavailable.
@@ -204,7 +198,8 @@ impl Router {
         loop {
             let effect = request.effect();
             // Check for a network partition before the epoch: a node regains contact only after it has learned that it was fenced.
-            let is_write_without_quorum = effect.needs_epoch() && self.local.node.is_cut_off();
+            let is_write_without_quorum =
+                effect.needs_epoch() && self.local.node.is_cut_off_from_quorum();
             if effect.needs_epoch() {
                 self.require_epoch(epoch)?;
             }
@@ -223,7 +218,7 @@ impl Router {
                 },
                 Err(error) => error,
             };
-            if !error.is(Kind::Unavailable) || self.now() + backoff >= deadlines.retries_until {
+            if !error.is(Kind::Unavailable) || self.now() + backoff >= deadlines.retry_deadline {
                 return Err(error);
             }
 
@@ -234,8 +229,7 @@ impl Router {
     }
 
     /// Sends a request to the coordinator of a group. Creates the offsets topic if it does not exist.
-    #[deprecated = "RN:pub:2174479:at_coordinator:call_coordinator"]
-    pub async fn at_coordinator<R: Rpc>(
+    pub async fn call_coordinator<R: Rpc>(
         &self,
         group: &str,
         request: &R,
@@ -249,7 +243,7 @@ impl Router {
         let offsets_partition = self.local.drivers.groups.partition_of(group);
         let offsets_partition =
             offsets_partition.ok_or_else(|| unavailable("the group has no coordinator yet"))?;
-        self.at_leader(&(OFFSETS_TOPIC.into(), offsets_partition), request, deadlines).await
+        self.call_leader(&(OFFSETS_TOPIC.into(), offsets_partition), request, deadlines).await
     }
 
     /// Makes one attempt at the partition's current leader. Fails at the deadline, or as soon as another node leads.
@@ -264,10 +258,10 @@ impl Router {
         // Each attempt of an endless request has a deadline too. That request is then retried.
         let is_endless = deadlines.is_unlimited();
         let now = self.now();
-        let deadline = if is_endless { now + CALL_TIME_MAX } else { deadlines.until };
+        let deadline = if is_endless { now + CALL_TIME_MAX } else { deadlines.attempt_deadline };
         let timeout_kind = if is_endless { Kind::Unavailable } else { Kind::TimedOut };
         let timeout_error =
-            || timeout_kind.because("the replicas of the partition did not answer in time");
+            || timeout_kind.error("the replicas of the partition did not answer in time");
 
         let validity = self.link().validity_in(epoch, deadline.saturating_sub(now));
         let mut response = pin!(self.link().send(leader, request, validity));
@@ -275,7 +269,9 @@ impl Router {
         loop {
             match timeout(leader_check_interval, &mut response).await {
                 Some(Ok(outcome)) => return outcome,
-                Some(Err(CallError::OutcomeUnknown(link::Cause::Aborted(Rejection::Expired)))) => {
+                Some(Err(CallError::OutcomeUnknown(link::FailureCause::Aborted(
+                    Rejection::Expired,
+                )))) => {
                     return Err(timeout_error());
                 }
                 Some(Err(CallError::Rejected(Rejection::Expired))) if self.now() >= deadline => {
@@ -291,7 +287,7 @@ impl Router {
                 return Err(timeout_error());
             }
             let is_same_leader = self.current_leader(topic_partition)? == leader;
-            Kind::Unavailable.unless(is_same_leader, "the partition has a new leader")?;
+            Kind::Unavailable.ensure(is_same_leader, "the partition has a new leader")?;
         }
     }
 
@@ -301,7 +297,7 @@ impl Router {
         let topic = leader::find_topic(&self.local.node, topic)?;
         let partition = topic
             .partition(*partition_index)
-            .ok_or_else(|| Kind::Invalid.because("the topic has no such queue"))?;
+            .ok_or_else(|| Kind::Invalid.error("the topic has no such queue"))?;
         partition.leader.ok_or_else(|| unavailable("the partition has no leader"))
     }
 }

@@ -1,7 +1,7 @@
 //! Records on their way from a leader to a caller.
 
 use crate::error::Result;
-use broker::queues::Leased;
+use broker::queues::LeasedRecord;
 use broker::{Image, PartitionImage, TopicId, TopicImage};
 use records::{Record, Records};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub struct Response {
     /// The offset that was written or found.
     pub offset: i64,
     /// The messages that were read.
-    pub messages: Vec<Stored>,
+    pub messages: Vec<StoredRecord>,
     /// A queue that must be read first is still being opened; or a read began before the start of its log.
     pub is_early: bool,
     /// The time of a stored batch, if the leader has set it or had the batch before.
@@ -63,7 +63,7 @@ pub struct Response {
 
 impl Response {
     /// Its messages, which count against the memory for deliveries.
-    pub fn messages(&mut self) -> &mut [Stored] {
+    pub fn messages(&mut self) -> &mut [StoredRecord] {
         &mut self.messages
     }
 }
@@ -74,19 +74,18 @@ impl From<Offset> for Response {
     }
 }
 
-impl From<Vec<Leased>> for Response {
-    fn from(leased: Vec<Leased>) -> Response {
-        let messages = leased
-            .into_iter()
-            .map(|message| Stored::new(message.partition, message.count, message.entry));
+impl From<Vec<LeasedRecord>> for Response {
+    fn from(leased: Vec<LeasedRecord>) -> Response {
+        let messages = leased.into_iter().map(|message| {
+            StoredRecord::new(message.partition, message.delivery_count, message.entry)
+        });
         Response { messages: messages.collect(), ..Response::default() }
     }
 }
 
 /// A record with its partition, its offset and its delivery count.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8798881:Stored:StoredRecord"]
-pub struct Stored {
+pub struct StoredRecord {
     /// Its partition.
     pub partition: i32,
     /// Its offset.
@@ -99,11 +98,11 @@ pub struct Stored {
     pub record: Bytes,
 }
 
-impl Stored {
+impl StoredRecord {
     /// A record of a partition that is delivered for the `delivery_count`th time.
     #[must_use]
-    pub fn new(partition: i32, delivery_count: i16, entry: Entry) -> Stored {
-        Stored {
+    pub fn new(partition: i32, delivery_count: i16, entry: Entry) -> StoredRecord {
+        StoredRecord {
             partition,
             offset: entry.offset.0,
             timestamp: entry.timestamp.0,
@@ -123,33 +122,33 @@ impl Stored {
     }
 }
 
-/// Reserves memory for the messages of a read. Returns false if there is not enough. See [`DeliveryReservation::keep`].
-#[deprecated = "RN:pub:3432950:keep:try_reserve_memory"]
-pub fn keep(reservation: &mut DeliveryReservation, messages: &mut [Stored]) -> bool {
-    reservation.keep(messages, |message| &mut message.record)
+/// Reserves memory for the messages of a read. Returns false if there is not enough. See [`DeliveryReservation::try_attach_to`].
+pub fn try_reserve_memory(
+    reservation: &mut DeliveryReservation,
+    messages: &mut [StoredRecord],
+) -> bool {
+    reservation.try_attach_to(messages, |message| &mut message.record)
 }
 
 /// Runs `read`, and reserves memory in `reservation` for the `messages` of its result. If there is not enough, drops the result, waits for
 /// memory and reads again.
-#[deprecated = "RN:pub:6513528:within:read_within_budget"]
-pub async fn within<T, F: Future<Output = Result<T>>>(
+pub async fn read_within_budget<T, F: Future<Output = Result<T>>>(
     mut reservation: DeliveryReservation,
-    messages: fn(&mut T) -> &mut [Stored],
+    messages: fn(&mut T) -> &mut [StoredRecord],
     mut read: impl FnMut() -> F,
 ) -> Result<T> {
     loop {
         let mut result = read().await?;
-        if keep(&mut reservation, messages(&mut result)) {
+        if try_reserve_memory(&mut reservation, messages(&mut result)) {
             return Ok(result);
         }
         drop(result);
-        reservation.turn().await;
+        reservation.wait_for_memory().await;
     }
 }
 
 /// Parses bytes that encode one record. Returns an empty record if they are malformed.
 #[must_use]
-#[deprecated = "RN:pub:4928309:parse:parse_record"]
-pub fn parse(bytes: &[u8]) -> Record<'_> {
+pub fn parse_record(bytes: &[u8]) -> Record<'_> {
     Records::new(bytes, 1).next().and_then(|record| record.ok()).unwrap_or_default()
 }

@@ -8,16 +8,16 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use broker::{Broker, NodeId, TopicId};
-use dead_letters::{Consumed, LEDGER, Tally};
+use dead_letters::{ConsumedDeadLetters, LEDGER_TOPIC, LedgerCache};
 use env::clock::timeout;
 use futures_util::future::{BoxFuture, join_all};
-use monitor::{GetReport, History, Report, Survey};
+use monitor::{GetReport, NodeReport, StatsHistory, Survey};
 use parking_lot::Mutex;
 use records::Offset;
 use tokio::sync::{Notify, watch};
 
 use crate::peers::KafkaClientPool;
-use crate::remote::Remote;
+use crate::remote::InternalClient;
 
 /// Up to this many replicas and committed offsets, collecting the stats takes about a millisecond.
 const SMALL_CLUSTER_SIZE: usize = 2000;
@@ -43,22 +43,23 @@ const REFRESH_WAIT: Duration = Duration::from_millis(100);
 
 /// Lists the topics of the queues that get dead letters, each with the offsets that its consumers have settled, if those are known.
 pub(crate) type DeadLetterQueueLookup = Box<
-    dyn for<'a> Fn(&'a Survey) -> BoxFuture<'a, Vec<(TopicId, Option<Consumed>)>> + Send + Sync,
+    dyn for<'a> Fn(&'a Survey) -> BoxFuture<'a, Vec<(TopicId, Option<ConsumedDeadLetters>)>>
+        + Send
+        + Sync,
 >;
 
 /// Caches the statistics of the whole cluster. They name all topics and groups, so a protocol has to filter them.
-#[deprecated = "RN:pub:7417228:Surveyor:StatsCollector"]
-pub struct Surveyor {
+pub struct StatsCollector {
     broker: Arc<Broker>,
     kafka_clients: Arc<KafkaClientPool>,
-    internal_client: Arc<Remote>,
+    internal_client: Arc<InternalClient>,
     has_started: Once,
     pub(crate) dead_letter_queue_lookup: OnceLock<DeadLetterQueueLookup>,
     latest: watch::Sender<Arc<Survey>>,
     refresh_requested: Notify,
     times: Mutex<Times>,
     /// The stats of the last hour.
-    pub history: Mutex<History>,
+    pub history: Mutex<StatsHistory>,
 }
 
 /// Times on the monotonic clock.
@@ -69,14 +70,14 @@ struct Times {
     invalidated_at: Duration,
 }
 
-impl Surveyor {
+impl StatsCollector {
     pub(crate) fn new(
         broker: Arc<Broker>,
         kafka_clients: Arc<KafkaClientPool>,
-        internal_client: Arc<Remote>,
-    ) -> Surveyor {
+        internal_client: Arc<InternalClient>,
+    ) -> StatsCollector {
         let has_started = Once::new();
-        Surveyor {
+        StatsCollector {
             broker,
             kafka_clients,
             internal_client,
@@ -90,14 +91,13 @@ impl Surveyor {
     }
 
     /// Starts the background task, which records the history. The first request for stats does so too.
-    pub fn start(self: &Arc<Surveyor>) {
+    pub fn start(self: &Arc<StatsCollector>) {
         self.has_started.call_once(|| _ = self.internal_client.spawn(run_collector(self.clone())));
     }
 
     /// Makes the next request wait for stats that include a change just made. A large cluster does so only if it `is_urgent`.
-    #[deprecated = "RN:pub:3388493:note_change:record_change"]
-    pub fn note_change(&self, is_urgent: bool) {
-        if is_urgent || self.latest.borrow().size <= SMALL_CLUSTER_SIZE {
+    pub fn record_change(&self, is_urgent: bool) {
+        if is_urgent || self.latest.borrow().item_count <= SMALL_CLUSTER_SIZE {
             self.invalidate();
         }
     }
@@ -108,8 +108,7 @@ impl Surveyor {
     }
 
     /// Returns recent stats of the cluster. If the cached ones are stale, requests a refresh and waits a limited time for it.
-    #[deprecated = "RN:pub:7575054:survey:cluster_stats"]
-    pub async fn survey(self: &Arc<Surveyor>) -> Arc<Survey> {
+    pub async fn cluster_stats(self: &Arc<StatsCollector>) -> Arc<Survey> {
         self.start();
         let now = self.broker.env().clock.monotonic();
         let invalidated_at = {
@@ -119,9 +118,9 @@ impl Surveyor {
         };
 
         let cached = self.latest.borrow().clone();
-        let age = now.saturating_sub(cached.taken);
+        let age = now.saturating_sub(cached.taken_at);
         let age_max = age_max(&cached);
-        let is_usable = cached.taken > invalidated_at && age < 3 * age_max.max(HISTORY_INTERVAL);
+        let is_usable = cached.taken_at > invalidated_at && age < 3 * age_max.max(HISTORY_INTERVAL);
         if is_usable && age < age_max {
             return cached;
         }
@@ -129,21 +128,24 @@ impl Surveyor {
         self.refresh_requested.notify_one();
         let max_wait = if is_usable { REFRESH_WAIT } else { 4 * REPORT_TIMEOUT };
         let mut updates = self.latest.subscribe();
-        timeout(max_wait, updates.wait_for(|stats| stats.taken > cached.taken.max(invalidated_at)))
-            .await;
+        timeout(
+            max_wait,
+            updates.wait_for(|stats| stats.taken_at > cached.taken_at.max(invalidated_at)),
+        )
+        .await;
         self.latest.borrow().clone()
     }
 }
 
 /// How long stats count as fresh. That grows with the size of the cluster.
 fn age_max(stats: &Survey) -> Duration {
-    AGE_MIN.max(AGE_PER_ITEM * u32::try_from(stats.size).unwrap_or(u32::MAX))
+    AGE_MIN.max(AGE_PER_ITEM * u32::try_from(stats.item_count).unwrap_or(u32::MAX))
 }
 
 /// The collector's background task. Records metadata changes in the history, and refreshes the cluster stats when they are requested or due.
 ///
 /// A large cluster is refreshed periodically only if someone has requested its stats recently.
-async fn run_collector(collector: Arc<Surveyor>) {
+async fn run_collector(collector: Arc<StatsCollector>) {
     let clock = &collector.broker.env().clock;
     let mut last_image = collector.broker.image();
     let mut ledger = None;
@@ -154,22 +156,22 @@ async fn run_collector(collector: Arc<Surveyor>) {
         let now = clock.monotonic();
         let times = *collector.times.lock();
         if image.version() != last_image.version() {
-            collector.history.lock().compare(&last_image, &image, clock.wall_ms());
+            collector.history.lock().record_leader_changes(&last_image, &image, clock.wall_ms());
         }
 
         last_image = image;
         let cached = collector.latest.borrow().clone();
-        let age = now.saturating_sub(cached.taken);
+        let age = now.saturating_sub(cached.taken_at);
         let was_requested_recently = times
             .last_requested_at
             .is_some_and(|requested_at| now.saturating_sub(requested_at) < IDLE_TIMEOUT);
         let is_small = || {
-            cached.size.max(last_image.topic_count()) <= SMALL_CLUSTER_SIZE
+            cached.item_count.max(last_image.topic_count()) <= SMALL_CLUSTER_SIZE
                 && last_image.topics().map(|topic| topic.partitions.len()).sum::<usize>()
                     <= SMALL_CLUSTER_SIZE
         };
         let is_due = if is_requested {
-            age >= age_max(&cached) || cached.taken <= times.invalidated_at
+            age >= age_max(&cached) || cached.taken_at <= times.invalidated_at
         } else {
             age >= age_max(&cached).max(HISTORY_INTERVAL) && (was_requested_recently || is_small())
         };
@@ -183,27 +185,27 @@ async fn run_collector(collector: Arc<Surveyor>) {
 ///
 /// `ledger` carries the tally of settled (redriven or discarded) dead letters between refreshes, with the id of the topic it was read from.
 async fn refresh_stats(
-    collector: &Arc<Surveyor>,
+    collector: &Arc<StatsCollector>,
     now: Duration,
     previous: Arc<Survey>,
-    ledger: &mut Option<(TopicId, Tally)>,
+    ledger: &mut Option<(TopicId, LedgerCache)>,
 ) {
     let image = collector.broker.image();
     let live_nodes: Vec<_> = image
         .brokers()
-        .filter(|broker| !broker.fenced || broker.id == collector.broker.node())
+        .filter(|broker| !broker.fenced || broker.id == collector.broker.node_id())
         .map(|broker| broker.id)
         .collect();
     let reports = join_all(live_nodes.iter().map(|node| fetch_node_report(collector, *node))).await;
 
     let broker = collector.broker.clone();
     let reports = live_nodes.into_iter().zip(reports).collect();
-    let merging = env::blocking(move || Survey::join(&broker, now, reports, &previous));
+    let merging = env::blocking(move || Survey::from_reports(&broker, now, reports, &previous));
     let Ok(mut stats) = merging.await else { return };
     Box::pin(stats.count_lags_in_messages(&collector.internal_client.replicas)).await;
     timeout(REPORT_TIMEOUT, Box::pin(update_settled_tally(collector, &stats, ledger))).await;
 
-    let empty_tally = Tally::default();
+    let empty_tally = LedgerCache::default();
     let tally = ledger.as_ref().map_or(&empty_tally, |(_, tally)| tally);
     let queues = match collector.dead_letter_queue_lookup.get() {
         Some(consumed) => consumed(&stats).await,
@@ -211,10 +213,10 @@ async fn refresh_stats(
     };
     let counted_queues = queues.into_iter().filter_map(|(id, consumed)| Some((id, consumed?)));
     let consumed = std::collections::HashMap::<_, _>::from_iter(counted_queues);
-    consumed.keys().for_each(|id| stats.mark_letters(*id));
-    stats.count_open_letters(|topic, partition, retained| {
+    consumed.keys().for_each(|id| stats.mark_dead_letter_topic(*id));
+    stats.count_open_dead_letters(|topic, partition, retained| {
         let count_unsettled =
-            |offsets: Range<i64>| tally.open(&topic.0.to_string(), partition, offsets);
+            |offsets: Range<i64>| tally.count_unsettled(&topic.0.to_string(), partition, offsets);
         let in_partition = consumed
             .get(&topic)
             .into_iter()
@@ -238,28 +240,33 @@ async fn refresh_stats(
 ///
 /// After a failure, they count as unsettled for now.
 async fn update_settled_tally(
-    collector: &Surveyor,
+    collector: &StatsCollector,
     stats: &Survey,
-    ledger: &mut Option<(TopicId, Tally)>,
+    ledger: &mut Option<(TopicId, LedgerCache)>,
 ) -> Option<()> {
-    let ledger_topic_id = stats.image.topic(LEDGER).map(|topic| topic.id);
+    let ledger_topic_id = stats.image.topic(LEDGER_TOPIC).map(|topic| topic.id);
     // Discard the tally if the ledger topic was deleted or recreated.
     ledger.take_if(|(cached_id, _)| Some(*cached_id) != ledger_topic_id);
-    let (ledger_topic_id, tally) = ledger.get_or_insert((ledger_topic_id?, Tally::default()));
+    let (ledger_topic_id, tally) = ledger.get_or_insert((ledger_topic_id?, LedgerCache::default()));
     let retained = stats
         .topic(*ledger_topic_id)
-        .extent(0)
+        .partition_offsets(0)
         .filter(|offsets| tally.is_behind(Offset(offsets.end)))?;
-    let cluster = collector.kafka_clients.cluster().await.ok()?;
+    let cluster = collector.kafka_clients.connect_to_cluster().await.ok()?;
     tally.catch_up(&cluster, Offset(retained.start)..Offset(retained.end)).await.ok()
 }
 
 /// Gets the stats of one node. `None` if it does not respond in time.
-async fn fetch_node_report(collector: &Surveyor, node: NodeId) -> Option<Report> {
-    if node == collector.broker.node() {
-        return Report::of(&collector.broker).await;
+async fn fetch_node_report(collector: &StatsCollector, node: NodeId) -> Option<NodeReport> {
+    if node == collector.broker.node_id() {
+        return NodeReport::collect(&collector.broker).await;
     }
-    let encoded =
-        collector.broker.member().link().call(node, &GetReport, REPORT_TIMEOUT).await.ok()??;
+    let encoded = collector
+        .broker
+        .local_node()
+        .link()
+        .call(node, &GetReport, REPORT_TIMEOUT)
+        .await
+        .ok()??;
     env::blocking(move || encoded.decode()).await.ok()?
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use records::{ProducerEpoch, ProducerId};
 
 use crate::error::{Kind, Result};
-use crate::flow::Flow;
+use crate::flow::WriteFlow;
 use crate::leader;
 use crate::limits::{COMMIT_TIMEOUT, MARKERS_TIMEOUT, SLOT_IDLE_MAX};
 use crate::request::{StepOutcome, TransactionStep};
@@ -48,7 +48,7 @@ enum Decision {
 /// A transaction that is registered at its coordinator.
 pub struct Transaction<'a> {
     transactor: &'a Transactor,
-    flow: &'a Flow,
+    flow: &'a WriteFlow,
     producer: Producer,
     coordinator: TopicAndPartition,
     timeout: Duration,
@@ -67,7 +67,7 @@ impl Transactor {
     #[env::boxed]
     pub async fn await_writable(
         &self,
-        flow: &Flow,
+        flow: &WriteFlow,
         topic_partition: &TopicAndPartition,
     ) -> Result<()> {
         self.write_step(flow, topic_partition, TransactionStep::Probe(topic_partition.clone()))
@@ -78,14 +78,14 @@ impl Transactor {
     /// Begins a transaction over `partitions`. Fails with [`Kind::Ended`] if the coordinator has aborted or expired its producer id.
     pub async fn begin<'a>(
         &'a self,
-        flow: &'a Flow,
+        flow: &'a WriteFlow,
         partitions: Vec<TopicAndPartition>,
         timeout: Duration,
     ) -> Result<Transaction<'a>> {
         let producer = self.take_producer(timeout);
         let coordinator = self.coordinator_of(producer.id).await?;
         let (state_topic, state_partition) = &coordinator;
-        if flow.lacks_room((state_topic, *state_partition)) {
+        if flow.has_full_or_failed_disk((state_topic, *state_partition)) {
             self.await_writable(flow, &coordinator).await?;
         }
         let begin = TransactionStep::Begin {
@@ -95,7 +95,7 @@ impl Transactor {
             places: partitions,
         };
         self.write_step(flow, &coordinator, begin).await?;
-        let deadlines = self.router.within(timeout);
+        let deadlines = self.router.deadlines_after(timeout);
         Ok(Transaction { transactor: self, flow, producer, coordinator, timeout, deadlines })
     }
 
@@ -111,7 +111,7 @@ impl Transactor {
         {
             return slot.producer;
         }
-        let id = ProducerId::of_gateway(self.router.local.node.env.random.next_u64());
+        let id = ProducerId::for_gateway(self.router.local.node.env.random.next_u64());
         Producer { id, epoch: ProducerEpoch(0) }
     }
 
@@ -130,7 +130,7 @@ impl Transactor {
                 return Ok((TRANSACTION_STATE_TOPIC.into(), state_partition));
             }
             Kind::Unavailable
-                .unless(self.router.now() < deadline, "transactions have no coordinator yet")?;
+                .ensure(self.router.now() < deadline, "transactions have no coordinator yet")?;
             env::clock::sleep(COORDINATOR_POLL_INTERVAL).await;
         }
     }
@@ -138,13 +138,19 @@ impl Transactor {
     /// Runs a step at the leader of a partition as a write of `flow`, with retries until the flow's epoch ends.
     async fn write_step(
         &self,
-        flow: &Flow,
+        flow: &WriteFlow,
         topic_partition: &TopicAndPartition,
         step: TransactionStep,
     ) -> Result<StepOutcome> {
         let step = &step;
         let write = |deadlines| {
-            self.router.repeat(topic_partition, step, deadlines, flow.epoch(), || Ok(()))
+            self.router.call_leader_with_precondition(
+                topic_partition,
+                step,
+                deadlines,
+                flow.epoch(),
+                || Ok(()),
+            )
         };
         let (topic, partition) = topic_partition;
         flow.write((topic, *partition), write).await
@@ -163,10 +169,14 @@ impl Transaction<'_> {
     ) -> Result<()> {
         let (topic, partition) = target;
         let (batch, is_delayed) = batch;
-        let batch =
-            records::batch::in_transaction(&batch, self.producer.id, self.producer.epoch, sequence);
+        let batch = records::batch::with_transactional_producer(
+            &batch,
+            self.producer.id,
+            self.producer.epoch,
+            sequence,
+        );
         let topic_partition = (topic.name.clone(), partition);
-        let batch = batch.map_err(|error| Kind::Invalid.because(error))?;
+        let batch = batch.map_err(|error| Kind::Invalid.error(error))?;
         let step = TransactionStep::Store {
             place: topic_partition.clone(),
             topic: topic.id,
@@ -175,9 +185,13 @@ impl Transaction<'_> {
         };
         let router = &self.transactor.router;
         router
-            .repeat(&topic_partition, &step, self.deadlines, self.flow.epoch(), || {
-                router.require_topic_exists(topic.id)
-            })
+            .call_leader_with_precondition(
+                &topic_partition,
+                &step,
+                self.deadlines,
+                self.flow.epoch(),
+                || router.require_topic_exists(topic.id),
+            )
             .await
             .map(drop)
     }
@@ -203,11 +217,11 @@ impl Transaction<'_> {
     pub async fn close(self) {
         let are_markers_written =
             self.call_coordinator(TransactionStep::AwaitMarkers(self.producer.id.0)).await.is_ok();
-        let next_producer = self.producer.raised();
+        let next_producer = self.producer.with_next_epoch();
         // The end of the next transaction raises the epoch again.
         if are_markers_written
             && self.timeout == COMMIT_TIMEOUT
-            && !next_producer.raised().is_exhausted()
+            && !next_producer.with_next_epoch().is_exhausted()
         {
             let mut idle = self.transactor.idle_producers.lock();
             idle.push(IdleProducer {
@@ -225,6 +239,6 @@ impl Transaction<'_> {
     /// Sends a step to the transaction coordinator, with a short timeout.
     async fn call_coordinator(&self, step: TransactionStep) -> Result<StepOutcome> {
         let router = &self.transactor.router;
-        router.at_leader(&self.coordinator, &step, router.within(MARKERS_TIMEOUT)).await
+        router.call_leader(&self.coordinator, &step, router.deadlines_after(MARKERS_TIMEOUT)).await
     }
 }

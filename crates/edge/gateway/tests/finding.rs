@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use broker::append::{Acks, append};
 use broker::config::{BrokerConfig, Settings};
-use broker::{Broker, CreateTopic, Endpoint, Marker, Partition, Security, TopicImage, TopicRef};
+use broker::{
+    Broker, CreateTopic, Endpoint, Partition, SecurityProtocol, TopicImage, TopicRef,
+    TransactionMarker,
+};
 use env::sim::Sim;
 use messages::{ID_HEADER, KEY_HEADER, derived_id};
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
-use walser_gateway::finding::{SearchQuery, SearchRange, SearchResult, Term};
+use walser_gateway::finding::{SearchQuery, SearchRange, SearchResult, SearchTerm};
 use walser_gateway::{Agent, Deferral, Gateway, ProducerDecision};
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -24,8 +27,8 @@ struct Bench {
     topic: Arc<TopicImage>,
 }
 
-fn key(text: &str) -> Term {
-    Term::Key(text.into())
+fn key(text: &str) -> SearchTerm {
+    SearchTerm::Key(text.into())
 }
 
 fn places(found: &SearchResult) -> Vec<(i32, i64)> {
@@ -49,8 +52,8 @@ impl Bench {
         let config = BrokerConfig::from_settings(settings).unwrap();
         let name = "PLAINTEXT".to_owned();
         let host = "127.0.0.1".to_owned();
-        let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
-        let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
+        let endpoint = Endpoint { name, host, port: 1, security: SecurityProtocol::Plaintext };
+        let starting = Broker::prepare_start(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
 
         // A search asks no Kafka front end.
@@ -72,7 +75,7 @@ impl Bench {
     }
 
     fn partition(&self, number: i32) -> Arc<Partition> {
-        self.broker.topic(TopicRef::Name("t")).unwrap().partition(number).unwrap()
+        self.broker.topic(TopicRef::Name("t")).unwrap().leader_partition(number).unwrap()
     }
 
     async fn put(&self, partition: i32, batch: &BatchBuilder) {
@@ -95,11 +98,11 @@ impl Bench {
     }
 
     async fn find(&self, sought: &SearchQuery) -> SearchResult {
-        self.agent.find(&self.topic, sought, WITHIN).await.unwrap()
+        self.agent.search(&self.topic, sought, WITHIN).await.unwrap()
     }
 
-    async fn all(&self, term: Term) -> Vec<(i32, i64)> {
-        let found = self.find(&SearchQuery::ever(term, 100)).await;
+    async fn all(&self, term: SearchTerm) -> Vec<(i32, i64)> {
+        let found = self.find(&SearchQuery::for_all_time(term, 100)).await;
         assert!(found.is_complete);
         places(&found)
     }
@@ -118,11 +121,14 @@ async fn the_newest_matches_of_all_partitions_come_first() {
         bench.put(0, &one(50, "a", 1, &[])).await;
 
         assert_eq!(bench.all(key("a")).await, [(0, 4), (0, 1), (1, 0), (0, 0)]);
-        assert_eq!(places(&bench.find(&SearchQuery::ever(key("a"), 2)).await), [(0, 4), (0, 1)]);
+        assert_eq!(
+            places(&bench.find(&SearchQuery::for_all_time(key("a"), 2)).await),
+            [(0, 4), (0, 1)]
+        );
         let between = SearchQuery { term: key("a"), times: 20..=30, count: 9 };
         assert_eq!(places(&bench.find(&between).await), [(0, 1), (1, 0)]);
-        assert_eq!(bench.all(Term::Id("a".into())).await, [(0, 2)]);
-        let derived = |offset, time| Term::Id(derived_id("t", 0, offset, time));
+        assert_eq!(bench.all(SearchTerm::Id("a".into())).await, [(0, 2)]);
+        let derived = |offset, time| SearchTerm::Id(derived_id("t", 0, offset, time));
         assert_eq!(bench.all(derived(0, 10)).await, [(0, 0)]);
         assert_eq!(bench.all(derived(0, 11)).await, [], "another time");
         assert_eq!(bench.all(derived(1, 30)).await, [], "it has an id of its own");
@@ -145,21 +151,26 @@ async fn only_what_a_committed_reader_sees_is_found() {
     bench.index().await;
     assert_eq!(bench.all(key("a")).await, []);
     let place = (bench.topic.name.clone(), 0);
-    bench.agent.end_hidden(place, half, "half", ProducerDecision::Commit, WITHIN).await.unwrap();
-    let mut visible = bench.all(Term::Id("half".into())).await;
+    bench
+        .agent
+        .resolve_pending_message(place, half, "half", ProducerDecision::Commit, WITHIN)
+        .await
+        .unwrap();
+    let mut visible = bench.all(SearchTerm::Id("half".into())).await;
     assert!(matches!(visible[..], [(0, copy)] if copy > half), "{visible:?}");
 
     for (producer, committed) in [(1, false), (2, true)] {
         let producer_id = ProducerId(producer);
         let epoch = ProducerEpoch(0);
         let batch = one(now, "a", 1, &[]).producer(producer_id, epoch, 0).transactional();
-        let admission = partition.verification(producer_id, epoch).unwrap();
+        let admission = partition.required_verification(producer_id, epoch).unwrap();
         let offset = partition.high_watermark().0;
         append(&partition, &batch.build().unwrap(), Acks::Leader, admission).unwrap();
         bench.index().await;
         assert_eq!(bench.all(key("a")).await, visible, "the transaction is open");
 
-        let marker = Marker { producer_id, epoch, committed, coordinator_epoch: 0, version: 1 };
+        let marker =
+            TransactionMarker { producer_id, epoch, committed, coordinator_epoch: 0, version: 1 };
         partition.append_marker(&marker).unwrap();
         bench.index().await;
         visible.splice(..0, committed.then_some((0, offset)));
@@ -175,13 +186,13 @@ async fn an_answer_that_is_cut_short_says_so() {
         bench.put(0, &one(time, "a", 1_000_000, &[])).await;
     }
 
-    let large = bench.find(&SearchQuery::ever(key("a"), 100)).await;
+    let large = bench.find(&SearchQuery::for_all_time(key("a"), 100)).await;
     assert_eq!(places(&large), Vec::from_iter((7..12).rev().map(|offset| (0, offset))));
     assert!(!large.is_complete);
 
-    let absent = SearchQuery::ever(key("b"), 1);
+    let absent = SearchQuery::for_all_time(key("b"), 1);
     assert!(bench.find(&absent).await.is_complete);
-    assert!(!bench.agent.find(&bench.topic, &absent, Duration::ZERO).await.unwrap().is_complete);
+    assert!(!bench.agent.search(&bench.topic, &absent, Duration::ZERO).await.unwrap().is_complete);
     bench.broker.stop().await;
 }
 
@@ -222,12 +233,12 @@ async fn the_pages_of_any_stretch_have_each_match_once() {
                 expected.reverse();
             }
 
-            let sought = SearchQuery::ever(key(&wanted), count);
+            let sought = SearchQuery::for_all_time(key(&wanted), count);
             let mut rest =
                 vec![SearchRange { partition: 0, offsets, is_backward, is_uncommitted: false }];
             let mut found = Vec::new();
             while !rest.is_empty() {
-                let page = bench.agent.find_page(&bench.topic, &sought, rest).await.unwrap();
+                let page = bench.agent.search_page(&bench.topic, &sought, rest).await.unwrap();
                 assert!(page.messages.len() <= count);
                 found.extend(page.messages.iter().map(|it| it.offset));
                 rest = page.rest;

@@ -5,9 +5,9 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use broker::access::Change;
+use broker::access::PolicyChange;
 use broker::config::{BrokerConfig, Settings};
-use broker::{Broker, Endpoint, Security};
+use broker::{Broker, Endpoint, SecurityProtocol};
 use env::sim::Sim;
 use walser_gateway::{Agent, Gateway};
 
@@ -17,8 +17,8 @@ async fn start(sim: &Sim) -> Agent {
     let config = BrokerConfig::from_settings(settings).unwrap();
     let name = "PLAINTEXT".to_owned();
     let host = "127.0.0.1".to_owned();
-    let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
-    let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
+    let endpoint = Endpoint { name, host, port: 1, security: SecurityProtocol::Plaintext };
+    let starting = Broker::prepare_start(sim.env(), config, vec![endpoint]).await.unwrap();
     let broker = starting.finish().await.unwrap();
 
     // A change of users asks no Kafka front end.
@@ -32,7 +32,7 @@ async fn start(sim: &Sim) -> Agent {
 async fn a_deletion_removes_a_credential_that_the_node_has_not_seen_yet() {
     let sim = Sim::new(7);
     let agent = start(&sim).await;
-    let mut credentials = Change::password("ops", "secret", b"salt");
+    let mut credentials = PolicyChange::set_password("ops", "secret", b"salt");
     let late = credentials.split_off(1);
     agent.change_policy(credentials).await.unwrap();
 

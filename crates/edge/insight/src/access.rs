@@ -34,8 +34,7 @@ pub struct UserRemains {
 }
 
 /// Lists the ACLs that name a user, and its entry in `super.users`, one line each. The caller needs Describe on the cluster.
-#[deprecated = "RN:pub:3754153:rights_of:describe_user_permissions"]
-pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
+pub fn describe_user_permissions(agent: &Agent, user: &str) -> Result<Vec<String>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let principal = principal_of(user);
     let policy = agent.gateway().guard().policy();
@@ -48,8 +47,7 @@ pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
 
 /// Previews the deletion of a user, without changing anything: whether it would be rejected, what would end with the user (ACLs, quotas, other ways to authenticate, sessions, tokens), and what would stay in force.
 #[env::boxed]
-#[deprecated = "RN:pub:5273301:remains_of:preview_user_deletion"]
-pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
+pub async fn preview_user_deletion(agent: &Agent, user: &str) -> Result<UserRemains> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let deletion_error = agent.check_user_deletion(user).await.err().map(|error| error.message);
     let principal = principal_of(user);
@@ -64,7 +62,7 @@ pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
         format!("super.users has {principal}, so a new user with this name is a super user")
     }));
     let allows_without_acl = agent.gateway().config().security.allows_without_acl;
-    let surviving_acls = policy.acls_outlasting(user, allows_without_acl);
+    let surviving_acls = policy.acls_surviving_deletion(user, allows_without_acl);
     effects.extend(surviving_acls.iter().map(|acl| format!("the ACL '{acl}'")));
 
     // The AMQP bindings, policies and exchange settings that the user has created keep routing messages.
@@ -95,7 +93,7 @@ pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
 
 /// Describes the delegation tokens that belong to `principal`, one line each. Only a caller that may revoke tokens sees them.
 fn describe_delegation_tokens(agent: &Agent, principal: &str) -> Vec<String> {
-    if !agent.may(Action::Alter, Resource::CLUSTER) {
+    if !agent.is_allowed(Action::Alter, Resource::CLUSTER) {
         return Vec::new();
     }
 
@@ -126,7 +124,10 @@ fn describe_other_auth_methods(agent: &Agent, user: &str) -> Vec<String> {
         let methods = [
             (listener.plain_users.contains_key(user), "its password in sasl.jaas.config"),
             (listener.oauth.is_some(), "an OAuth token with its name"),
-            (listener.has_login() && !listener.protocol.has_sasl(), "a certificate with its name"),
+            (
+                listener.has_authentication() && !listener.protocol.has_sasl(),
+                "a certificate with its name",
+            ),
         ];
         let enabled = methods.into_iter().filter(|(is_enabled, _)| *is_enabled);
         lines.extend(enabled.map(|(_, method)| {
@@ -152,12 +153,14 @@ async fn describe_scheduled_messages(agent: &Agent, principal: &str) -> Result<V
     });
     for (topic, count) in crate::delays::count_in_cluster(agent).await {
         let any_address = std::net::Ipv4Addr::UNSPECIFIED.into();
-        let may_write = gateway.guard().permits_to(
+        let may_write = gateway.guard().permits_principal(
             (principal, any_address),
             Action::Write,
             Resource::topic(&topic),
         );
-        if (may_write || has_indirect_acl) && agent.may(Action::Describe, Resource::topic(&topic)) {
+        if (may_write || has_indirect_acl)
+            && agent.is_allowed(Action::Describe, Resource::topic(&topic))
+        {
             lines.push(format!("delayed messages in topic {topic}, which may be its own: {count}"));
         }
     }
@@ -181,15 +184,13 @@ async fn describe_scheduled_messages(agent: &Agent, principal: &str) -> Result<V
 }
 
 /// Maps each topic that holds copies of other topics' records to those source topics. An ACL that denies reading a source also applies to the copies.
-#[deprecated = "RN:pub:327855:Copies:CopySources"]
-pub type Copies = BTreeMap<String, BTreeSet<String>>;
+pub type CopySources = BTreeMap<String, BTreeSet<String>>;
 
 /// Lists the topics that hold copies of other topics' records, such as dead-letter topics, each with its sources. The caller needs the same permission as for listing ACLs.
-#[deprecated = "RN:pub:9961395:copies:list_copy_sources"]
-pub fn copies(agent: &Agent) -> Result<Copies> {
+pub fn list_copy_sources(agent: &Agent) -> Result<CopySources> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let policy = agent.gateway().guard().policy();
-    let copies = policy.acls().copies();
+    let copies = policy.acls().copy_sources();
 
     let sources_of =
         |target: &str| copies.sources_of(target).into_iter().map(str::to_owned).collect();

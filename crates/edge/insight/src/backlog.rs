@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dead_letter_counts::{DEAD_LETTER_READ_TIMEOUT, DeadLetterCounts};
 use crate::nodes::{Listing, NodeRequest, NodeResponse, call_all_nodes, page_range};
-use crate::protocol::{Backlog, Reader};
+use crate::protocol::{Backlog, ReaderBacklog};
 
 const BACKLOG_KINDS: [&str; 8] = [
     "group",
@@ -48,11 +48,11 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     let search_text = query.q.to_lowercase();
     let is_valid_kind = query.kind.as_deref().is_none_or(|kind| BACKLOG_KINDS.contains(&kind));
     Kind::Invalid
-        .unless(is_valid_kind, format_args!("The kinds are {}.", BACKLOG_KINDS.join(", ")))?;
+        .ensure(is_valid_kind, format_args!("The kinds are {}.", BACKLOG_KINDS.join(", ")))?;
 
     let (responses, cluster_stats) = tokio::join!(
         call_all_nodes(agent, &NodeRequest::Backlogs),
-        agent.gateway().surveyor().survey()
+        agent.gateway().stats_collector().cluster_stats()
     );
     let partial_backlogs = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
         NodeResponse::Backlogs(node_backlogs) => node_backlogs,
@@ -61,7 +61,7 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     let readers = merge_partial_backlogs(partial_backlogs.collect());
     let mut readers_by_dead_letter_topic = BTreeMap::<String, BTreeSet<String>>::new();
     for reader in &readers {
-        for topic in &reader.letter_topics {
+        for topic in &reader.dead_letter_topics {
             readers_by_dead_letter_topic
                 .entry(topic.clone())
                 .or_default()
@@ -81,14 +81,14 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
         let topic = cluster_stats
             .image
             .topic(topic)
-            .filter(|_| agent.may(Action::Describe, Resource::topic(topic)))?;
-        cluster_stats.topic(topic.id).open_letters
+            .filter(|_| agent.is_allowed(Action::Describe, Resource::topic(topic)))?;
+        cluster_stats.topic(topic.id).open_dead_letters
     };
 
     let deadline = Deadline::after(DEAD_LETTER_READ_TIMEOUT);
     let mut shared_topics = BTreeMap::new();
     let mut backlogs = Vec::new();
-    for Reader { mut backlog, letter_topics: dead_letter_topics, .. } in Vec::from_iter(matching) {
+    for ReaderBacklog { mut backlog, dead_letter_topics, .. } in Vec::from_iter(matching) {
         let mut counts = Vec::new();
         for name in dead_letter_topics {
             let Some(unsettled) = unsettled_dead_letters(&name) else { continue };
@@ -121,22 +121,21 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
 }
 
 /// Counts the dead letters that were neither redriven nor discarded, in each topic that has some and that the caller may describe.
-#[deprecated = "RN:pub:8161589:open_letters:count_unsettled_dead_letters"]
-pub async fn open_letters(agent: &Agent) -> Result<BTreeMap<String, i64>> {
-    let cluster_stats = agent.gateway().surveyor().survey().await;
+pub async fn count_unsettled_dead_letters(agent: &Agent) -> Result<BTreeMap<String, i64>> {
+    let cluster_stats = agent.gateway().stats_collector().cluster_stats().await;
     let visible_topics = cluster_stats
         .image
         .topics()
-        .filter(|topic| agent.may(Action::Describe, Resource::topic(&topic.name)));
+        .filter(|topic| agent.is_allowed(Action::Describe, Resource::topic(&topic.name)));
     let counts = visible_topics.filter_map(|topic| {
-        Some((topic.name.to_string(), cluster_stats.topic(topic.id).open_letters?))
+        Some((topic.name.to_string(), cluster_stats.topic(topic.id).open_dead_letters?))
     });
     Ok(counts.filter(|(_, count)| *count > 0).collect())
 }
 
 /// Merges the partial backlogs that several nodes report for the same reader (group, queue or session) and topic, by adding up their counts. The result is sorted by kind and name.
-pub(crate) fn merge_partial_backlogs(mut parts: Vec<Reader>) -> Vec<Reader> {
-    fn merge_key(Reader { backlog, .. }: &Reader) -> (&str, &str, Option<&str>) {
+pub(crate) fn merge_partial_backlogs(mut parts: Vec<ReaderBacklog>) -> Vec<ReaderBacklog> {
+    fn merge_key(ReaderBacklog { backlog, .. }: &ReaderBacklog) -> (&str, &str, Option<&str>) {
         (&backlog.kind, &backlog.reader, backlog.topic.as_deref())
     }
     // One unknown part makes the sum unknown.
@@ -167,7 +166,12 @@ pub(crate) fn merge_partial_backlogs(mut parts: Vec<Reader>) -> Vec<Reader> {
 mod tests {
     use super::*;
 
-    fn part(name: &str, waiting: Option<i64>, consumers: usize, oldest: Option<i64>) -> Reader {
+    fn part(
+        name: &str,
+        waiting: Option<i64>,
+        consumers: usize,
+        oldest: Option<i64>,
+    ) -> ReaderBacklog {
         let backlog = crate::protocol::Backlog {
             kind: "queue".into(),
             reader: name.into(),
@@ -176,7 +180,7 @@ mod tests {
             oldest,
             ..Default::default()
         };
-        Reader { backlog, ..Reader::default() }
+        ReaderBacklog { backlog, ..ReaderBacklog::default() }
     }
 
     #[test]

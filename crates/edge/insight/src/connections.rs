@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use broker::NodeId;
 use broker::access::{Action, Resource, principal_of};
-use gateway::{Agent, Kind, Result, no_such, unavailable};
+use gateway::{Agent, Kind, Result, not_found, unavailable};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::NODE_WAIT;
@@ -72,7 +72,7 @@ pub struct OpenConnection {
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnection>> {
     let rows = page_range(query.offset, query.limit)?;
-    let may_describe_cluster = agent.may(Action::Describe, Resource::CLUSTER);
+    let may_describe_cluster = agent.is_allowed(Action::Describe, Resource::CLUSTER);
     let caller = agent.caller().principal();
     let principal = match query.user.as_deref().map(principal_of) {
         requested if may_describe_cluster => requested,
@@ -109,7 +109,7 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnect
     // A program that embeds the broker can add protocols. So any name that matches a connection is valid too.
     let is_valid_protocol =
         total > 0 || protocol.is_none_or(|name| PROTOCOL_NAMES.contains(&&*name));
-    Kind::Invalid.unless(
+    Kind::Invalid.ensure(
         is_valid_protocol,
         format_args!("The protocols are {}.", PROTOCOL_NAMES.join(", ")),
     )?;
@@ -128,7 +128,7 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnect
 fn to_listing_row(agent: &Agent, node: NodeId, report: ConnectionReport) -> OpenConnection {
     let visible_names = |names: Vec<(String, bool)>| {
         let is_visible = |(name, is_topic): &(String, bool)| {
-            !is_topic || agent.may(Action::Describe, Resource::topic(name))
+            !is_topic || agent.is_allowed(Action::Describe, Resource::topic(name))
         };
         names.into_iter().filter(is_visible).map(|(name, _)| name).collect()
     };
@@ -160,18 +160,18 @@ pub async fn close(agent: &Agent, id: &str) -> Result<()> {
         Some((NodeId(node.parse().ok()?), connection_id.parse().ok()?))
     });
     let (node, connection_id) = parsed_id
-        .ok_or_else(|| Kind::Invalid.because("The id of a connection looks like 1-4711."))?;
-    agent.gateway().image().broker(node).ok_or_else(|| no_such("connection", id))?;
+        .ok_or_else(|| Kind::Invalid.error("The id of a connection looks like 1-4711."))?;
+    agent.gateway().image().broker(node).ok_or_else(|| not_found("connection", id))?;
 
-    let router = &agent.gateway().remote().router;
+    let router = &agent.gateway().internal_client().router;
     let request = NodeRequest::CloseConnection(connection_id);
-    let reply = router.at_node(node, &request, NODE_WAIT).await;
+    let reply = router.call_node(node, &request, NODE_WAIT).await;
     match reply.map_err(|error| {
         unavailable(format_args!("Node {node} does not answer: {}", error.message))
     })? {
         NodeResponse::Closed(Some(description)) => {
             agent.audit("CloseConnection", &format!("{id}: {description}"), Ok(()))
         }
-        _ => Err(no_such("connection", id)),
+        _ => Err(not_found("connection", id)),
     }
 }

@@ -30,7 +30,8 @@ impl DeadLetterCounts {
         deadline: Deadline,
     ) -> DeadLetterCounts {
         let gateway = agent.gateway();
-        let node_agent = Agent::new(gateway.clone(), gateway.guard().own_node(), Arc::default());
+        let node_agent =
+            Agent::new(gateway.clone(), gateway.guard().local_node_caller(), Arc::default());
         let mut counts = DeadLetterCounts::default();
         let outcome = timeout_at(deadline, counts.count_topic(&node_agent, topic)).await;
         DeadLetterCounts { is_complete: matches!(outcome, Some(Ok(()))), ..counts }
@@ -38,7 +39,7 @@ impl DeadLetterCounts {
 
     /// Reads a dead-letter topic to its end, and counts each record that was neither redriven nor discarded under its group and source topic.
     async fn count_topic(&mut self, node_agent: &Agent, topic: &TopicImage) -> Result<()> {
-        let mut cursor = node_agent.letters(topic, Some).await?;
+        let mut cursor = node_agent.open_dead_letters(topic, Some).await?;
         while let Some(record) = cursor.read().await? {
             if let Some(dead_letter) = record.filter(|dead_letter| !dead_letter.is_settled) {
                 *self

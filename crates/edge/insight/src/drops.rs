@@ -29,7 +29,7 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Dropped>> {
     let rows = page_range(query.offset, query.limit)?;
     let search_text = query.q.to_lowercase();
     let (mut events, missing_nodes) = collect_visible_drops(agent).await;
-    if !agent.may(Action::Alter, Resource::CLUSTER) {
+    if !agent.is_allowed(Action::Alter, Resource::CLUSTER) {
         // These details name exchanges, keys, groups or MQTT topics, which an ACL may hide.
         for event in &mut events {
             if event.topic.is_none() && event.reason != "limit" {
@@ -57,7 +57,10 @@ pub(crate) async fn collect_visible_drops(agent: &Agent) -> (Vec<Dropped>, Vec<i
         _ => Vec::new(),
     });
     let is_visible = |event: &Dropped| {
-        event.topic.as_ref().is_none_or(|topic| agent.may(Action::Describe, Resource::topic(topic)))
+        event
+            .topic
+            .as_ref()
+            .is_none_or(|topic| agent.is_allowed(Action::Describe, Resource::topic(topic)))
     };
     (events.filter(is_visible).collect(), responses.missing_nodes)
 }

@@ -10,13 +10,14 @@ use env::clock::timeout;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Kind, PartitionId, Result};
-use monitor::{Group, Position};
+use monitor::{GroupPosition, GroupStats};
 use records::Offset;
 
 use crate::inspector::{Inspect, Inspector};
 use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX, cache_expiry};
 use crate::protocol::{
-    DeliveryStatus, MessageLocation, Need, Pending, Progress, Question, Reader, RoutePlan, State,
+    DeliveryState, DeliveryStatus, MessageLocation, Progress, Question, ReaderBacklog,
+    ReaderProgress, RequiredPermission, RoutePlan,
 };
 
 /// Reports the consumer groups and share groups that this node coordinates to the views for operators.
@@ -28,22 +29,22 @@ const TRACED_FILTERS_MAX: usize = 3;
 /// A group in one topic.
 #[derive(Clone, Copy)]
 struct Subscription<'a> {
-    group: &'a Group,
+    group: &'a GroupStats,
     topic: &'a Arc<str>,
     /// The group's offsets in the topic's partitions.
-    positions: &'a [Position],
+    positions: &'a [GroupPosition],
 }
 
 impl GroupInspection {
     /// Lists the groups that this node coordinates, with their committed offsets and subscriptions. A user without permissions can cause this call, so a cache limits its CPU time.
-    async fn list_cached(inspector: &Inspector) -> Arc<[Group]> {
-        let client = &inspector.remote;
+    async fn list_cached(inspector: &Inspector) -> Arc<[GroupStats]> {
+        let client = &inspector.internal_client;
         let mut cache = inspector.groups.lock().await;
         let started_at = client.router.now();
         if started_at >= cache.expires_at {
             let with_subscriptions = true;
             let (mut groups, _is_incomplete) =
-                monitor::groups(client.node(), &client.drivers, with_subscriptions).await;
+                monitor::collect_groups(client.node(), &client.drivers, with_subscriptions).await;
             let image = client.node().image();
             for group in groups.iter_mut().filter(|group| !is_share_group(group)) {
                 add_topics_without_offsets(&image, group);
@@ -62,7 +63,7 @@ impl GroupInspection {
         // Different topics alone do no harm if the assignor knows about them.
         let affected_groups = groups
             .iter()
-            .filter(|group| group.interests.mixture != Some(SubscriptionMismatch::Topics));
+            .filter(|group| group.interests.mismatch != Some(SubscriptionMismatch::Topics));
         let warnings = affected_groups.filter_map(|group| {
             Some((group.name.to_string(), describe_subscription_mismatch(group)?.to_owned()))
         });
@@ -71,7 +72,7 @@ impl GroupInspection {
 }
 
 /// Adds to `group.topics` the existing topics that the members subscribe to, but in which the group has no committed offset yet. Leaves out RocketMQ's retry topics.
-fn add_topics_without_offsets(image: &Image, group: &mut Group) {
+fn add_topics_without_offsets(image: &Image, group: &mut GroupStats) {
     let committed_topics = BTreeSet::from_iter(group.topics.iter().map(|(topic, _)| topic.clone()));
     let is_new = |topic: &&Arc<str>| {
         !committed_topics.contains(*topic)
@@ -84,8 +85,8 @@ fn add_topics_without_offsets(image: &Image, group: &mut Group) {
 }
 
 /// Describes how the members of a group differ in protocol, filter or topics. `None` if they agree.
-fn describe_subscription_mismatch(group: &Group) -> Option<&'static str> {
-    Some(match group.interests.mixture? {
+fn describe_subscription_mismatch(group: &GroupStats) -> Option<&'static str> {
+    Some(match group.interests.mismatch? {
         SubscriptionMismatch::Protocols => {
             "RocketMQ 5 clients use the same group name, and get each message a second time"
         }
@@ -101,10 +102,14 @@ fn describe_subscription_mismatch(group: &Group) -> Option<&'static str> {
 
 impl Inspect for GroupInspection {
     /// Reports the backlog of each group of this node in each of its topics. For a consumer group, that is the lag behind its committed offsets. For a share group, the partition leaders count the unacknowledged records.
-    fn readers<'a>(&'a self, inspector: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
+    fn reader_backlogs<'a>(
+        &'a self,
+        inspector: &'a Inspector,
+        _: bool,
+    ) -> BoxFuture<'a, Vec<ReaderBacklog>> {
         Box::pin(async move {
-            let node = inspector.remote.node();
-            let image = inspector.remote.node().image();
+            let node = inspector.internal_client.node();
+            let image = inspector.internal_client.node().image();
             let groups = GroupInspection::list_cached(inspector).await;
             let (share_subscriptions, consumer_subscriptions): (Vec<_>, Vec<_>) =
                 subscriptions_of(&groups)
@@ -166,7 +171,7 @@ impl Inspect for GroupInspection {
     }
 
     /// Reports whether each group of this node that consumes the message's topic has finished with that message.
-    fn standings<'a>(
+    fn delivery_statuses<'a>(
         &'a self,
         inspector: &'a Inspector,
         location: &'a MessageLocation,
@@ -187,14 +192,14 @@ impl Inspect for GroupInspection {
     }
 
     /// Reports how far the group `name` has come in each partition where it has an offset.
-    fn pending<'a>(
+    fn reader_progress<'a>(
         &'a self,
         inspector: &'a Inspector,
         name: &'a str,
-    ) -> BoxFuture<'a, Vec<Pending>> {
+    ) -> BoxFuture<'a, Vec<ReaderProgress>> {
         Box::pin(async move {
-            let node = inspector.remote.node();
-            let image = inspector.remote.node().image();
+            let node = inspector.internal_client.node();
+            let image = inspector.internal_client.node().image();
             let groups = GroupInspection::list_cached(inspector).await;
             let group_subscriptions =
                 subscriptions_of(&groups).filter(|subscription| *subscription.group.name == *name);
@@ -206,11 +211,11 @@ impl Inspect for GroupInspection {
                 } else {
                     Progress::Cursor(offset, Vec::new())
                 };
-                Pending {
+                ReaderProgress {
                     reader: new_group_backlog(node, group, Some(topic)),
                     partition,
                     progress,
-                    selector: Vec::new(),
+                    filter_terms: Vec::new(),
                 }
             };
             group_subscriptions
@@ -224,10 +229,10 @@ impl Inspect for GroupInspection {
     }
 
     /// Explains where a message would go, for the protocols whose producers name the topic directly. Returns `None` for the other protocols.
-    fn route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
+    fn plan_route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
         matches!(&*query.protocol, "kafka" | "rocketmq" | "remoting" | "http").then(|| {
             let topic =
-                query.to.as_deref().ok_or_else(|| Kind::Invalid.because("Name the topic."))?;
+                query.to.as_deref().ok_or_else(|| Kind::Invalid.error("Name the topic."))?;
             agent.require(Action::Describe, Resource::topic(topic))?;
             Ok(RoutePlan {
                 steps: Vec::new(),
@@ -237,12 +242,12 @@ impl Inspect for GroupInspection {
     }
 }
 
-fn is_share_group(group: &Group) -> bool {
+fn is_share_group(group: &GroupStats) -> bool {
     group.kind == "share"
 }
 
 /// Each pair of a group and one of its topics.
-fn subscriptions_of(groups: &[Group]) -> impl Iterator<Item = Subscription<'_>> {
+fn subscriptions_of(groups: &[GroupStats]) -> impl Iterator<Item = Subscription<'_>> {
     groups.iter().flat_map(|group| {
         group.topics.iter().map(move |(topic, positions)| Subscription { group, topic, positions })
     })
@@ -278,12 +283,12 @@ fn uncommitted_partitions<'a>(
 }
 
 /// Creates the backlog entry of a group in one topic, with its member count and its dead-letter topic. The message counts are left for the calling code to fill in.
-fn new_group_backlog(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
-    let mut reader = Reader::new(
+fn new_group_backlog(node: &Node, group: &GroupStats, topic: Option<&str>) -> ReaderBacklog {
+    let mut reader = ReaderBacklog::new(
         if is_share_group(group) { "share-group" } else { "group" },
         &group.name,
         topic,
-        Need::Group,
+        RequiredPermission::Group,
     );
 
     reader.backlog.consumers = Some(group.members);
@@ -293,7 +298,7 @@ fn new_group_backlog(node: &Node, group: &Group, topic: Option<&str>) -> Reader 
     let dead_letter_topic =
         configured_topic.unwrap_or_else(|| node.config().dead_letter_topic_of(&group.name));
     if node.image().topic(&dead_letter_topic).is_some() {
-        reader.letter_topics.push(dead_letter_topic);
+        reader.dead_letter_topics.push(dead_letter_topic);
     }
     reader
 }
@@ -303,30 +308,33 @@ async fn share_group_backlog(
     inspector: &Inspector,
     image: &Image,
     subscription: Subscription<'_>,
-) -> Reader {
+) -> ReaderBacklog {
     let Subscription { group, topic, positions } = subscription;
-    let mut reader = new_group_backlog(inspector.remote.node(), group, Some(topic));
+    let mut reader = new_group_backlog(inspector.internal_client.node(), group, Some(topic));
     let stored_progress = positions.iter().filter_map(|position| {
         Some(((topic.clone(), position.partition), (Offset(position.offset), position.lag?)))
     });
-    let counting =
-        inspector.remote.drivers.queues.count_queues(&group.name, stored_progress.collect());
+    let counting = inspector
+        .internal_client
+        .drivers
+        .queues
+        .count_queues(&group.name, stored_progress.collect());
     let counts = timeout(LEADER_WAIT, counting).await.unwrap_or_default();
 
     let backlog = &mut reader.backlog;
     let is_complete = counts.len() == positions.len();
     backlog.waiting =
         is_complete.then(|| counts.values().map(|stats| stats.ready + stats.retrying).sum());
-    backlog.in_flight = is_complete.then(|| counts.values().map(|stats| stats.held).sum());
+    backlog.in_flight = is_complete.then(|| counts.values().map(|stats| stats.acquired).sum());
     backlog.delayed = counts.values().map(|stats| stats.delayed).sum();
     backlog.estimated = counts.values().any(|stats| stats.is_estimate);
 
     let has_backlog = |partition_index| {
         counts
             .get(&(topic.clone(), partition_index))
-            .is_some_and(|stats| stats.ready + stats.retrying + stats.held > 0)
+            .is_some_and(|stats| stats.ready + stats.retrying + stats.acquired > 0)
     };
-    reader.heads = committed_offsets(image, subscription)
+    reader.first_unsettled_offsets = committed_offsets(image, subscription)
         .filter(|(partition, _)| has_backlog(partition.number))
         .collect();
     reader
@@ -362,9 +370,9 @@ async fn delivery_status_by_progress(
     location: &MessageLocation,
 ) -> DeliveryStatus {
     let Subscription { group, topic, positions } = subscription;
-    let reader = new_group_backlog(inspector.remote.node(), group, Some(topic));
+    let reader = new_group_backlog(inspector.internal_client.node(), group, Some(topic));
     if is_share_group(group) {
-        let status = inspector.in_queue(reader, &group.name, location).await;
+        let status = inspector.delivery_status_in_queue(reader, &group.name, location).await;
         // A numeric holder is the token of a lease, which does not identify a consumer.
         return DeliveryStatus {
             holder: status.holder.filter(|holder| holder.parse::<i64>().is_err()),
@@ -378,14 +386,15 @@ async fn delivery_status_by_progress(
         .map(|position| position.offset);
     match (committed, location.offset) {
         // A message without an offset is hypothetical: the caller asks who would get it.
-        (_, None) => DeliveryStatus::new(reader, State::Waiting, ""),
+        (_, None) => DeliveryStatus::new(reader, DeliveryState::Waiting, ""),
         (None, _) => DeliveryStatus::new(
             reader,
-            State::Unknown,
+            DeliveryState::Unknown,
             "it has committed no offset in this partition",
         ),
         (Some(committed), Some(offset)) => {
-            let state = if committed > offset { State::Done } else { State::Waiting };
+            let state =
+                if committed > offset { DeliveryState::Done } else { DeliveryState::Waiting };
             DeliveryStatus::new(reader, state, &format!("it has committed offset {committed}"))
         }
     }

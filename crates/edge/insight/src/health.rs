@@ -22,7 +22,8 @@ use self::assess::{CheckInput, HEALTH_CHECKS, run_checks};
 use self::findings::Findings;
 pub use self::findings::{Finding, Severity};
 pub use self::stopping::{
-    can_restart, can_stop, is_in_sync, others_catch_up, reserve_stop, under_replicated,
+    can_restart, can_stop, count_under_replicated, is_in_sync, is_other_node_catching_up,
+    reserve_stop,
 };
 use crate::inspector::Inspector;
 
@@ -49,8 +50,7 @@ impl Health {
 
     /// Builds the health report of a node that cannot assess its cluster, for example because it has lost the quorum. It lists only the `problems` that the node sees itself, and is always critical.
     #[must_use]
-    #[deprecated = "RN:pub:662410:of_condition:from_node_problems"]
-    pub fn of_condition(problems: Vec<broker::Problem>) -> Health {
+    pub fn from_node_problems(problems: Vec<broker::HealthProblem>) -> Health {
         let findings = Findings { all: problems.into_iter().map(Finding::from).collect() };
         Health {
             status: "critical",
@@ -61,8 +61,7 @@ impl Health {
 
 /// Runs all health checks of the cluster, including the costly one for AMQP queues without consumers.
 #[env::boxed]
-#[deprecated = "RN:pub:5388856:show:check"]
-pub async fn show(agent: &Agent) -> Result<Health> {
+pub async fn check(agent: &Agent) -> Result<Health> {
     let health = check_except_queues(agent).await?;
     // Some checks were skipped, because this node cannot assess its cluster. The same goes for the queues.
     if health.checks.len() < HEALTH_CHECKS.len() {
@@ -83,28 +82,26 @@ pub async fn show(agent: &Agent) -> Result<Health> {
 }
 
 /// Runs all health checks on statistics that are collected after this call. A script checks right after a change, so cached ones would mislead it.
-#[deprecated = "RN:pub:1974468:show_fresh:check_with_fresh_stats"]
-pub async fn show_fresh(agent: &Agent) -> Result<Health> {
+pub async fn check_with_fresh_stats(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    agent.gateway().surveyor().note_change(true);
-    show(agent).await
+    agent.gateway().stats_collector().record_change(true);
+    check(agent).await
 }
 
 /// Runs the health checks, and returns the findings that keep records from being stored or read.
-#[deprecated = "RN:pub:9493160:critical:critical_findings"]
-pub async fn critical(agent: &Agent) -> Result<Vec<Finding>> {
+pub async fn critical_findings(agent: &Agent) -> Result<Vec<Finding>> {
     let Health { findings, .. } = check_except_queues(agent).await?;
     Ok(findings.into_iter().filter(|finding| finding.severity == Severity::Critical).collect())
 }
 
 /// Runs the health checks for this node's metrics, without asking other nodes. What only another node knows is in that node's metrics.
 pub(crate) async fn local_findings(agent: &Agent, cluster_stats: &Survey) -> Vec<Finding> {
-    let node_health = agent.gateway().condition();
-    if !node_health.can_judge() {
+    let node_health = agent.gateway().cluster_health();
+    if !node_health.has_current_view() {
         // The metadata may be long out of date, for example without a quorum.
-        return Health::of_condition(node_health.problems).findings;
+        return Health::from_node_problems(node_health.problems).findings;
     }
-    let reports = [local::build_node_report(&agent.gateway().part::<Inspector>()).await];
+    let reports = [local::build_node_report(&agent.gateway().extension::<Inspector>()).await];
     let (findings, _passed) =
         run_checks(CheckInput { agent, cluster_stats, node_reports: &reports });
     findings.all
@@ -114,14 +111,16 @@ pub(crate) async fn local_findings(agent: &Agent, cluster_stats: &Survey) -> Vec
 #[env::boxed]
 async fn check_except_queues(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    let node_health = agent.gateway().condition();
-    if !node_health.can_judge() {
+    let node_health = agent.gateway().cluster_health();
+    if !node_health.has_current_view() {
         // The metadata may be long out of date, for example without a quorum, and requests would wait.
-        return Ok(Health::of_condition(node_health.problems));
+        return Ok(Health::from_node_problems(node_health.problems));
     }
 
-    let (cluster_stats, reports) =
-        tokio::join!(agent.gateway().surveyor().survey(), local::collect_node_reports(agent));
+    let (cluster_stats, reports) = tokio::join!(
+        agent.gateway().stats_collector().cluster_stats(),
+        local::collect_node_reports(agent)
+    );
     let (findings, passed) =
         run_checks(CheckInput { agent, cluster_stats: &cluster_stats, node_reports: &reports });
     Ok(Health::new(findings, HEALTH_CHECKS.map(|check| check.name).into(), passed))

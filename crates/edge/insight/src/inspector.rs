@@ -14,7 +14,7 @@ use broker::{Partition, TopicRef};
 use env::clock::timeout;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt, stream};
-use gateway::{Agent, Gateway, PartitionId, Remote, Result};
+use gateway::{Agent, Gateway, InternalClient, PartitionId, Result};
 use parking_lot::{Mutex, RwLock};
 use records::Offset;
 use tokio::sync::oneshot;
@@ -24,9 +24,9 @@ use crate::limits::{
     TRANSACTION_AGE_MS, cache_expiry,
 };
 use crate::nodes::{NodeRequest, NodeResponse, PartitionLag};
-use crate::permission::query::{PermissionQuery, Verdict};
+use crate::permission::query::{PermissionDecision, PermissionQuery};
 use crate::protocol::{
-    DeliveryStatus, MessageLocation, Pending, Question, Reader, RoutePlan, ScanResult,
+    DeliveryStatus, MessageLocation, Question, ReaderBacklog, ReaderProgress, RoutePlan, ScanResult,
 };
 
 /// What a protocol reports to the views for operators. A reader is one of its consumer groups, queues or sessions.
@@ -34,16 +34,14 @@ use crate::protocol::{
 /// All methods but `plan_route` act with a node's permissions, and cover only readers whose state this node holds.
 pub trait Inspect: Send + Sync {
     /// Lists the backlogs of the protocol's readers. Without `include_all`, leaves out those that are too numerous for metrics.
-    #[deprecated = "RN:pub:400474:readers:reader_backlogs"]
-    fn readers<'a>(
+    fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,
         include_all: bool,
-    ) -> BoxFuture<'a, Vec<Reader>>;
+    ) -> BoxFuture<'a, Vec<ReaderBacklog>>;
 
     /// The delivery state of a message for each reader (group, queue or session) that consumes it.
-    #[deprecated = "RN:pub:1602539:standings:delivery_statuses"]
-    fn standings<'a>(
+    fn delivery_statuses<'a>(
         &'a self,
         _: &'a Inspector,
         _: &'a MessageLocation,
@@ -52,61 +50,58 @@ pub trait Inspect: Send + Sync {
     }
 
     /// The progress, in each partition, of the readers with this name.
-    #[deprecated = "RN:pub:7920321:pending:reader_progress"]
-    fn pending<'a>(&'a self, _: &'a Inspector, _name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
+    fn reader_progress<'a>(
+        &'a self,
+        _: &'a Inspector,
+        _name: &'a str,
+    ) -> BoxFuture<'a, Vec<ReaderProgress>> {
         Box::pin(async { Vec::new() })
     }
 
     /// The filter that tells which records of a partition are meant for a reader. `None` if all are, or if the reader is another protocol's.
-    #[deprecated = "RN:pub:1939852:selects:record_filter"]
-    fn selects<'a>(&self, _: &'a Pending) -> Option<Selector<'a>> {
+    fn record_filter<'a>(&self, _: &'a ReaderProgress) -> Option<RecordFilter<'a>> {
         None
     }
 
     /// The names of its mirrors that keep failing to copy a partition of this node.
-    #[deprecated = "RN:pub:1684571:stalled:stalled_mirrors"]
-    fn stalled(&self) -> Vec<String> {
+    fn stalled_mirrors(&self) -> Vec<String> {
         Vec::new()
     }
 
     /// The names of its mirrors that keep failing to follow topics, groups, ACLs or schemas.
-    #[deprecated = "RN:pub:4012033:incomplete:incomplete_mirrors"]
-    fn incomplete(&self) -> Vec<String> {
+    fn incomplete_mirrors(&self) -> Vec<String> {
         Vec::new()
     }
 
     /// Explains where the protocol would send a message, as far as the caller may see. `None` if the message is for another protocol.
-    #[deprecated = "RN:pub:7023100:route:plan_route"]
-    fn route(&self, _: &Agent, _: &Question) -> Option<Result<RoutePlan>> {
+    fn plan_route(&self, _: &Agent, _: &Question) -> Option<Result<RoutePlan>> {
         None
     }
 
     /// Authorizes a hypothetical request with the same code as real ones. `None` if the resource is not one of this protocol.
-    fn authorize(&self, _: &Gateway, _: &PermissionQuery) -> Option<Verdict> {
+    fn authorize(&self, _: &Gateway, _: &PermissionQuery) -> Option<PermissionDecision> {
         None
     }
 }
 
 /// Whether a record is meant for a reader.
-#[deprecated = "RN:pub:4842192:Selector:RecordFilter"]
-pub type Selector<'a> = Box<dyn Fn(&records::Record<'_>) -> bool + Send + Sync + 'a>;
+pub type RecordFilter<'a> = Box<dyn Fn(&records::Record<'_>) -> bool + Send + Sync + 'a>;
 
 /// Serves the requests of the views for operators on one node, by asking its protocols.
 pub struct Inspector {
     /// This node, and the router to the others.
-    #[deprecated = "RN:pub:6105060:remote:internal_client"]
-    pub remote: Arc<Remote>,
+    pub internal_client: Arc<InternalClient>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) cluster: Arc<broker::Cluster>,
     pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
     /// The groups that this node coordinates. The task that refreshes them holds the lock.
-    pub(crate) groups: tokio::sync::Mutex<Cached<monitor::Group>>,
+    pub(crate) groups: tokio::sync::Mutex<Cached<monitor::GroupStats>>,
     /// The backlogs of [`ReaderScope::All`]. The task that counts them holds the lock.
-    all_backlogs: tokio::sync::Mutex<Cached<Reader>>,
+    all_backlogs: tokio::sync::Mutex<Cached<ReaderBacklog>>,
     /// The same for [`ReaderScope::Metrics`].
-    metrics_backlogs: tokio::sync::Mutex<Cached<Reader>>,
+    metrics_backlogs: tokio::sync::Mutex<Cached<ReaderBacklog>>,
     /// The last finished count for metrics, and its time. It can be read while the next count runs.
-    last_metrics_backlogs: Mutex<(Arc<[Reader]>, Duration)>,
+    last_metrics_backlogs: Mutex<(Arc<[ReaderBacklog]>, Duration)>,
     /// The first message at or after each partition and offset that was looked up.
     first_message_cache: Mutex<HashMap<(PartitionId, i64), FirstMessage>>,
 }
@@ -142,10 +137,10 @@ enum FirstMessage {
 
 impl Inspector {
     pub(crate) fn new(gateway: &Gateway) -> Inspector {
-        let internal_client = gateway.remote().clone();
+        let internal_client = gateway.internal_client().clone();
         let connections = gateway.connections().clone();
         Inspector {
-            remote: internal_client,
+            internal_client,
             connections,
             cluster: gateway.cluster().clone(),
             protocols: Default::default(),
@@ -163,20 +158,20 @@ impl Inspector {
     pub(crate) async fn cached_backlogs(
         self: &Arc<Inspector>,
         scope: ReaderScope,
-    ) -> Option<Arc<[Reader]>> {
+    ) -> Option<Arc<[ReaderBacklog]>> {
         let inspector = self.clone();
         let (sender, receiver) = oneshot::channel();
-        self.remote.spawn(async move {
+        self.internal_client.spawn(async move {
             let cache = match scope {
                 ReaderScope::All => &inspector.all_backlogs,
                 ReaderScope::Metrics => &inspector.metrics_backlogs,
             };
             let mut cache = cache.lock().await;
-            let started_at = inspector.remote.router.now();
+            let started_at = inspector.internal_client.router.now();
             // A caller that gave up while this task waited for the lock starts no new count.
             if started_at >= cache.expires_at && !sender.is_closed() {
                 let backlogs = inspector.count_backlogs(scope).await;
-                let now = inspector.remote.router.now();
+                let now = inspector.internal_client.router.now();
                 *cache =
                     Cached { items: backlogs.into(), expires_at: cache_expiry(started_at, now) };
                 if scope == ReaderScope::Metrics {
@@ -189,13 +184,13 @@ impl Inspector {
     }
 
     /// Returns this node's backlogs for a scrape of the metrics. If counting takes too long, returns the previous count, or nothing if that is too old.
-    pub(crate) async fn backlogs_for_metrics(self: &Arc<Inspector>) -> Arc<[Reader]> {
+    pub(crate) async fn backlogs_for_metrics(self: &Arc<Inspector>) -> Arc<[ReaderBacklog]> {
         timeout(SCRAPE_WAIT, self.cached_backlogs(ReaderScope::Metrics))
             .await
             .flatten()
             .unwrap_or_else(|| {
                 let (backlogs, counted_at) = self.last_metrics_backlogs.lock().clone();
-                if self.remote.router.now() < counted_at + SCRAPED_AGE_MAX {
+                if self.internal_client.router.now() < counted_at + SCRAPED_AGE_MAX {
                     backlogs
                 } else {
                     Arc::default()
@@ -204,18 +199,25 @@ impl Inspector {
     }
 
     /// Collects the backlogs of all protocols' readers (groups, queues and sessions) on this node. Asks the partition leaders for the timestamp of each one's oldest message.
-    async fn count_backlogs(&self, scope: ReaderScope) -> Vec<Reader> {
+    async fn count_backlogs(&self, scope: ReaderScope) -> Vec<ReaderBacklog> {
         // Waits for the newest metadata, because another node may have taken over some of these readers.
-        self.remote.node().quorum.announced_image().await;
+        self.internal_client.node().quorum.announced_image().await;
         let protocols = self.protocols.read().clone();
         let include_all = scope == ReaderScope::All;
-        let counting =
-            Vec::from_iter(protocols.iter().map(|protocol| protocol.readers(self, include_all)));
+        let counting = Vec::from_iter(
+            protocols.iter().map(|protocol| protocol.reader_backlogs(self, include_all)),
+        );
         let mut readers = Vec::from_iter(join_all(counting).await.into_iter().flatten());
         let lags = self
-            .fetch_lags(readers.iter().flat_map(|reader| &reader.heads).copied().collect())
+            .fetch_lags(
+                readers
+                    .iter()
+                    .flat_map(|reader| &reader.first_unsettled_offsets)
+                    .copied()
+                    .collect(),
+            )
             .await;
-        for Reader { backlog, heads: positions, .. } in &mut readers {
+        for ReaderBacklog { backlog, first_unsettled_offsets: positions, .. } in &mut readers {
             backlog.behind_transaction |= positions
                 .iter()
                 .any(|position| lags.get(position).is_some_and(|lag| lag.is_behind_transaction));
@@ -233,10 +235,11 @@ impl Inspector {
         location: &MessageLocation,
     ) -> Vec<DeliveryStatus> {
         // Waits for the newest metadata, because another node may have taken over some of them.
-        self.remote.node().quorum.announced_image().await;
+        self.internal_client.node().quorum.announced_image().await;
         let protocols = self.protocols.read().clone();
-        let queries =
-            Vec::from_iter(protocols.iter().map(|protocol| protocol.standings(self, location)));
+        let queries = Vec::from_iter(
+            protocols.iter().map(|protocol| protocol.delivery_statuses(self, location)),
+        );
         join_all(queries)
             .await
             .into_iter()
@@ -249,7 +252,7 @@ impl Inspector {
         &self,
         mut positions: Vec<(PartitionId, i64)>,
     ) -> HashMap<(PartitionId, i64), PartitionLag> {
-        let image = self.remote.node().image();
+        let image = self.internal_client.node().image();
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         positions.sort_unstable();
         positions.dedup();
@@ -262,7 +265,7 @@ impl Inspector {
 
         let calls = by_leader.into_iter().map(|(leader, positions)| async move {
             let request = NodeRequest::Lags(positions.clone());
-            match self.remote.router.at_node(leader, &request, LEADER_WAIT).await {
+            match self.internal_client.router.call_node(leader, &request, LEADER_WAIT).await {
                 Ok(NodeResponse::Lags(lags)) => Vec::from_iter(positions.into_iter().zip(lags)),
                 _ => Vec::new(),
             }
@@ -272,28 +275,29 @@ impl Inspector {
     }
 
     /// Asks the leader of a message's partition for the message's delivery state in the queue `name`, such as that of a share group. The result is labelled with `reader`.
-    #[deprecated = "RN:pub:3855285:in_queue:delivery_status_in_queue"]
-    pub async fn in_queue(
+    pub async fn delivery_status_in_queue(
         &self,
-        reader: Reader,
+        reader: ReaderBacklog,
         name: &str,
         location: &MessageLocation,
     ) -> DeliveryStatus {
         let leader = location
             .partition
-            .in_image(&self.remote.node().image())
+            .in_image(&self.internal_client.node().image())
             .and_then(|partition| partition.leader);
         let Some(offset) = location.offset else {
             // The message is hypothetical, and a new message is ready for delivery.
-            return DeliveryStatus::in_queue(
+            return DeliveryStatus::from_queue_state(
                 reader,
-                Some((broker::queues::OpenRecordState::Ready, 0)),
+                Some((broker::queues::InFlightState::Ready, 0)),
             );
         };
 
         let request = NodeRequest::StatusInQueue(name.to_owned(), location.partition, offset);
-        let reply =
-            async { self.remote.router.at_node(leader?, &request, LEADER_WAIT).await.ok() }.await;
+        let reply = async {
+            self.internal_client.router.call_node(leader?, &request, LEADER_WAIT).await.ok()
+        }
+        .await;
         let status = match reply {
             Some(NodeResponse::DeliveryStatuses(mut statuses)) => statuses.pop(),
             _ => None,
@@ -302,7 +306,7 @@ impl Inspector {
             Some(status) => DeliveryStatus { reader, ..status },
             None => DeliveryStatus::new(
                 reader,
-                crate::protocol::State::Unknown,
+                crate::protocol::DeliveryState::Unknown,
                 "a leader does not answer",
             ),
         }
@@ -311,16 +315,15 @@ impl Inspector {
     /// Asks a partition's leader to count the messages that a reader (a group, queue or session) has not settled. Unless `message_limit` is 0, the leader stops after that many, and returns them.
     ///
     /// Returns `None` if there is no leader, or it fails or does not respond in time.
-    #[deprecated = "RN:pub:6364944:scan:scan_backlog"]
-    pub async fn scan(
+    pub async fn scan_backlog(
         &self,
-        progress: Pending,
+        progress: ReaderProgress,
         message_limit: usize,
         timeout: Duration,
     ) -> Option<ScanResult> {
-        let leader = progress.partition.in_image(&self.remote.node().image())?.leader?;
+        let leader = progress.partition.in_image(&self.internal_client.node().image())?.leader?;
         let request = NodeRequest::ScanBacklog(Box::new(progress), message_limit);
-        match self.remote.router.at_node(leader, &request, timeout).await {
+        match self.internal_client.router.call_node(leader, &request, timeout).await {
             Ok(NodeResponse::Scanned(result)) => Some(result),
             _ => None,
         }
@@ -328,10 +331,9 @@ impl Inspector {
 
     /// Returns the partition if this node leads it.
     #[must_use]
-    #[deprecated = "RN:pub:7807148:led:leader_partition"]
-    pub fn led(&self, id: PartitionId) -> Option<Arc<Partition>> {
-        let topic = self.remote.replicas.topic(TopicRef::Id(id.topic_id())).ok()?;
-        topic.partition(id.number).ok().filter(|partition| partition.is_leader())
+    pub fn leader_partition(&self, id: PartitionId) -> Option<Arc<Partition>> {
+        let topic = self.internal_client.replicas.topic(TopicRef::Id(id.topic_id())).ok()?;
+        topic.leader_partition(id.number).ok().filter(|partition| partition.is_leader())
     }
 
     /// Counts the messages after each position (a partition that this node leads, and an offset). An entry is `None` if the node does not lead its partition, or cannot read it.
@@ -368,7 +370,7 @@ impl Inspector {
         offset: i64,
         bytes_left: &mut usize,
     ) -> Option<PartitionLag> {
-        let partition = self.led(id)?;
+        let partition = self.leader_partition(id)?;
         let from = Offset(offset).max(partition.log_start());
         let high_watermark = partition.high_watermark();
         let mut lag = PartitionLag {
@@ -379,16 +381,16 @@ impl Inspector {
         };
 
         // The position is in or behind an open transaction, so only an uncommitted read finds the next record, and the count is an estimate.
-        if (partition.last_stable()..high_watermark).contains(&from) {
+        if (partition.last_stable_offset()..high_watermark).contains(&from) {
             let window = self
-                .remote
+                .internal_client
                 .replicas
                 .read_entries(&partition, from, Isolation::Uncommitted)
                 .await
                 .ok()?;
             let timestamp = window.entries.first().map(|entry| entry.timestamp.0);
             let is_behind_transaction = timestamp.is_some_and(|timestamp| {
-                self.remote.now_ms().saturating_sub(timestamp) >= TRANSACTION_AGE_MS
+                self.internal_client.now_ms().saturating_sub(timestamp) >= TRANSACTION_AGE_MS
             });
             return Some(PartitionLag {
                 first_timestamp: timestamp,
@@ -414,7 +416,7 @@ impl Inspector {
 
         if lag.message_count > 0 {
             let count = self
-                .remote
+                .internal_client
                 .replicas
                 .count_messages(&partition, from..high_watermark, bytes_left)
                 .await;
@@ -445,8 +447,11 @@ impl Inspector {
             return cached_result;
         }
 
-        let reading =
-            self.remote.replicas.read_entries(partition, offsets.start, Isolation::Committed);
+        let reading = self.internal_client.replicas.read_entries(
+            partition,
+            offsets.start,
+            Isolation::Committed,
+        );
         let window = reading.await.ok()?;
         let first_message =
             window.entries.first().map_or(FirstMessage::NoneBefore(window.offsets.end), |entry| {

@@ -33,26 +33,25 @@ use std::sync::Arc;
 use gateway::Gateway;
 
 pub use self::inspector::Inspector;
-pub use self::inspector::{Inspect, Selector};
+pub use self::inspector::{Inspect, RecordFilter};
 pub use self::metrics::{METRICS, scrape};
 pub use self::nodes::Listing;
 pub use self::protocol::{
-    Backlog, DeliveryStatus, MessageLocation, Need, Pending, Progress, Question, Reader, RoutePlan,
-    ScanResult, State, Step, Unsettled,
+    Backlog, DeliveryState, DeliveryStatus, MessageLocation, Progress, Question, ReaderBacklog,
+    ReaderProgress, RequiredPermission, RoutePlan, RouteStep, ScanResult, Unsettled,
 };
 
 /// Starts to serve the views for operators (backlogs, connections, traces, health) to other nodes and the command line, and registers their metrics. Call this before attaching the protocols.
 pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
-    gateway.remote().router.serve(&inspector, serving::handle_node_request);
-    gateway.attach(&inspector);
-    add(gateway, Arc::new(groups::GroupInspection));
-    gateway.administer::<request::InsightRequest>();
+    gateway.internal_client().router.serve(&inspector, serving::handle_node_request);
+    gateway.attach_extension(&inspector);
+    register_protocol(gateway, Arc::new(groups::GroupInspection));
+    gateway.register_admin_handler::<request::InsightRequest>();
     gateway.add_metrics(METRICS);
 }
 
 /// Adds a protocol to all views.
-#[deprecated = "RN:pub:8381565:add:register_protocol"]
-pub fn add(gateway: &Gateway, protocol: Arc<dyn Inspect>) {
-    gateway.part_or(|| Inspector::new(gateway)).protocols.write().push(protocol);
+pub fn register_protocol(gateway: &Gateway, protocol: Arc<dyn Inspect>) {
+    gateway.extension_or_init(|| Inspector::new(gateway)).protocols.write().push(protocol);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gateway::{Agent, Result};
-use monitor::metrics::{Metric, Samples, Scrape, View, gauge};
+use monitor::metrics::{Metric, Samples, Scrape, ScrapeView, gauge};
 
 use crate::backlog::merge_partial_backlogs;
 use crate::health::{self, Finding, Severity};
@@ -40,11 +40,11 @@ pub static METRICS: &[Metric] = &[
 
 /// Collects the node's metrics, and adds its backlogs and health findings.
 #[env::boxed]
-pub async fn scrape(agent: &Agent, view: View) -> Result<Scrape> {
-    let mut scrape = agent.scrape(view).await?;
+pub async fn scrape(agent: &Agent, view: ScrapeView) -> Result<Scrape> {
+    let mut scrape = agent.scrape_metrics(view).await?;
     // The later views imitate Strimzi and kafka_exporter, which have no such metrics.
-    if view <= View::Partitions {
-        let inspector = agent.gateway().part::<Inspector>();
+    if view <= ScrapeView::Partitions {
+        let inspector = agent.gateway().extension::<Inspector>();
         let (readers, findings) = tokio::join!(
             inspector.backlogs_for_metrics(),
             health::local_findings(agent, &scrape.survey)
@@ -53,7 +53,7 @@ pub async fn scrape(agent: &Agent, view: View) -> Result<Scrape> {
         let backlogs = merge_partial_backlogs(visible_readers.cloned().collect())
             .into_iter()
             .map(|reader| reader.backlog);
-        let now_ms = inspector.remote.now_ms();
+        let now_ms = inspector.internal_client.now_ms();
         scrape.collected =
             Some(Box::new(InsightMetrics { backlogs: backlogs.collect(), findings, now_ms }));
     }

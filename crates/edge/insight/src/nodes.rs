@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::health::report::NodeReport;
 use crate::limits::{NODE_WAIT, ROWS_MAX};
-use crate::protocol::{DeliveryStatus, MessageLocation, Pending, Reader, ScanResult};
+use crate::protocol::{DeliveryStatus, MessageLocation, ReaderBacklog, ReaderProgress, ScanResult};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
@@ -27,7 +27,7 @@ pub(crate) enum NodeRequest {
     /// Asks for the progress of the readers with this name.
     ReaderProgress(String),
     /// Asks a leader to read a backlog, and to return up to this many messages.
-    ScanBacklog(Box<Pending>, usize),
+    ScanBacklog(Box<ReaderProgress>, usize),
     DelayedCounts,
     /// Asks for the readers that end when this principal's user is deleted.
     BacklogsOfUser(String),
@@ -40,11 +40,11 @@ pub(crate) enum NodeResponse {
     Connections(Vec<ConnectionReport>, usize),
     /// A description of the closed connection, for the audit log. `None` if there was no such connection.
     Closed(Option<String>),
-    Backlogs(Vec<Reader>),
+    Backlogs(Vec<ReaderBacklog>),
     DeliveryStatuses(Vec<DeliveryStatus>),
     Drops(Vec<Dropped>),
     Lags(Vec<Option<PartitionLag>>),
-    ReaderProgress(Vec<Pending>),
+    ReaderProgress(Vec<ReaderProgress>),
     Scanned(ScanResult),
     /// A topic and a count for each partition.
     DelayedCounts(Vec<(String, i64)>),
@@ -176,7 +176,7 @@ impl<T> Listing<T> {
 /// The range of row numbers for a page, by default of 100 rows. Fails if it is empty or ends after `ROWS_MAX`.
 pub(crate) fn page_range(offset: usize, limit: Option<usize>) -> Result<std::ops::Range<usize>> {
     let end = offset.saturating_add(limit.unwrap_or(100));
-    Kind::Invalid.unless(
+    Kind::Invalid.ensure(
         offset < end && end <= ROWS_MAX,
         format_args!("The limit is at least 1, and a list ends after {ROWS_MAX} rows. Narrow it with a filter."),
     )?;
@@ -197,11 +197,11 @@ pub(crate) async fn call_all_nodes_with_timeout(
     let image = agent.gateway().image();
     let calls = image.brokers().map(|node| async move {
         // This node is running, even if the controller has fenced it.
-        let is_up = !node.fenced || node.id == gateway.node();
+        let is_up = !node.fenced || node.id == gateway.node_id();
         if !is_up {
             return (node.id, None);
         }
-        (node.id, gateway.remote().router.at_node(node.id, request, timeout).await.ok())
+        (node.id, gateway.internal_client().router.call_node(node.id, request, timeout).await.ok())
     });
 
     let mut responses = NodeResponses { by_node: Vec::new(), missing_nodes: Vec::new() };

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::inspector::Inspector;
 use crate::limits::{AT_ONCE, PEEKED_MAX, SEARCH_TIME};
 use crate::nodes::{Listing, NodeRequest, NodeResponse, call_all_nodes};
-use crate::protocol::{Pending, Unsettled};
+use crate::protocol::{ReaderProgress, Unsettled};
 
 /// Whose messages to show.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,12 +34,12 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>>
         NodeResponse::ReaderProgress(node_progress) => node_progress,
         _ => Vec::new(),
     });
-    let matching = Vec::from_iter(all_progress.filter(|Pending { reader, .. }| {
+    let matching = Vec::from_iter(all_progress.filter(|ReaderProgress { reader, .. }| {
         query.kind.as_ref().is_none_or(|kind| *kind == reader.backlog.kind)
             && (query.topic.is_none() || query.topic == reader.backlog.topic)
             && reader.is_visible_to(agent)
     }));
-    Kind::NotFound.unless(
+    Kind::NotFound.ensure(
         !matching.is_empty(),
         format_args!("No reader '{}' has a backlog in a topic.", query.reader),
     )?;
@@ -47,25 +47,25 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>>
         agent.require(Action::Read, Resource::topic(topic))?;
     }
 
-    let inspector = agent.gateway().part::<Inspector>();
+    let inspector = agent.gateway().extension::<Inspector>();
     let mut messages = Vec::new();
     let mut total = 0;
-    let router = &inspector.remote.router;
+    let router = &inspector.internal_client.router;
     let inspector = &inspector;
-    let deadline = router.now() + agent.throttle(QuotaKind::Fetch, SEARCH_TIME).await?;
+    let deadline = router.now() + agent.wait_for_quota(QuotaKind::Fetch, SEARCH_TIME).await?;
     let scans = matching.into_iter().map(|progress| async move {
-        inspector.scan(progress, limit, deadline.checked_sub(router.now())?).await
+        inspector.scan_backlog(progress, limit, deadline.checked_sub(router.now())?).await
     });
 
     let mut scans = stream::iter(Vec::from_iter(scans)).buffer_unordered(AT_ONCE);
     while let Some(scan) = scans.next().await {
         let scan = scan.ok_or_else(|| gateway::unavailable("A leader does not answer."))?;
-        agent.charge(
+        agent.charge_quota(
             QuotaKind::Fetch,
-            scan.first.iter().flat_map(|message| &message.value).map(String::len).sum(),
+            scan.messages.iter().flat_map(|message| &message.value).map(String::len).sum(),
         );
-        total += usize::try_from(scan.waiting + scan.held).unwrap_or(0);
-        messages.extend(scan.first);
+        total += usize::try_from(scan.waiting + scan.in_flight).unwrap_or(0);
+        messages.extend(scan.messages);
         messages.sort_by_key(|message| (message.time, message.partition, message.offset));
         messages.truncate(limit);
     }

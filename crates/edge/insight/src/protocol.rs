@@ -39,8 +39,7 @@ pub struct Backlog {
 
 /// What a caller must be allowed to describe in order to see a reader, besides the reader's topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3585278:Need:RequiredPermission"]
-pub enum Need {
+pub enum RequiredPermission {
     /// The cluster.
     #[default]
     Cluster,
@@ -50,71 +49,74 @@ pub enum Need {
     Topic,
 }
 
-impl Need {
+impl RequiredPermission {
     /// Whether the caller may describe the group, queue or session with the name `reader`, and its topic.
     pub(crate) fn is_granted(self, agent: &Agent, reader: &str, topic: Option<&str>) -> bool {
-        let may_describe = |resource| agent.may(Action::Describe, resource);
+        let may_describe = |resource| agent.is_allowed(Action::Describe, resource);
         topic.is_none_or(|topic| may_describe(Resource::topic(topic)))
             && match self {
-                Need::Cluster => may_describe(Resource::CLUSTER),
-                Need::Group => may_describe(Resource::group(reader)),
+                RequiredPermission::Cluster => may_describe(Resource::CLUSTER),
+                RequiredPermission::Group => may_describe(Resource::group(reader)),
                 // The topic was checked above. Without one, there is nothing that could grant access.
-                Need::Topic => topic.is_some(),
+                RequiredPermission::Topic => topic.is_some(),
             }
     }
 }
 
 /// The backlog of a reader (a consumer group, queue or session), or the part of it that one node knows. Parts with the same kind, reader and topic add up.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4393241:Reader:ReaderBacklog"]
-pub struct Reader {
+pub struct ReaderBacklog {
     /// The counts.
     pub backlog: Backlog,
     /// The permission that a caller needs to see it.
-    #[deprecated = "RN:pub:5866844:need:required_permission"]
-    pub need: Need,
+    pub required_permission: RequiredPermission,
     /// Where its dead letters go.
-    #[deprecated = "RN:pub:3311880:letter_topics:dead_letter_topics"]
-    pub letter_topics: Vec<String>,
+    pub dead_letter_topics: Vec<String>,
     /// The first unsettled offset of each partition with a backlog. The inspector looks their timestamps up.
     #[serde(skip)]
-    #[deprecated = "RN:pub:4995682:heads:first_unsettled_offsets"]
-    pub heads: Vec<(PartitionId, i64)>,
+    pub first_unsettled_offsets: Vec<(PartitionId, i64)>,
     /// The principal that owns the reader. Deleting that user ends the reader.
     #[serde(skip)]
     pub owner: Option<String>,
 }
 
-impl Reader {
+impl ReaderBacklog {
     /// Creates an empty backlog for the group, queue or session `name`.
     #[must_use]
-    pub fn new(kind: &str, name: &str, topic: Option<&str>, required_permission: Need) -> Reader {
+    pub fn new(
+        kind: &str,
+        name: &str,
+        topic: Option<&str>,
+        required_permission: RequiredPermission,
+    ) -> ReaderBacklog {
         let kind = kind.to_owned();
         let reader = name.to_owned();
         let topic = topic.map(str::to_owned);
         let backlog = Backlog { kind, reader, topic, waiting: Some(0), ..Backlog::default() };
-        Reader { backlog, need: required_permission, ..Reader::default() }
+        ReaderBacklog { backlog, required_permission, ..ReaderBacklog::default() }
     }
 
     /// Whether the caller may describe this reader and its topic.
     pub(crate) fn is_visible_to(&self, agent: &Agent) -> bool {
-        self.need.is_granted(agent, &self.backlog.reader, self.backlog.topic.as_deref())
+        self.required_permission.is_granted(
+            agent,
+            &self.backlog.reader,
+            self.backlog.topic.as_deref(),
+        )
     }
 }
 
-/// How far a reader has come in one partition. [`crate::Inspect::selects`] decides which of the remaining records are meant for it.
+/// How far a reader has come in one partition. [`crate::Inspect::record_filter`] decides which of the remaining records are meant for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9791955:Pending:ReaderProgress"]
-pub struct Pending {
+pub struct ReaderProgress {
     /// The reader. Its counts are not used.
-    pub reader: Reader,
+    pub reader: ReaderBacklog,
     /// The partition.
     pub partition: PartitionId,
     /// How far the reader has come.
     pub progress: Progress,
-    /// The protocol's own filter terms, for [`crate::Inspect::selects`].
-    #[deprecated = "RN:pub:8176988:selector:filter_terms"]
-    pub selector: Vec<String>,
+    /// The protocol's own filter terms, for [`crate::Inspect::record_filter`].
+    pub filter_terms: Vec<String>,
 }
 
 /// How far a reader has come in a partition.
@@ -150,22 +152,19 @@ pub struct Unsettled {
     pub value: Option<String>,
 }
 
-/// What the leader has found for a [`Pending`].
+/// What the leader has found for a [`ReaderProgress`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ScanResult {
     /// The messages that no consumer has. Offsets that were not read count too.
     pub waiting: i64,
     /// The messages that a consumer holds.
-    #[deprecated = "RN:pub:4101468:held:in_flight"]
-    pub held: i64,
+    pub in_flight: i64,
     /// The timestamp of the first unsettled message.
-    #[deprecated = "RN:pub:2389129:oldest:oldest_timestamp"]
-    pub oldest: Option<i64>,
+    pub oldest_timestamp: Option<i64>,
     /// Whether it has left some offsets unread.
     pub is_estimate: bool,
     /// The first messages, if they were asked for.
-    #[deprecated = "RN:pub:1561348:first:messages"]
-    pub first: Vec<Unsettled>,
+    pub messages: Vec<Unsettled>,
 }
 
 /// The location of a stored message, or of the next message to be stored.
@@ -185,13 +184,11 @@ pub struct MessageLocation {
 
 /// The delivery state of a message for one reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5427204:State:DeliveryState"]
-pub enum State {
+pub enum DeliveryState {
     /// No consumer has it.
     Waiting,
     /// A consumer has it.
-    #[deprecated = "RN:pub:7618078:Held:InFlight"]
-    Held,
+    InFlight,
     /// It was settled, or the reader has passed over it.
     Done,
     /// The reader never gets it.
@@ -204,12 +201,11 @@ pub enum State {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DeliveryStatus {
     /// The reader. Its counts are not used, apart from the consumers.
-    pub reader: Reader,
+    pub reader: ReaderBacklog,
     /// The state of the message.
-    pub state: State,
+    pub state: DeliveryState,
     /// Its deliveries so far.
-    #[deprecated = "RN:pub:5655755:attempt:delivery_count"]
-    pub attempt: Option<i16>,
+    pub delivery_count: Option<i16>,
     /// The consumer that has it.
     pub holder: Option<String>,
     /// Further explanation, for people.
@@ -219,33 +215,42 @@ pub struct DeliveryStatus {
 impl DeliveryStatus {
     /// Creates a status without a delivery count or a consumer that holds the message.
     #[must_use]
-    pub fn new(reader: Reader, state: State, detail: &str) -> DeliveryStatus {
-        DeliveryStatus { reader, state, attempt: None, holder: None, detail: detail.to_owned() }
+    pub fn new(reader: ReaderBacklog, state: DeliveryState, detail: &str) -> DeliveryStatus {
+        DeliveryStatus {
+            reader,
+            state,
+            delivery_count: None,
+            holder: None,
+            detail: detail.to_owned(),
+        }
     }
 
     /// Converts the state and delivery count of a record in a queue, such as a share group's, into a status for operators. A `record_state` of `None` means that the record is done.
     #[must_use]
-    #[deprecated = "RN:pub:3920270:in_queue:from_queue_state"]
-    pub fn in_queue(
-        reader: Reader,
-        record_state: Option<(queues::OpenRecordState, i16)>,
+    pub fn from_queue_state(
+        reader: ReaderBacklog,
+        record_state: Option<(queues::InFlightState, i16)>,
     ) -> DeliveryStatus {
         let Some((open_state, delivery_count)) = record_state else {
-            return DeliveryStatus::new(reader, State::Done, "");
+            return DeliveryStatus::new(reader, DeliveryState::Done, "");
         };
         let (state, holder, detail) = match open_state {
-            queues::OpenRecordState::Ready => (State::Waiting, None, ""),
-            queues::OpenRecordState::Blocked => {
-                (State::Waiting, None, "behind an earlier message of its key")
+            queues::InFlightState::Ready => (DeliveryState::Waiting, None, ""),
+            queues::InFlightState::Blocked => {
+                (DeliveryState::Waiting, None, "behind an earlier message of its key")
             }
-            queues::OpenRecordState::Retrying => (State::Waiting, None, "for its next attempt"),
-            queues::OpenRecordState::Dead => (State::Waiting, None, "to become a dead letter"),
-            queues::OpenRecordState::Held(consumer) => {
-                (State::Held, Some(consumer.to_string()), "")
+            queues::InFlightState::Retrying => {
+                (DeliveryState::Waiting, None, "for its next attempt")
+            }
+            queues::InFlightState::Dead => {
+                (DeliveryState::Waiting, None, "to become a dead letter")
+            }
+            queues::InFlightState::Held(consumer) => {
+                (DeliveryState::InFlight, Some(consumer.to_string()), "")
             }
         };
         DeliveryStatus {
-            attempt: Some(delivery_count).filter(|count| *count > 0),
+            delivery_count: Some(delivery_count).filter(|count| *count > 0),
             holder,
             ..DeliveryStatus::new(reader, state, detail)
         }
@@ -275,8 +280,7 @@ pub struct Question {
 /// One possible destination of a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "RouteStep"))]
-#[deprecated = "RN:pub:8688474:Step:RouteStep"]
-pub struct Step {
+pub struct RouteStep {
     /// `topic`, `exchange`, `subscriber`, `service`, or one of the kinds of backlog.
     pub kind: String,
     /// Its name.
@@ -287,10 +291,15 @@ pub struct Step {
     pub why: String,
 }
 
-impl Step {
+impl RouteStep {
     /// Creates a step that says whether the destination `name` would receive the message, and why.
-    pub fn new(kind: &str, name: &str, receives: bool, reason: impl Into<String>) -> Step {
-        Step { kind: kind.to_owned(), name: name.to_owned(), gets: receives, why: reason.into() }
+    pub fn new(kind: &str, name: &str, receives: bool, reason: impl Into<String>) -> RouteStep {
+        RouteStep {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            gets: receives,
+            why: reason.into(),
+        }
     }
 }
 
@@ -298,7 +307,7 @@ impl Step {
 #[derive(Debug, Default)]
 pub struct RoutePlan {
     /// Its decisions.
-    pub steps: Vec<Step>,
+    pub steps: Vec<RouteStep>,
     /// The topics that would store it, each with the key of the record.
     pub topics: Vec<(Arc<str>, Option<Vec<u8>>)>,
 }

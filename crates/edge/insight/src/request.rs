@@ -1,7 +1,7 @@
 //! The views for the command line.
 
 use gateway::Agent;
-use gateway::admin::{AdminRequest, json};
+use gateway::admin::{AdminRequest, encode_response};
 use serde::{Deserialize, Serialize};
 
 use crate::permission::{self, PermissionQuery};
@@ -18,43 +18,43 @@ pub enum InsightRequest {
     Close(String),
     /// [`backlog::list`]
     Backlog(backlog::ViewQuery),
-    /// [`backlog::open_letters`]
+    /// [`backlog::count_unsettled_dead_letters`]
     OpenLetters,
-    /// [`lags::count`]
+    /// [`lags::count_messages`]
     Lags(Vec<lags::NamedCursor>),
     /// [`peek::list`]
     Peek(peek::ViewQuery),
     /// [`route::explain`]
     Route(Question),
-    /// [`trace::follow`]
+    /// [`trace::trace_message`]
     Trace(trace::ViewQuery),
     /// [`drops::list`]
     Drops(drops::ViewQuery),
-    /// The findings of [`health::show`]
+    /// The findings of [`health::check`]
     Findings,
-    /// The findings of [`health::show_fresh`]
+    /// The findings of [`health::check_with_fresh_stats`]
     FreshFindings,
     /// [`health::can_stop`]
     CanStop(Option<i32>),
     /// [`subscriptions_of::receive`]
     Receive(String, subscriptions::NextAction),
-    /// [`access::rights_of`]
+    /// [`access::describe_user_permissions`]
     Rights(String),
-    /// [`access::remains_of`]
+    /// [`access::preview_user_deletion`]
     Remains(String),
-    /// [`permission::test`]
+    /// [`permission::explain_permission`]
     TestPermission(PermissionQuery),
     /// [`permission::super_users`]
     SuperUsers,
-    /// [`access::copies`]
+    /// [`access::list_copy_sources`]
     Copies,
     /// [`health::can_restart`]
     CanRestart(Option<i32>),
     /// [`health::reserve_stop`]
     ReserveStop(Option<i32>),
-    /// [`health::others_catch_up`]
+    /// [`health::is_other_node_catching_up`]
     OthersCatchUp,
-    /// [`health::under_replicated`]
+    /// [`health::count_under_replicated`]
     UnderReplicated,
 }
 
@@ -64,33 +64,55 @@ impl AdminRequest for InsightRequest {
     /// Runs the view that the command line has requested, with the caller's permissions, and returns its result as JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
         match self {
-            InsightRequest::Connections(query) => json(&connections::list(&agent, query).await),
-            InsightRequest::Close(id) => json(&connections::close(&agent, &id).await),
-            InsightRequest::Backlog(query) => json(&backlog::list(&agent, query).await),
-            InsightRequest::OpenLetters => json(&backlog::open_letters(&agent).await),
-            InsightRequest::Lags(cursors) => json(&Ok(lags::count(&agent, cursors).await)),
-            InsightRequest::Peek(query) => json(&peek::list(&agent, query).await),
-            InsightRequest::Route(query) => json(&route::explain(&agent, query).await),
-            InsightRequest::Trace(query) => json(&trace::follow(&agent, query).await),
-            InsightRequest::Drops(query) => json(&drops::list(&agent, query).await),
-            InsightRequest::Rights(user) => json(&access::rights_of(&agent, &user)),
-            InsightRequest::Remains(user) => json(&access::remains_of(&agent, &user).await),
-            InsightRequest::TestPermission(query) => json(&permission::test(&agent, &query)),
-            InsightRequest::SuperUsers => json(&permission::super_users(&agent)),
-            InsightRequest::Copies => json(&access::copies(&agent)),
+            InsightRequest::Connections(query) => {
+                encode_response(&connections::list(&agent, query).await)
+            }
+            InsightRequest::Close(id) => encode_response(&connections::close(&agent, &id).await),
+            InsightRequest::Backlog(query) => encode_response(&backlog::list(&agent, query).await),
+            InsightRequest::OpenLetters => {
+                encode_response(&backlog::count_unsettled_dead_letters(&agent).await)
+            }
+            InsightRequest::Lags(cursors) => {
+                encode_response(&Ok(lags::count_messages(&agent, cursors).await))
+            }
+            InsightRequest::Peek(query) => encode_response(&peek::list(&agent, query).await),
+            InsightRequest::Route(query) => encode_response(&route::explain(&agent, query).await),
+            InsightRequest::Trace(query) => {
+                encode_response(&trace::trace_message(&agent, query).await)
+            }
+            InsightRequest::Drops(query) => encode_response(&drops::list(&agent, query).await),
+            InsightRequest::Rights(user) => {
+                encode_response(&access::describe_user_permissions(&agent, &user))
+            }
+            InsightRequest::Remains(user) => {
+                encode_response(&access::preview_user_deletion(&agent, &user).await)
+            }
+            InsightRequest::TestPermission(query) => {
+                encode_response(&permission::explain_permission(&agent, &query))
+            }
+            InsightRequest::SuperUsers => encode_response(&permission::super_users(&agent)),
+            InsightRequest::Copies => encode_response(&access::list_copy_sources(&agent)),
             InsightRequest::Findings => {
-                json(&health::show(&agent).await.map(|health| health.findings))
+                encode_response(&health::check(&agent).await.map(|health| health.findings))
             }
-            InsightRequest::FreshFindings => {
-                json(&health::show_fresh(&agent).await.map(|health| health.findings))
+            InsightRequest::FreshFindings => encode_response(
+                &health::check_with_fresh_stats(&agent).await.map(|health| health.findings),
+            ),
+            InsightRequest::CanStop(node) => encode_response(&health::can_stop(&agent, node).await),
+            InsightRequest::ReserveStop(node) => {
+                encode_response(&health::reserve_stop(&agent, node).await)
             }
-            InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
-            InsightRequest::ReserveStop(node) => json(&health::reserve_stop(&agent, node).await),
-            InsightRequest::OthersCatchUp => json(&health::others_catch_up(&agent)),
-            InsightRequest::UnderReplicated => json(&health::under_replicated(&agent).await),
-            InsightRequest::CanRestart(node) => json(&health::can_restart(&agent, node).await),
+            InsightRequest::OthersCatchUp => {
+                encode_response(&health::is_other_node_catching_up(&agent))
+            }
+            InsightRequest::UnderReplicated => {
+                encode_response(&health::count_under_replicated(&agent).await)
+            }
+            InsightRequest::CanRestart(node) => {
+                encode_response(&health::can_restart(&agent, node).await)
+            }
             InsightRequest::Receive(token, next) => {
-                json(&subscriptions::receive(&agent, token, next).await)
+                encode_response(&subscriptions::receive(&agent, token, next).await)
             }
         }
     }

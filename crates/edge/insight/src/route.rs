@@ -9,20 +9,22 @@ use gateway::{Agent, Kind, PartitionId, Result};
 use crate::inspector::Inspector;
 use crate::limits::{AT_ONCE, STANDINGS_MAX};
 use crate::nodes::Listing;
-use crate::protocol::{DeliveryStatus, MessageLocation, Question, RoutePlan, State, Step};
+use crate::protocol::{
+    DeliveryState, DeliveryStatus, MessageLocation, Question, RoutePlan, RouteStep,
+};
 use crate::trace::collect_delivery_statuses;
 
 /// Explains where a message would go, without sending it: the routing decisions of its protocol, and then the readers (groups, queues and sessions) of each topic that would store it.
 #[env::boxed]
-pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<Step>> {
+pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<RouteStep>> {
     query.protocol.make_ascii_lowercase();
-    let protocols = agent.gateway().part::<Inspector>().protocols.read().clone();
-    let plan = protocols.iter().find_map(|protocol| protocol.route(agent, &query));
+    let protocols = agent.gateway().extension::<Inspector>().protocols.read().clone();
+    let plan = protocols.iter().find_map(|protocol| protocol.plan_route(agent, &query));
     let unknown_protocol = || {
-        Kind::Invalid.because("The protocols are kafka, rocketmq, http, amqp, stomp, mqtt and nats, as far as this build has them.")
+        Kind::Invalid.error("The protocols are kafka, rocketmq, http, amqp, stomp, mqtt and nats, as far as this build has them.")
     };
     let RoutePlan { mut steps, mut topics } = plan.ok_or_else(unknown_protocol)??;
-    topics.retain(|(name, _)| agent.may(Action::Describe, Resource::topic(name)));
+    topics.retain(|(name, _)| agent.is_allowed(Action::Describe, Resource::topic(name)));
 
     // The limit on the readers that are reported for one message also bounds the topics that are examined.
     let lookups = Vec::from_iter(
@@ -36,7 +38,7 @@ pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<Step>
     for (topic_steps, unresponsive_nodes) in results {
         for step in topic_steps {
             // A step's `gets` says whether its topic or reader would get the message.
-            let delivers_to_same_target = |earlier: &&mut Step| {
+            let delivers_to_same_target = |earlier: &&mut RouteStep| {
                 earlier.gets && earlier.kind == step.kind && earlier.name == step.name
             };
             match steps.iter_mut().find(delivers_to_same_target) {
@@ -64,10 +66,15 @@ async fn explain_topic_route(
     name: Arc<str>,
     key: Option<Vec<u8>>,
     protocol: &str,
-) -> (Vec<Step>, Vec<i32>) {
+) -> (Vec<RouteStep>, Vec<i32>) {
     let Ok(topic) = agent.gateway().topic(&name) else {
         return (
-            vec![Step::new("topic", &name, false, "it does not exist yet, so nobody reads it")],
+            vec![RouteStep::new(
+                "topic",
+                &name,
+                false,
+                "it does not exist yet, so nobody reads it",
+            )],
             Vec::new(),
         );
     };
@@ -83,7 +90,7 @@ async fn explain_topic_route(
         },
         None => (true, "any partition".to_owned()),
     };
-    let mut topic_step = Step::new("topic", &name, is_stored, reason);
+    let mut topic_step = RouteStep::new("topic", &name, is_stored, reason);
 
     let location = MessageLocation {
         topic: name,
@@ -95,15 +102,15 @@ async fn explain_topic_route(
 
     let (mut statuses, missing_nodes) = collect_delivery_statuses(agent, location).await;
     let is_full_queue = |status: &DeliveryStatus| {
-        status.state == State::Skipped && status.reader.backlog.kind == "queue"
+        status.state == DeliveryState::Skipped && status.reader.backlog.kind == "queue"
     };
     if let Some(index) = statuses.iter().position(is_full_queue) {
         // A full AMQP queue rejects what is published to it by AMQP or STOMP. Other protocols write to its topic directly.
         if matches!(protocol, "amqp" | "stomp") {
             statuses = vec![statuses.swap_remove(index)];
-            topic_step = Step::new("topic", &topic_step.name, false, "its queue is full");
+            topic_step = RouteStep::new("topic", &topic_step.name, false, "its queue is full");
         } else {
-            statuses[index].state = State::Waiting;
+            statuses[index].state = DeliveryState::Waiting;
             statuses[index].detail = String::new();
         }
     }
@@ -114,15 +121,19 @@ async fn explain_topic_route(
             ("", _) => "it reads the topic",
             (detail, _) => detail,
         };
-        Step::new(&reader.backlog.kind, &reader.backlog.reader, state != State::Skipped, reason)
+        RouteStep::new(
+            &reader.backlog.kind,
+            &reader.backlog.reader,
+            state != DeliveryState::Skipped,
+            reason,
+        )
     });
     (std::iter::once(topic_step).chain(steps).collect(), missing_nodes)
 }
 
 /// Whether a subscription filter was probably meant to match a topic or subject `name`, but has a typo: their first levels differ at most in case, a leading separator, or a last letter.
 #[must_use]
-#[deprecated = "RN:pub:1025463:is_near:is_near_miss"]
-pub fn is_near(filter: &str, name: &str, separator: char) -> bool {
+pub fn is_near_miss(filter: &str, name: &str, separator: char) -> bool {
     let [filter_level, name_level] = [filter, name].map(|text| {
         text.split(separator)
             .find(|level| !level.is_empty())
@@ -138,15 +149,15 @@ pub fn is_near(filter: &str, name: &str, separator: char) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_near;
+    use super::is_near_miss;
 
     #[test]
     fn a_filter_with_a_typing_error_is_near_its_name() {
         for filter in ["sensors/#", "Sensors/#", "/sensors/#", "sensor/#", " sensors/+"] {
-            assert!(is_near(filter, "sensors/hall", '/'), "{filter}");
+            assert!(is_near_miss(filter, "sensors/hall", '/'), "{filter}");
         }
         for filter in ["senso/#", "orders/hall", "#"] {
-            assert!(!is_near(filter, "sensors/hall", '/'), "{filter}");
+            assert!(!is_near_miss(filter, "sensors/hall", '/'), "{filter}");
         }
     }
 }

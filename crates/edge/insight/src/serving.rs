@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use broker::NodeId;
-use broker::activity::{self, Connection, Notes};
+use broker::activity::{self, ClientDetails, Connection};
 use env::clock::sleep;
 use gateway::{Result, unavailable};
 use records::Offset;
@@ -15,7 +15,7 @@ use crate::limits::RATE_TIME;
 use crate::nodes::{
     ConnectionFilter, ConnectionReport, Dropped, NodeRequest, NodeResponse, user_name_of,
 };
-use crate::protocol::{DeliveryStatus, Reader, State};
+use crate::protocol::{DeliveryState, DeliveryStatus, ReaderBacklog};
 
 /// Returns this node's part of a view for operators (connections, backlogs, traces or health) to the node that assembles the view. That node checks the caller's permissions.
 #[env::boxed]
@@ -28,7 +28,7 @@ pub(crate) async fn handle_node_request(
         NodeRequest::CloseConnection(connection_id) => NodeResponse::Closed(
             inspector
                 .connections
-                .close_with_notice(connection_id)
+                .close_gracefully(connection_id)
                 .map(|connection| format!("{} from {}", connection.protocol, connection.peer)),
         ),
         NodeRequest::Backlogs => NodeResponse::Backlogs(
@@ -70,7 +70,7 @@ pub(crate) async fn handle_node_request(
         NodeRequest::ReaderProgress(name) => {
             let protocols = inspector.protocols.read().clone();
             let queries = Vec::from_iter(
-                protocols.iter().map(|protocol| protocol.pending(&inspector, &name)),
+                protocols.iter().map(|protocol| protocol.reader_progress(&inspector, &name)),
             );
             NodeResponse::ReaderProgress(futures_util::future::join_all(queries).await.concat())
         }
@@ -80,15 +80,21 @@ pub(crate) async fn handle_node_request(
         NodeRequest::StatusInQueue(name, id, offset) => {
             let queue = QueueId { topic: id.topic, partition: id.number };
             let offset = Offset(offset);
-            let excerpt = inspector.remote.drivers.queues.excerpt(&name, queue, offset, 1).await?;
+            let excerpt = inspector
+                .internal_client
+                .drivers
+                .queues
+                .describe_in_flight(&name, queue, offset, 1)
+                .await?;
             NodeResponse::DeliveryStatuses(vec![match excerpt {
                 // The requesting node replaces the empty reader.
-                Some(excerpt) => {
-                    DeliveryStatus::in_queue(Reader::default(), excerpt.standing(offset))
-                }
+                Some(excerpt) => DeliveryStatus::from_queue_state(
+                    ReaderBacklog::default(),
+                    excerpt.delivery_state(offset),
+                ),
                 None => DeliveryStatus::new(
-                    Reader::default(),
-                    State::Unknown,
+                    ReaderBacklog::default(),
+                    DeliveryState::Unknown,
                     "it has not begun with this partition",
                 ),
             }])
@@ -99,23 +105,25 @@ pub(crate) async fn handle_node_request(
 /// Lists the connections of this node that match `filter`. Sleeps for `RATE_TIME` to measure their traffic rates.
 async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) -> NodeResponse {
     let mut connections = inspector.connections.all();
-    connections.retain(|connection| filter.matches(inspector.remote.node().id, connection));
+    connections
+        .retain(|connection| filter.matches(inspector.internal_client.node().id, connection));
     let total = connections.len();
     // To find the busiest, all have to be measured.
     if !filter.sorts_by_rate {
         connections.truncate(filter.limit);
     }
 
-    let started_at = inspector.remote.router.now();
+    let started_at = inspector.internal_client.router.now();
     let mut measured =
         Vec::from_iter(connections.iter().map(|connection| (connection, connection.traffic())));
     if !connections.is_empty() {
         sleep(RATE_TIME).await;
     }
 
-    let elapsed_ms = u64::try_from((inspector.remote.router.now() - started_at).as_millis())
-        .unwrap_or(u64::MAX)
-        .max(1);
+    let elapsed_ms =
+        u64::try_from((inspector.internal_client.router.now() - started_at).as_millis())
+            .unwrap_or(u64::MAX)
+            .max(1);
     // Turns the earlier counts of bytes received and sent into rates per second.
     for (connection, bytes) in &mut measured {
         let current_bytes = connection.traffic();
@@ -129,7 +137,8 @@ async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) ->
     }
 
     let rows = measured.into_iter().take(filter.limit).map(|(connection, rates)| {
-        let Notes { user, client, host, reads, writes } = connection.notes();
+        let ClientDetails { user, client_id: client, vhost: host, reads, writes } =
+            connection.client_details();
         let [reads, writes] = [reads, writes].map(|resources| {
             resources
                 .into_iter()
@@ -137,10 +146,10 @@ async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) ->
                 .collect()
         });
         ConnectionReport {
-            connection_id: connection.number,
+            connection_id: connection.id,
             protocol: connection.protocol.to_owned(),
             peer: connection.peer,
-            since_ms: connection.since_ms,
+            since_ms: connection.opened_ms,
             principal: user.as_deref().map(str::to_owned),
             client_id: client.as_deref().map(str::to_owned),
             vhost: host.as_deref().map(str::to_owned),
@@ -168,29 +177,29 @@ impl ConnectionFilter {
             return true;
         }
 
-        let Notes { user, client, .. } = connection.notes();
+        let ClientDetails { user, client_id: client, .. } = connection.client_details();
         self.principal.as_deref().is_none_or(|principal| user.as_deref() == Some(principal))
             && (client
                 .is_some_and(|client_id| client_id.to_lowercase().contains(&self.search_text))
                 || connection.peer.to_string().contains(&self.search_text)
-                || self.search_text == format!("{node}-{}", connection.number))
+                || self.search_text == format!("{node}-{}", connection.id))
     }
 }
 
 /// Converts an entry of this node's list of dropped messages and rejected requests into a row for operators.
-fn to_drop_row(inspector: &Inspector, entry: activity::drops::Entry) -> Dropped {
-    let age_ms = i64::try_from(entry.at.elapsed().as_millis()).unwrap_or(0);
+fn to_drop_row(inspector: &Inspector, entry: activity::drops::DropEntry) -> Dropped {
+    let age_ms = i64::try_from(entry.last_at.elapsed().as_millis()).unwrap_or(0);
     Dropped {
-        time: inspector.remote.now_ms() - age_ms,
-        node: inspector.remote.node().id.0,
+        time: inspector.internal_client.now_ms() - age_ms,
+        node: inspector.internal_client.node().id.0,
         protocol: Some(entry.protocol.to_owned()).filter(|protocol| !protocol.is_empty()),
         reason: entry.reason.to_owned(),
         count: entry.count,
         topic: entry.topic.map(Into::into),
-        partition: entry.place.as_ref().map(|(partition, _)| *partition),
-        offsets: entry.place.map(|(_, offsets)| [offsets.start, offsets.end - 1]),
+        partition: entry.partition_offsets.as_ref().map(|(partition, _)| *partition),
+        offsets: entry.partition_offsets.map(|(_, offsets)| [offsets.start, offsets.end - 1]),
         user: entry.user.as_deref().map(user_name_of),
-        client: entry.client.as_deref().map(str::to_owned),
+        client: entry.client_id.as_deref().map(str::to_owned),
         address: entry.peer.map(|peer| peer.to_string()),
         detail: entry.detail.into(),
     }

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use broker::activity;
-use broker::security::{Pool, random_text};
+use broker::security::{ResourcePool, random_text};
 use env::clock::{sleep, timeout};
 use futures_util::future::BoxFuture;
 use gateway::{Agent, Kind, Result, unavailable};
@@ -49,8 +49,7 @@ mod as_base64 {
 /// One subscription in the terms of a protocol.
 pub trait Subscriber: Send + 'static {
     /// Waits for at least one message, and takes at most `max_count` from a queue. Cancelling the wait loses nothing.
-    #[deprecated = "RN:pub:4282089:next:next_messages"]
-    fn next(&mut self, max_count: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>>;
+    fn next_messages(&mut self, max_count: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>>;
 
     /// Settles the messages that `next_messages` has returned.
     fn settle(&mut self) {}
@@ -85,7 +84,7 @@ struct Subscriptions {
     /// By principal and token.
     senders: Mutex<HashMap<(String, String), mpsc::Sender<ReceiveRequest>>>,
     /// Limits the number of subscriptions, in total and for each user.
-    slots: Pool,
+    slots: ResourcePool,
 }
 
 /// Opens a subscription (MQTT, AMQP or NATS) on behalf of the command line, which speaks only Kafka's protocol. A task serves it until the command ends it, goes idle, loses its authentication, or disconnects.
@@ -97,26 +96,26 @@ pub async fn open(
 ) -> Result<String> {
     let gateway = agent.gateway();
     let (sender, requests_rx) = mpsc::channel(1);
-    let subscriptions = gateway.part_or(Subscriptions::default);
+    let subscriptions = gateway.extension_or_init(Subscriptions::default);
     let slot = subscriptions.slots.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
-        Kind::Busy.because("Too many commands subscribe at this node, or too many of this user.")
+        Kind::Busy.error("Too many commands subscribe at this node, or too many of this user.")
     })?;
 
     let mut subscriber: Box<dyn Subscriber> = Box::new(subscribing.await?);
     let token = random_text(gateway.env());
     let key = (agent.caller().principal().to_owned(), token.clone());
-    let logout = agent.logout();
+    let logout = agent.watch_logout();
     subscriptions.senders.lock().insert(key.clone(), sender);
 
     let connections = gateway.connections().clone();
-    let connection_id = activity::current_number();
+    let connection_id = activity::current_connection_id();
     let disconnected = async move {
         while connection_id.is_none_or(|id| connections.is_open(id)) {
             sleep(RECEIVE_WAIT).await;
         }
     };
 
-    gateway.remote().spawn(async move {
+    gateway.internal_client().spawn(async move {
         let final_reply = tokio::select! {
             final_reply = serve_subscription(&mut *subscriber, requests_rx) => final_reply,
             () = logout.ended() => None,
@@ -151,7 +150,7 @@ async fn serve_subscription(
         }
 
         let NextAction::Take(max_count) = action else { return Some(reply) };
-        let receiving = subscriber.next(max_count.clamp(1, RECEIVED_MAX));
+        let receiving = subscriber.next_messages(max_count.clamp(1, RECEIVED_MAX));
         let messages = timeout(RECEIVE_WAIT, receiving).await.unwrap_or(Ok(Vec::new()));
         let has_failed = messages.is_err();
         if reply.send(messages).is_err() || has_failed {
@@ -168,7 +167,8 @@ pub async fn receive(
 ) -> Result<Vec<ReceivedMessage>> {
     let key = (agent.caller().principal().to_owned(), token);
     let (reply, response) = oneshot::channel();
-    let sender = agent.gateway().part_or(Subscriptions::default).senders.lock().get(&key).cloned();
+    let sender =
+        agent.gateway().extension_or_init(Subscriptions::default).senders.lock().get(&key).cloned();
     let call = async {
         sender?.send((action, reply)).await.ok()?;
         response.await.ok()

@@ -8,17 +8,19 @@ use std::sync::Arc;
 
 use broker::TopicImage;
 use broker::access::{Action, Resource};
-use dead_letters::{LEDGER, PREFIX};
+use dead_letters::{ERROR_HEADER_PREFIX, LEDGER_TOPIC};
 use env::clock::timeout;
 use futures_util::{StreamExt, stream};
-use gateway::finding::{SearchQuery, Term};
-use gateway::{Agent, Kind, PartitionId, Result, Stored};
+use gateway::finding::{SearchQuery, SearchTerm};
+use gateway::{Agent, Kind, PartitionId, Result, StoredRecord};
 use serde::{Deserialize, Serialize};
 
 use crate::drops::{self, Dropped};
 use crate::limits::{AT_ONCE, MATCHES_MAX, SEARCH_TIME};
 use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes};
-use crate::protocol::{DeliveryStatus, MessageLocation, Need, Reader, State};
+use crate::protocol::{
+    DeliveryState, DeliveryStatus, MessageLocation, ReaderBacklog, RequiredPermission,
+};
 
 /// What to look for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,7 +38,7 @@ pub struct ViewQuery {
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct Trace {
     /// Each matching record, oldest first, followed by its state in each group, queue or session.
-    pub items: Vec<Event>,
+    pub items: Vec<TraceEvent>,
     /// False if the time ran out, a partition has failed, or there are more than 20 matches.
     pub complete: bool,
     /// Nodes whose groups, queues and sessions are missing from the trace.
@@ -46,8 +48,7 @@ pub struct Trace {
 /// A stored message, or its state in one group, queue or session.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "TraceEvent"))]
-#[deprecated = "RN:pub:5042714:Event:TraceEvent"]
-pub struct Event {
+pub struct TraceEvent {
     /// The timestamp of the record, or the time of a drop.
     pub time: Option<i64>,
     /// `stored`, `waiting`, `held`, `done`, `skipped`, `dropped`, `dead letter` or `unknown`.
@@ -96,9 +97,8 @@ impl SourcePosition {
 
 /// Traces a message: searches the topics for its key or id, and reports for each match where it is stored, and its delivery state in each reader (group, queue or session).
 #[env::boxed]
-#[deprecated = "RN:pub:1876647:follow:trace_message"]
-pub async fn follow(agent: &Agent, query: ViewQuery) -> Result<Trace> {
-    Kind::Invalid.unless(!query.id.is_empty(), "The id is empty.")?;
+pub async fn trace_message(agent: &Agent, query: ViewQuery) -> Result<Trace> {
+    Kind::Invalid.ensure(!query.id.is_empty(), "The id is empty.")?;
 
     let (matches, complete) = search_messages(agent, &query).await?;
     let lookups = matches
@@ -110,8 +110,8 @@ pub async fn follow(agent: &Agent, query: ViewQuery) -> Result<Trace> {
     let dead_letter_topics: BTreeSet<_> = results
         .iter()
         .flat_map(|(statuses, _)| statuses)
-        .filter(|status| status.state == State::Done)
-        .flat_map(|status| &status.reader.letter_topics)
+        .filter(|status| status.state == DeliveryState::Done)
+        .flat_map(|status| &status.reader.dead_letter_topics)
         .collect();
     let mut dead_letters: Vec<_> = matches
         .iter()
@@ -128,21 +128,24 @@ pub async fn follow(agent: &Agent, query: ViewQuery) -> Result<Trace> {
 
     let mut items = Vec::new();
     for ((topic, message), (statuses, _)) in matches.iter().zip(results) {
-        let base_event = Event {
+        let base_event = TraceEvent {
             topic: topic.name.to_string(),
             partition: message.partition,
             offset: message.offset,
             time: Some(message.timestamp),
-            ..Event::default()
+            ..TraceEvent::default()
         };
 
         let source = parse_dead_letter(&topic.name, message)
             .map(|dead_letter| dead_letter.source)
-            .filter(|source| agent.may(Action::Describe, Resource::topic(&source.topic)));
+            .filter(|source| agent.is_allowed(Action::Describe, Resource::topic(&source.topic)));
         let detail = match source {
             Some(SourcePosition { topic, partition, offset }) => {
-                let reason = messages::text(&message.entry().record(), &format!("{PREFIX}message"))
-                    .map(str::to_owned);
+                let reason = messages::header_text(
+                    &message.entry().record(),
+                    &format!("{ERROR_HEADER_PREFIX}message"),
+                )
+                .map(str::to_owned);
                 format!(
                     "a dead letter of {topic}:{partition} at offset {offset}: {}",
                     reason.unwrap_or_default()
@@ -151,7 +154,7 @@ pub async fn follow(agent: &Agent, query: ViewQuery) -> Result<Trace> {
             None if statuses.is_empty() => "no reader that you may see is known".to_owned(),
             None => String::new(),
         };
-        items.push(Event { event: "stored".to_owned(), detail, ..base_event.clone() });
+        items.push(TraceEvent { event: "stored".to_owned(), detail, ..base_event.clone() });
         items.extend(
             statuses
                 .into_iter()
@@ -162,7 +165,7 @@ pub async fn follow(agent: &Agent, query: ViewQuery) -> Result<Trace> {
 }
 
 /// Describes a stored message for a query about its delivery state. MQTT sessions also need its key and its QoS for that.
-fn location_of(topic: &TopicImage, message: &Stored) -> MessageLocation {
+fn location_of(topic: &TopicImage, message: &StoredRecord) -> MessageLocation {
     let entry = message.entry();
     let record = entry.record();
     MessageLocation {
@@ -170,7 +173,7 @@ fn location_of(topic: &TopicImage, message: &Stored) -> MessageLocation {
         partition: PartitionId::of(topic, message.partition),
         offset: Some(message.offset),
         key: record.key.map(<[u8]>::to_vec),
-        has_qos_0: messages::text(&record, "mqtt.qos") == Some("0"),
+        has_qos_0: messages::header_text(&record, "mqtt.qos") == Some("0"),
     }
 }
 
@@ -178,10 +181,11 @@ fn location_of(topic: &TopicImage, message: &Stored) -> MessageLocation {
 async fn search_messages(
     agent: &Agent,
     query: &ViewQuery,
-) -> Result<(Vec<(Arc<TopicImage>, Stored)>, bool)> {
+) -> Result<(Vec<(Arc<TopicImage>, StoredRecord)>, bool)> {
     let gateway = agent.gateway();
     // One more than is shown, to notice that there are too many.
-    let search_query = SearchQuery::ever(Term::Any(query.id.clone()), MATCHES_MAX + 1);
+    let search_query =
+        SearchQuery::for_all_time(SearchTerm::Any(query.id.clone()), MATCHES_MAX + 1);
     let topics = match &query.topic {
         Some(name) => {
             agent.require(Action::Read, Resource::topic(name))?;
@@ -190,19 +194,19 @@ async fn search_messages(
         None => {
             let is_searched = |topic: &&Arc<TopicImage>| {
                 !topic.internal
-                    && ![LEDGER, broker::access::TRACE_TOPIC].contains(&&*topic.name)
-                    && agent.may(Action::Read, Resource::topic(&topic.name))
+                    && ![LEDGER_TOPIC, broker::access::TRACE_TOPIC].contains(&&*topic.name)
+                    && agent.is_allowed(Action::Read, Resource::topic(&topic.name))
             };
             gateway.image().topics().filter(is_searched).cloned().collect()
         }
     };
 
-    let router = &gateway.remote().router;
+    let router = &gateway.internal_client().router;
     let search_query = &search_query;
     let deadline = router.now() + SEARCH_TIME;
     let searches = topics.into_iter().map(|topic| async move {
         let time_left = deadline.checked_sub(router.now())?;
-        Some((agent.find(&topic, search_query, time_left).await.ok()?, topic))
+        Some((agent.search(&topic, search_query, time_left).await.ok()?, topic))
     });
 
     let mut searches = stream::iter(Vec::from_iter(searches)).buffer_unordered(AT_ONCE);
@@ -248,10 +252,11 @@ pub(crate) async fn collect_delivery_statuses(
 }
 
 /// Parses the dead-letter headers (KIP-1191) of a record in `topic`. `None` if the record is not a dead letter.
-fn parse_dead_letter(topic: &str, message: &Stored) -> Option<DeadLetterInfo> {
+fn parse_dead_letter(topic: &str, message: &StoredRecord) -> Option<DeadLetterInfo> {
     let entry = message.entry();
     let record = entry.record();
-    let header_text = |name: &str| messages::text(&record, &format!("{PREFIX}{name}"));
+    let header_text =
+        |name: &str| messages::header_text(&record, &format!("{ERROR_HEADER_PREFIX}{name}"));
     Some(DeadLetterInfo {
         source: SourcePosition {
             topic: header_text("topic")?.to_owned(),
@@ -271,12 +276,16 @@ fn parse_dead_letter(topic: &str, message: &Stored) -> Option<DeadLetterInfo> {
 async fn read_dead_letters(
     agent: &Agent,
     topics: BTreeSet<&String>,
-    matches: &[(Arc<TopicImage>, Stored)],
+    matches: &[(Arc<TopicImage>, StoredRecord)],
     dead_letters: &mut Vec<DeadLetterInfo>,
 ) {
-    for name in topics.into_iter().filter(|name| agent.may(Action::Read, Resource::topic(name))) {
+    for name in
+        topics.into_iter().filter(|name| agent.is_allowed(Action::Read, Resource::topic(name)))
+    {
         let Ok(topic) = agent.gateway().topic(name) else { continue };
-        let Ok(mut cursor) = Box::pin(agent.letters(&topic, Some)).await else { continue };
+        let Ok(mut cursor) = Box::pin(agent.open_dead_letters(&topic, Some)).await else {
+            continue;
+        };
         while let Ok(Some(record)) = cursor.read().await {
             let Some(dead_letter) = record else { continue };
             let source = SourcePosition {
@@ -289,7 +298,8 @@ async fn read_dead_letters(
             });
             if refers_to_match {
                 let detail = format!("in {name}: {}", dead_letter.reason.unwrap_or_default());
-                let delivery_count = dead_letter.deliveries.and_then(|count| count.try_into().ok());
+                let delivery_count =
+                    dead_letter.delivery_count.and_then(|count| count.try_into().ok());
                 dead_letters.push(DeadLetterInfo {
                     source,
                     group: dead_letter.group,
@@ -306,37 +316,39 @@ async fn read_dead_letters(
 ///
 /// If the reader is done with the message, a matching dead letter or drop says how it ended.
 fn reader_event(
-    message: &Event,
+    message: &TraceEvent,
     status: DeliveryStatus,
     dead_letters: &[DeadLetterInfo],
     drops: &[Dropped],
-) -> Event {
+) -> TraceEvent {
     let DeliveryStatus {
-        reader: Reader { backlog, need: required_permission, .. },
+        reader: ReaderBacklog { backlog, required_permission, .. },
         state,
-        attempt: delivery_count,
+        delivery_count,
         holder,
         detail,
     } = status;
     let name = match state {
-        State::Waiting => "waiting",
-        State::Held => "held",
-        State::Done => "done",
-        State::Skipped => "skipped",
-        State::Unknown => "unknown",
+        DeliveryState::Waiting => "waiting",
+        DeliveryState::InFlight => "held",
+        DeliveryState::Done => "done",
+        DeliveryState::Skipped => "skipped",
+        DeliveryState::Unknown => "unknown",
     };
 
-    let is_idle = state == State::Waiting && backlog.consumers == Some(0);
+    let is_idle = state == DeliveryState::Waiting && backlog.consumers == Some(0);
     let texts = [&*detail, if is_idle { "no consumer is connected" } else { "" }];
     let detail = Vec::from_iter(texts.into_iter().filter(|text| !text.is_empty())).join("; ");
 
     // A topic has at most one AMQP queue, which is the kind of reader that needs only the topic's permission. So the dead letters and drops without a group are that queue's.
     let explains_done_state = |group: Option<&str>| {
         let is_of_reader = match group {
-            Some(group) => required_permission == Need::Group && group == backlog.reader,
-            None => required_permission == Need::Topic,
+            Some(group) => {
+                required_permission == RequiredPermission::Group && group == backlog.reader
+            }
+            None => required_permission == RequiredPermission::Topic,
         };
-        state == State::Done && is_of_reader
+        state == DeliveryState::Done && is_of_reader
     };
 
     // What is older than the record belongs to an earlier topic of this name.
@@ -354,7 +366,7 @@ fn reader_event(
             && dropped.offsets.is_some_and(|[first, last]| (first..=last).contains(&message.offset))
     });
 
-    let mut event = Event {
+    let mut event = TraceEvent {
         time: None,
         event: name.to_owned(),
         kind: Some(backlog.kind),

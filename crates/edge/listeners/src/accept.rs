@@ -26,8 +26,7 @@ const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Accepts connections forever, and runs `serve` for each in a task of its own. Dropping the future aborts those tasks.
 ///
 /// A connection from a load balancer first has to send its PROXY header. A connection above the limits in `counts` is closed at once. `table` is the list of open connections that operators see.
-#[deprecated = "RN:pub:6272211:accept:accept_loop"]
-pub async fn accept<F: Future<Output = ()> + Send + 'static>(
+pub async fn accept_loop<F: Future<Output = ()> + Send + 'static>(
     listener: &mut Listener,
     counts: &Arc<Counts>,
     table: Option<&Arc<Connections>>,
@@ -79,7 +78,7 @@ async fn read_proxy_header(
         Some(Ok(client)) => return Some((stream, client.unwrap_or(balancer))),
         // A health check may only open the port.
         Some(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {}
-        _ => broker::refusals::note(
+        _ => broker::refusals::record_limit_hit(
             protocol,
             &format_args!(
                 "{} is in proxy.protocol.addresses, and has sent no PROXY header",

@@ -18,8 +18,7 @@ const SLOW_CONSUMER_MESSAGE: &str = "a connection was closed: it does not read i
 
 /// Watches a connection whose socket is full. Allocates nothing while the socket accepts every write.
 #[derive(Default)]
-#[deprecated = "RN:pub:7337222:Backlog:SlowConsumerMonitor"]
-pub struct Backlog(Option<Box<StalledSocket>>);
+pub struct SlowConsumerMonitor(Option<Box<StalledSocket>>);
 
 struct StalledSocket {
     reservation: DeliveryReservation,
@@ -42,11 +41,9 @@ struct ProgressWindow {
 #[derive(Clone, Copy, Debug)]
 pub struct UnsentBytes {
     /// The unsent bytes that are not already counted against the budget.
-    #[deprecated = "RN:pub:1229623:own:unreserved"]
-    pub own: usize,
+    pub unreserved: usize,
     /// How many bytes the connection has sent in total.
-    #[deprecated = "RN:pub:141972:sent:sent_total"]
-    pub sent: u64,
+    pub sent_total: u64,
 }
 
 /// How long a client may go without reading while the node's memory is short.
@@ -58,10 +55,9 @@ pub(crate) enum StallTolerance {
     BusyWorker,
 }
 
-impl Backlog {
+impl SlowConsumerMonitor {
     /// Limits the unsent bytes of a listener's sockets. Otherwise a full socket accepts nothing until the peer has read megabytes.
-    #[deprecated = "RN:pub:8566073:prepare:limit_send_buffers"]
-    pub fn prepare(listener: &env::net::Listener) {
+    pub fn limit_send_buffers(listener: &env::net::Listener) {
         listener.limit_unsent(2 * PROGRESS_BYTES_MIN as u32);
     }
 
@@ -69,8 +65,7 @@ impl Backlog {
     ///
     /// `unsent` is `None` while the socket accepts every write.
     #[inline]
-    #[deprecated = "RN:pub:3692201:is_in_the_way:should_disconnect"]
-    pub fn is_in_the_way(
+    pub fn should_disconnect(
         &mut self,
         context: &mut Context<'_>,
         (budget, protocol): (&Budget, &'static str),
@@ -91,7 +86,7 @@ impl Backlog {
         unsent: Option<UnsentBytes>,
         tolerance: StallTolerance,
     ) -> bool {
-        let Some(UnsentBytes { own: unreserved, sent: sent_total }) = unsent else {
+        let Some(UnsentBytes { unreserved, sent_total }) = unsent else {
             self.0 = None;
             return false;
         };
@@ -99,7 +94,7 @@ impl Backlog {
         let stalled = self.0.get_or_insert_with(|| {
             let timer = Timer::at(Deadline::after(CHECK_INTERVAL));
             Box::new(StalledSocket {
-                reservation: budget.deliveries().room(),
+                reservation: budget.deliveries().new_reservation(),
                 timer,
                 sent_at_last_check: sent_total,
                 stalled_for: Duration::ZERO,
@@ -107,7 +102,7 @@ impl Backlog {
             })
         });
 
-        stalled.reservation.count(unreserved);
+        stalled.reservation.force_resize(unreserved);
         while stalled.timer.poll(context).is_ready() {
             let newly_sent = sent_total.wrapping_sub(stalled.sent_at_last_check);
             stalled.sent_at_last_check = sent_total;
@@ -121,8 +116,8 @@ impl Backlog {
             let may_stall_longer =
                 tolerance == StallTolerance::BusyWorker && !budget.deliveries().is_full();
             let stall_max = if may_stall_longer { BUSY_STALL_MAX } else { STALL_MAX };
-            if stalled.window.elapsed >= stall_max && budget.deliveries().is_short() {
-                broker::refusals::note(protocol, &SLOW_CONSUMER_MESSAGE);
+            if stalled.window.elapsed >= stall_max && budget.deliveries().is_under_pressure() {
+                broker::refusals::record_limit_hit(protocol, &SLOW_CONSUMER_MESSAGE);
                 self.0 = None;
                 return true;
             }
@@ -136,8 +131,7 @@ impl Backlog {
 
     /// For how long the socket has taken nothing.
     #[must_use]
-    #[deprecated = "RN:pub:7893222:silence:stalled_for"]
-    pub fn silence(&self) -> Duration {
+    pub fn stalled_for(&self) -> Duration {
         self.0.as_ref().map_or(Duration::ZERO, |stalled| stalled.stalled_for)
     }
 }

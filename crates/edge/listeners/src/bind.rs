@@ -32,7 +32,7 @@ pub async fn bind(
 
     let mut socket = result?;
     if is_default {
-        socket = on_both_loopbacks(env, socket).await;
+        socket = bind_both_loopbacks(env, socket).await;
     }
     socket.local_address().map(|address| (socket, address))
 }
@@ -40,8 +40,7 @@ pub async fn bind(
 /// Binds the second loopback address for a listener on `127.0.0.1` or `::1`, because clients resolve `localhost` to either.
 ///
 /// Returns the listener unchanged if it has another address, or if the machine lacks the second one.
-#[deprecated = "RN:pub:2138905:on_both_loopbacks:bind_both_loopbacks"]
-pub async fn on_both_loopbacks(env: &Env, socket: Listener) -> Listener {
+pub async fn bind_both_loopbacks(env: &Env, socket: Listener) -> Listener {
     let (Listener::Tcp(_), Ok(address)) = (&socket, socket.local_address()) else { return socket };
     let other_loopback: IpAddr = match address.ip() {
         IpAddr::V4(Ipv4Addr::LOCALHOST) => Ipv6Addr::LOCALHOST.into(),

@@ -11,7 +11,7 @@ use broker::activity::{self, Registration};
 use config::BrokerConfig;
 use env::clock::Deadline;
 use parking_lot::Mutex;
-use security::{Caller, Pool, Portion};
+use security::{Caller, PoolReservation, ResourcePool};
 
 /// The shortest time between two log lines about rejected connections. A flood of connections must not fill the disk with log lines.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -22,15 +22,13 @@ pub struct Limits {
     /// The limit on all connections.
     pub total: (usize, &'static str),
     /// The limit on the connections from one IP address.
-    #[deprecated = "RN:pub:7480639:of_address:per_ip"]
-    pub of_address: (usize, &'static str),
+    pub per_ip: (usize, &'static str),
 }
 
 impl Limits {
     /// The limits of AMQP and of STOMP. `open_files_max` is the limit of the process, whose logs need descriptors too.
     #[must_use]
-    #[deprecated = "RN:pub:2112770:of_queue_clients:for_amqp_and_stomp"]
-    pub fn of_queue_clients(config: &BrokerConfig, open_files_max: usize) -> Limits {
+    pub fn for_amqp_and_stomp(config: &BrokerConfig, open_files_max: usize) -> Limits {
         let total = (config.amqp.connections_max, "amqp.max.connections")
             .min((open_files_max / 2, "half of the limit on open files"));
         Limits { total, ..Limits::of(config) }
@@ -38,8 +36,7 @@ impl Limits {
 
     /// The connection limits of a protocol that can have very many clients. `configured` is the protocol's own limit, with the name of its setting. It is capped at three quarters of the process's open files, because logs and Kafka clients need descriptors too.
     #[must_use]
-    #[deprecated = "RN:pub:2294223:of_many:capped_by_open_files"]
-    pub fn of_many(
+    pub fn capped_by_open_files(
         config: &BrokerConfig,
         configured: (usize, &'static str),
         open_files_max: usize,
@@ -53,7 +50,7 @@ impl Limits {
     pub fn of(config: &BrokerConfig) -> Limits {
         Limits {
             total: (config.max_connections, "max.connections"),
-            of_address: (config.max_connections_per_ip, "max.connections.per.ip"),
+            per_ip: (config.max_connections_per_ip, "max.connections.per.ip"),
         }
     }
 }
@@ -61,7 +58,7 @@ impl Limits {
 /// The open connections of all listeners of one front end.
 pub struct Counts {
     pub(crate) protocol: &'static str,
-    per_user: Pool,
+    per_user: ResourcePool,
     limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
     gauge: Option<&'static AtomicUsize>,
     open: Mutex<OpenCounts>,
@@ -80,7 +77,7 @@ struct OpenCounts {
 pub struct ConnectionPermit {
     counts: Arc<Counts>,
     address: IpAddr,
-    user_permit: Option<Box<Portion>>,
+    user_permit: Option<Box<PoolReservation>>,
     pub(crate) registration: Option<Registration>,
 }
 
@@ -93,7 +90,7 @@ impl Counts {
     ) -> Arc<Counts> {
         Arc::new(Counts {
             protocol,
-            per_user: Pool::default(),
+            per_user: ResourcePool::default(),
             limits: Box::new(limits),
             gauge,
             open: Mutex::default(),
@@ -108,11 +105,10 @@ impl Counts {
 
     /// Counts a connection against the per-user connection limit of its authenticated caller, until the returned permit is dropped. Returns `None`, and logs it, if the user has reached that limit. The connection then has to end.
     #[must_use]
-    #[deprecated = "RN:pub:2713144:share_of:acquire_user_permit"]
-    pub fn share_of(&self, caller: &Caller) -> Option<Portion> {
+    pub fn acquire_user_permit(&self, caller: &Caller) -> Option<PoolReservation> {
         let (max, setting_name) = (self.limits)(caller.address()).total;
         self.per_user.take(caller, 1, max).or_else(|| {
-            broker::refusals::note(
+            broker::refusals::record_limit_hit(
                 self.protocol,
                 &format_args!("{} has its share of {setting_name}", caller.principal()),
             );
@@ -122,22 +118,23 @@ impl Counts {
 
     /// Returns an error message if the caller has reached its per-user connection limit. A handshake checks this before it accepts its client.
     #[must_use]
-    #[deprecated = "RN:pub:1883316:refusal_of:user_limit_error"]
-    pub fn refusal_of(&self, caller: &Caller) -> Option<String> {
+    pub fn user_limit_error(&self, caller: &Caller) -> Option<String> {
         let (_, setting_name) = (self.limits)(caller.address()).total;
-        self.share_of(caller).is_none().then(|| format!("the user has its share of {setting_name}"))
+        self.acquire_user_permit(caller)
+            .is_none()
+            .then(|| format!("the user has its share of {setting_name}"))
     }
 
     /// Takes a permit for a new connection from `peer`. Returns `None` if the total or the per-IP connection limit is reached. Each such rejection is counted, but logging is rate-limited.
     pub(crate) fn try_acquire(self: &Arc<Counts>, peer: SocketAddr) -> Option<ConnectionPermit> {
         let address = peer.ip();
-        let Limits { total, of_address: per_ip } = (self.limits)(address);
+        let Limits { total, per_ip } = (self.limits)(address);
         let mut open = self.open.lock();
         let from_address = open.by_address.get(&address).copied().unwrap_or(0);
         let exceeded = |count: usize, (max, setting_name)| (count >= max).then_some(setting_name);
 
         if let Some(limit) = exceeded(open.total, total).or(exceeded(from_address, per_ip)) {
-            broker::refusals::count(self.protocol, limit);
+            broker::refusals::count_limit_hit(self.protocol, limit);
             open.rejected += 1;
             if open.next_log_at.is_none_or(Deadline::has_passed) {
                 tracing::warn!(%peer, limit, count = open.rejected, "connection refused: limit reached");
@@ -179,13 +176,12 @@ impl ConnectionPermit {
     }
 
     /// Records who has authenticated on the connection, and counts it against the per-user connection limit of its first authenticated user. Returns false if that limit is reached, and the connection has to end.
-    #[deprecated = "RN:pub:4514903:assign:assign_user"]
-    pub fn assign(&mut self, caller: &Caller) -> bool {
+    pub fn assign_user(&mut self, caller: &Caller) -> bool {
         if let Some(user) = caller.user() {
-            activity::note_user(user);
+            activity::record_user(user);
         }
         if self.user_permit.is_none() && caller.is_user() {
-            self.user_permit = self.counts.share_of(caller).map(Box::new);
+            self.user_permit = self.counts.acquire_user_permit(caller).map(Box::new);
             return self.user_permit.is_some();
         }
         true

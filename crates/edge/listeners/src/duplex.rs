@@ -1,6 +1,6 @@
 //! Drives the socket of a protocol whose frames go both ways at any time: reads within the budget, writes, and keeps heartbeats.
 //!
-//! Invariant: all users of an [`Outlet`] or a [`Mailbox`] are polled by the task of its [`Duplex`], before that writes.
+//! Invariant: all users of an [`ConnectionWriter`] or a [`Mailbox`] are polled by the task of its [`DuplexConnection`], before that writes.
 //!
 //! A *delivery end* is the position in the stream at which a delivered message ends. Either the socket gets all bytes before it, or the output is *aborted*: the socket gets nothing more, and the client cannot read that message.
 
@@ -14,14 +14,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use broker::budget::{Budget, UNCOUNTED_BYTES};
+use broker::budget::{Budget, UNCOUNTED_INPUT_BYTES};
 use env::clock::{Deadline, Timer, timeout};
 use env::net::Stream;
 use parking_lot::Mutex;
 
-use crate::backlog::{Backlog, StallTolerance, UnsentBytes};
-use crate::input::{Decoded, Input, Reading};
-use crate::output::{LINGER_TIMEOUT, Output, linger, shut_down_and_drain};
+use crate::backlog::{SlowConsumerMonitor, StallTolerance, UnsentBytes};
+use crate::input::{DecodedMemory, InputBuffer, ReadState};
+use crate::output::{LINGER_TIMEOUT, OutputBuffer, linger, shut_down_and_drain};
 
 /// A connection reads no further while its requests take this much memory.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
@@ -39,40 +39,34 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// A client whose output was aborted, or whose messages count as delivered, has this long to read what its socket has.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// For `Output::poll_send`: no frame of a duplex connection waits for a save of its session.
+/// For `OutputBuffer::poll_send`: no frame of a duplex connection waits for a save of its session.
 const NO_SAVES: u64 = 0;
 
-/// What a [`Duplex`] needs of a protocol.
-#[deprecated = "RN:pub:7940410:Protocol:DuplexProtocol"]
-pub trait Protocol: Send {
+/// What a [`DuplexConnection`] needs of a protocol.
+pub trait DuplexProtocol: Send {
     /// Why the protocol ends a connection.
-    #[deprecated = "RN:pub:9410224:End:CloseReason"]
-    type End;
+    type CloseReason;
 
     /// Its name in the log and in metrics.
     const NAME: &'static str;
 
     /// A client that reads nothing for so long is gone.
-    #[deprecated = "RN:pub:8122729:UNREAD_TIME_MAX:SEND_TIMEOUT"]
-    const UNREAD_TIME_MAX: Duration = Duration::MAX;
+    const SEND_TIMEOUT: Duration = Duration::MAX;
 
     /// Whether its clients stop reading while they work on a message.
     const HAS_BUSY_CLIENTS: bool = true;
 
     /// Fails once the client's login has ended. Called before any frame is taken.
-    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
+    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Self::CloseReason>;
 
     /// Takes one frame out of the input. Returns false if there is no complete one.
-    #[deprecated = "RN:pub:287813:take:take_frame"]
-    fn take(&mut self, input: &mut Input) -> Result<bool, Self::End>;
+    fn take_frame(&mut self, input: &mut InputBuffer) -> Result<bool, Self::CloseReason>;
 
     /// Returns the bytes that the protocol holds of incomplete messages, and at most how many more those and the next frame need.
-    #[deprecated = "RN:pub:8416261:incomplete:partial_message_bytes"]
-    fn incomplete(&self, input: &Input) -> (usize, usize);
+    fn partial_message_bytes(&self, input: &InputBuffer) -> (usize, usize);
 
     /// Makes all progress that is possible without waiting.
-    #[deprecated = "RN:pub:8644504:work:poll_work"]
-    fn work(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
+    fn poll_work(&mut self, context: &mut Context<'_>) -> Result<(), Self::CloseReason>;
 
     /// Tells the protocol that the connection has not been read for a while, or that it is read again.
     fn set_blocked(&mut self, _is_blocked: bool) {}
@@ -80,21 +74,20 @@ pub trait Protocol: Send {
 
 /// Where the parts of a connection write. Clones share it.
 #[derive(Clone, Default)]
-#[deprecated = "RN:pub:1022929:Outlet:ConnectionWriter"]
-pub struct Outlet(Arc<WriterShared>);
+pub struct ConnectionWriter(Arc<WriterShared>);
 
 #[derive(Default)]
 struct WriterShared {
     state: Mutex<SendState>,
     request_bytes: AtomicUsize,
-    /// The memory that only further input can free, beside [`Protocol::incomplete`].
+    /// The memory that only further input can free, beside [`DuplexProtocol::partial_message_bytes`].
     partial_bytes: AtomicUsize,
     flow_control_guard: Arc<()>,
 }
 
 #[derive(Default)]
 struct SendState {
-    output: Output,
+    output: OutputBuffer,
     capacity_wakers: Vec<Waker>,
     /// The tasks that wait until the socket has accepted more bytes.
     progress_wakers: Vec<Waker>,
@@ -121,28 +114,24 @@ pub struct SendProgress {
     /// The socket has all bytes before this position.
     pub end: u64,
     /// Whether the output is aborted, so that the socket gets no more bytes.
-    #[deprecated = "RN:pub:1011091:is_cut:is_aborted"]
-    pub is_cut: bool,
+    pub is_aborted: bool,
 }
 
 /// Counts the memory of unfinished requests until it is dropped. The connection reads no further while there is too much.
-#[deprecated = "RN:pub:761640:Load:RequestMemory"]
-pub struct Load(Outlet, usize);
+pub struct RequestMemory(ConnectionWriter, usize);
 
 /// Counts memory that only further input can free, until it is dropped: the frames of a message whose
 /// size is unknown, or an open transaction. The connection reads on once the budget covers it.
-#[deprecated = "RN:pub:609648:PartialLoad:PartialMessageMemory"]
-pub struct PartialLoad(Outlet, usize);
+pub struct PartialMessageMemory(ConnectionWriter, usize);
 
-impl Outlet {
+impl ConnectionWriter {
     /// Runs `write` on the connection's output buffer, under its lock.
-    pub fn write<T>(&self, write: impl FnOnce(&mut Output) -> T) -> T {
+    pub fn write<T>(&self, write: impl FnOnce(&mut OutputBuffer) -> T) -> T {
         write(&mut self.0.state.lock().output)
     }
 
     /// Whether the connection's send buffer has capacity for another message to a consumer. If not, the task is woken when it has.
-    #[deprecated = "RN:pub:8516959:has_room:has_send_capacity"]
-    pub fn has_room(&self, context: &Context<'_>) -> bool {
+    pub fn has_send_capacity(&self, context: &Context<'_>) -> bool {
         let mut state = self.0.state.lock();
         let has_capacity = !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX;
         if !has_capacity
@@ -154,9 +143,8 @@ impl Outlet {
     }
 
     /// Waits until the send buffer has capacity for another message. Returns false if the connection ends instead.
-    #[deprecated = "RN:pub:2440241:room:wait_for_capacity"]
-    pub async fn room(&self) -> bool {
-        poll_fn(|context| match self.has_room(context) {
+    pub async fn wait_for_capacity(&self) -> bool {
+        poll_fn(|context| match self.has_send_capacity(context) {
             false if !self.0.state.lock().is_closed => Poll::Pending,
             has_capacity => Poll::Ready(has_capacity),
         })
@@ -167,8 +155,7 @@ impl Outlet {
     ///
     /// The connection keeps a clone of the first `token` until its socket is closed.
     #[must_use]
-    #[deprecated = "RN:pub:8773801:mark:record_delivery_end"]
-    pub fn mark(&self, token: &Arc<()>) -> u64 {
+    pub fn record_delivery_end(&self, token: &Arc<()>) -> u64 {
         let SendState { output, last_delivery_end, .. } = &mut *self.0.state.lock();
         let end = output.sent + output.len() as u64;
         let (last_end, _) = last_delivery_end.get_or_insert_with(|| (end, token.clone()));
@@ -179,15 +166,13 @@ impl Outlet {
 
     /// How much of the output the socket has accepted.
     #[must_use]
-    #[deprecated = "RN:pub:2589374:handed:send_progress"]
-    pub fn handed(&self) -> SendProgress {
+    pub fn send_progress(&self) -> SendProgress {
         let state = self.0.state.lock();
-        SendProgress { end: state.output.flushed, is_cut: state.is_aborted }
+        SendProgress { end: state.output.flushed, is_aborted: state.is_aborted }
     }
 
-    /// Wakes the task once the result of [`Outlet::handed`] changes.
-    #[deprecated = "RN:pub:7312097:watch:wake_on_progress"]
-    pub fn watch(&self, context: &Context<'_>) {
+    /// Wakes the task once the result of [`ConnectionWriter::send_progress`] changes.
+    pub fn wake_on_progress(&self, context: &Context<'_>) {
         let wakers = &mut self.0.state.lock().progress_wakers;
         if !wakers.iter().any(|waker| waker.will_wake(context.waker())) {
             wakers.push(context.waker().clone());
@@ -202,67 +187,63 @@ impl Outlet {
     }
 
     /// Drops all that the socket does not have, and all that is written later.
-    #[deprecated = "RN:pub:3512030:cut:abort"]
-    pub fn cut(&self) {
+    pub fn abort(&self) {
         self.0.state.lock().abort();
     }
 
     /// Returns a guard to hold while a message waits for the protocol's flow control. That counts like a full socket.
     #[must_use]
-    #[deprecated = "RN:pub:7608367:withhold:flow_control_guard"]
-    pub fn withhold(&self) -> Arc<()> {
+    pub fn flow_control_guard(&self) -> Arc<()> {
         self.0.flow_control_guard.clone()
     }
 
     /// Counts `bytes` as memory of unfinished requests, until the result is dropped.
     #[must_use]
-    #[deprecated = "RN:pub:8829504:load:track_request_memory"]
-    pub fn load(&self, bytes: usize) -> Load {
+    pub fn track_request_memory(&self, bytes: usize) -> RequestMemory {
         self.0.request_bytes.fetch_add(bytes, Relaxed);
-        Load(self.clone(), bytes)
+        RequestMemory(self.clone(), bytes)
     }
 
     /// Returns an empty count of memory that only further input can free.
     #[must_use]
-    #[deprecated = "RN:pub:6391126:partial_load:track_partial_memory"]
-    pub fn partial_load(&self) -> PartialLoad {
-        PartialLoad(self.clone(), 0)
+    pub fn track_partial_memory(&self) -> PartialMessageMemory {
+        PartialMessageMemory(self.clone(), 0)
     }
 
-    /// The sum of the connection's [`PartialLoad`]s.
+    /// The sum of the connection's [`PartialMessageMemory`]s.
     #[must_use]
     pub fn partial_bytes(&self) -> usize {
         self.0.partial_bytes.load(Relaxed)
     }
 }
 
-impl PartialLoad {
+impl PartialMessageMemory {
     /// Changes the number of bytes that are counted.
     pub fn set(&mut self, bytes: usize) {
-        let PartialLoad(writer, counted) = self;
+        let PartialMessageMemory(writer, counted) = self;
         // Wrapping arithmetic lets one addition lower the count too.
         writer.0.partial_bytes.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
         *counted = bytes;
     }
 }
 
-impl Drop for PartialLoad {
+impl Drop for PartialMessageMemory {
     fn drop(&mut self) {
         self.set(0);
     }
 }
 
-impl Load {
+impl RequestMemory {
     /// Changes the number of bytes that are counted.
     pub fn set(&mut self, bytes: usize) {
-        let Load(writer, counted) = self;
+        let RequestMemory(writer, counted) = self;
         // Wrapping arithmetic lets one addition lower the count too.
         writer.0.request_bytes.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
         *counted = bytes;
     }
 }
 
-impl Drop for Load {
+impl Drop for RequestMemory {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -272,7 +253,7 @@ impl Drop for Load {
 pub struct Mailbox<T>(Arc<Mutex<MailboxState<T>>>);
 
 struct MailboxState<T> {
-    requests: VecDeque<(T, Load)>,
+    requests: VecDeque<(T, RequestMemory)>,
     receiver: Option<Waker>,
 }
 
@@ -290,9 +271,12 @@ impl<T> Clone for Mailbox<T> {
 
 impl<T> Mailbox<T> {
     /// Queues a request, and wakes the receiver. Its `bytes` count toward the request memory of `writer`'s connection until it is taken.
-    pub fn push(&self, request: T, writer: &Outlet, bytes: usize) {
+    pub fn push(&self, request: T, writer: &ConnectionWriter, bytes: usize) {
         let mut state = self.0.lock();
-        state.requests.push_back((request, writer.load(bytes + size_of::<(T, Load)>())));
+        state.requests.push_back((
+            request,
+            writer.track_request_memory(bytes + size_of::<(T, RequestMemory)>()),
+        ));
         if let Some(receiver) = state.receiver.take() {
             receiver.wake();
         }
@@ -312,14 +296,13 @@ impl<T> Mailbox<T> {
 }
 
 /// A socket with its buffers.
-#[deprecated = "RN:pub:5115422:Duplex:DuplexConnection"]
-pub struct Duplex {
+pub struct DuplexConnection {
     stream: Stream,
     /// What has arrived.
-    pub input: Input,
-    writer: Outlet,
+    pub input: InputBuffer,
+    writer: ConnectionWriter,
     heartbeats: Option<Heartbeats>,
-    slow_consumer: Backlog,
+    slow_consumer: SlowConsumerMonitor,
     /// Runs while a large message is incomplete.
     large_message_timer: Option<Timer>,
     /// Runs while the connection is not read.
@@ -346,16 +329,16 @@ struct Silence {
     elapsed: Duration,
 }
 
-impl Duplex {
+impl DuplexConnection {
     /// Wraps a stream. `input` holds the bytes that were already read from it.
     #[must_use]
-    pub fn new(stream: Stream, input: Input) -> Duplex {
-        Duplex {
+    pub fn new(stream: Stream, input: InputBuffer) -> DuplexConnection {
+        DuplexConnection {
             stream,
             input,
-            writer: Outlet::default(),
+            writer: ConnectionWriter::default(),
             heartbeats: None,
-            slow_consumer: Backlog::default(),
+            slow_consumer: SlowConsumerMonitor::default(),
             large_message_timer: None,
             paused_timer: None,
             close_stall_timer: None,
@@ -365,14 +348,12 @@ impl Duplex {
 
     /// Where to write.
     #[must_use]
-    #[deprecated = "RN:pub:1065347:outlet:writer"]
-    pub fn outlet(&self) -> &Outlet {
+    pub fn writer(&self) -> &ConnectionWriter {
         &self.writer
     }
 
     /// For a handshake: sends all that is written, and then reads from the socket once.
-    #[deprecated = "RN:pub:1904088:fill:flush_and_read"]
-    pub async fn fill(&mut self) -> io::Result<()> {
+    pub async fn flush_and_read(&mut self) -> io::Result<()> {
         poll_fn(|context| {
             std::task::ready!(self.writer.0.state.lock().output.poll_send(
                 context,
@@ -385,8 +366,12 @@ impl Duplex {
     }
 
     /// Turns heartbeats on. Sends `frame` so that this side is never silent for longer than `send_interval`, and treats a peer that is silent for longer than `peer_timeout` as gone. Zero switches either off.
-    #[deprecated = "RN:pub:2309917:beat:enable_heartbeats"]
-    pub fn beat(&mut self, frame: &'static [u8], send_interval: Duration, peer_timeout: Duration) {
+    pub fn enable_heartbeats(
+        &mut self,
+        frame: &'static [u8],
+        send_interval: Duration,
+        peer_timeout: Duration,
+    ) {
         // One timer serves both directions, and ticks several times within each limit.
         let period = [send_interval / 2, peer_timeout / 4]
             .into_iter()
@@ -403,15 +388,19 @@ impl Duplex {
     }
 
     /// Serves the connection until it ends, and then releases its input buffer. Returns the protocol's reason for closing it, or `None` if the peer is gone.
-    pub async fn run<P: Protocol>(&mut self, budget: &Budget, protocol: &mut P) -> Option<P::End> {
+    pub async fn run<P: DuplexProtocol>(
+        &mut self,
+        budget: &Budget,
+        protocol: &mut P,
+    ) -> Option<P::CloseReason> {
         let close_reason = poll_fn(|context| {
             self.poll(context, budget, protocol).map_or_else(Poll::Ready, |()| Poll::Pending)
         })
         .await;
         self.writer.close();
-        self.slow_consumer = Backlog::default();
+        self.slow_consumer = SlowConsumerMonitor::default();
         // Only the requests that are still running keep their memory.
-        self.input.abandon(self.writer.0.request_bytes.load(Relaxed));
+        self.input.discard(self.writer.0.request_bytes.load(Relaxed));
         close_reason
     }
 
@@ -431,8 +420,9 @@ impl Duplex {
         let closed = poll_fn(|context| {
             self.send_output(context);
             // Discard the input until the peer closes the socket.
-            while std::task::ready!(Input::default().poll_fill(context, &mut self.stream)).is_ok() {
-            }
+            while std::task::ready!(InputBuffer::default().poll_fill(context, &mut self.stream))
+                .is_ok()
+            {}
             Poll::Ready(())
         });
         timeout(LINGER_TIMEOUT, closed).await;
@@ -440,7 +430,7 @@ impl Duplex {
 
     /// Sends the last frames, and closes the socket. If the output was aborted, its unsent frames are dropped instead. After an abort or a delivery from a queue, the client gets extra time to read what the socket already has.
     pub async fn close(self) {
-        let Duplex { mut stream, input, writer, .. } = self;
+        let DuplexConnection { mut stream, input, writer, .. } = self;
         drop(input);
         let (mut output, is_aborted, has_deliveries) = {
             let state = &mut *writer.0.state.lock();
@@ -474,34 +464,34 @@ impl Duplex {
     /// Whether the unfinished requests and the unsent responses are both below their limits.
     fn may_read(&self) -> bool {
         self.writer.0.request_bytes.load(Relaxed) < REQUEST_BYTES_MAX
-            && self.writer.write(|output| output.own_len()) < RESPONSE_BYTES_MAX
+            && self.writer.write(|output| output.unshared_len()) < RESPONSE_BYTES_MAX
     }
 
     /// The memory of all frames that were taken from the input. `incomplete` is what the protocol holds of incomplete messages.
-    fn decoded_memory(&self, incomplete: usize) -> Decoded {
+    fn decoded_memory(&self, incomplete: usize) -> DecodedMemory {
         let requests = self.writer.0.request_bytes.load(Relaxed);
-        Decoded { requests, partial: incomplete + self.writer.partial_bytes() }
+        DecodedMemory { requests, partial: incomplete + self.writer.partial_bytes() }
     }
 
     /// Makes one pass over the connection: reads frames, lets the protocol handle them, checks the timeouts, sends the output, and returns unneeded memory to the node's budget.
     ///
     /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone or too slow.
-    fn poll<P: Protocol>(
+    fn poll<P: DuplexProtocol>(
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
         protocol: &mut P,
-    ) -> Result<(), Option<P::End>> {
+    ) -> Result<(), Option<P::CloseReason>> {
         protocol.check_login(context)?;
         self.read_frames(context, budget, protocol)?;
         let was_paused = !self.may_read();
-        protocol.work(context)?;
+        protocol.poll_work(context)?;
 
         let has_request_capacity = self.writer.0.request_bytes.load(Relaxed) < REQUEST_BYTES_MAX;
-        let (incomplete, _) = protocol.incomplete(&self.input);
+        let (incomplete, _) = protocol.partial_message_bytes(&self.input);
         // Reading is paused while this connection's requests or the node's budget leave no memory.
         let is_paused = was_paused && !has_request_capacity || self.input.waits_for_memory();
-        let is_blocked = is_due(&mut self.paused_timer, is_paused, BLOCKED_AFTER, context);
+        let is_blocked = has_lasted(&mut self.paused_timer, is_paused, BLOCKED_AFTER, context);
         if is_blocked != self.is_blocked {
             self.is_blocked = is_blocked;
             protocol.set_blocked(is_blocked);
@@ -509,8 +499,8 @@ impl Duplex {
 
         // A large message holds budget memory, so it has to arrive in time.
         let is_receiving_large_message =
-            !is_paused && incomplete + self.input.bytes().len() > UNCOUNTED_BYTES;
-        if is_due(
+            !is_paused && incomplete + self.input.bytes().len() > UNCOUNTED_INPUT_BYTES;
+        if has_lasted(
             &mut self.large_message_timer,
             is_receiving_large_message,
             LARGE_MESSAGE_TIMEOUT,
@@ -524,21 +514,25 @@ impl Duplex {
         let tolerance =
             if P::HAS_BUSY_CLIENTS { StallTolerance::BusyWorker } else { StallTolerance::Normal };
         if self.slow_consumer.should_disconnect_with(context, budget, P::NAME, unsent, tolerance)
-            || self.slow_consumer.silence() >= P::UNREAD_TIME_MAX
+            || self.slow_consumer.stalled_for() >= P::SEND_TIMEOUT
         {
-            self.writer.cut();
+            self.writer.abort();
             return Err(None);
         }
 
         let read_state = if self.may_read() {
-            Reading::Active
+            ReadState::Active
         } else if self.writer.write(|output| output.len()) > 0 {
-            Reading::PausedByPeer
+            ReadState::PausedByPeer
         } else {
-            Reading::PausedByNode
+            ReadState::PausedByNode
         };
         let decoded = self.decoded_memory(incomplete);
-        if self.input.settle(context, P::NAME, &self.stream, decoded, read_state).is_err() {
+        if self
+            .input
+            .release_and_check_stall(context, P::NAME, &self.stream, decoded, read_state)
+            .is_err()
+        {
             return Err(None);
         }
 
@@ -552,21 +546,21 @@ impl Duplex {
     /// Passes complete frames to the protocol and reads more, until the socket is empty, memory is short or `READS_PER_POLL_MAX` is reached.
     ///
     /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone.
-    fn read_frames<P: Protocol>(
+    fn read_frames<P: DuplexProtocol>(
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
         protocol: &mut P,
-    ) -> Result<(), Option<P::End>> {
+    ) -> Result<(), Option<P::CloseReason>> {
         for _ in 0..READS_PER_POLL_MAX {
             if !self.may_read() {
                 return Ok(());
             }
 
             let request_bytes_before = self.writer.0.request_bytes.load(Relaxed);
-            while protocol.take(&mut self.input)? {}
+            while protocol.take_frame(&mut self.input)? {}
             let request_bytes = self.writer.0.request_bytes.load(Relaxed);
-            let (incomplete, missing) = protocol.incomplete(&self.input);
+            let (incomplete, missing) = protocol.partial_message_bytes(&self.input);
             if request_bytes > request_bytes_before {
                 self.large_message_timer = None;
                 // The connection holds reserve memory of the budget to finish a message, and others may be waiting for it. Only the protocol's work shows whether these frames end that message.
@@ -576,7 +570,7 @@ impl Duplex {
             }
 
             let decoded = self.decoded_memory(incomplete);
-            if self.input.poll_room(context, budget, decoded, missing).is_pending() {
+            if self.input.poll_reserve_memory(context, budget, decoded, missing).is_pending() {
                 return Ok(());
             }
 
@@ -638,7 +632,7 @@ impl Duplex {
             state.abort();
         }
 
-        let Output { sent, flushed, .. } = state.output;
+        let OutputBuffer { sent, flushed, .. } = state.output;
         if flushed != flushed_before {
             state.progress_wakers.drain(..).for_each(Waker::wake);
             self.close_stall_timer = None;
@@ -647,7 +641,7 @@ impl Duplex {
         // A closing connection waits only a short time for the socket to take its last delivered message.
         let has_unsent_delivery = state.is_closed
             && state.last_delivery_end.as_ref().is_some_and(|(end, _)| flushed < *end);
-        if is_due(
+        if has_lasted(
             &mut self.close_stall_timer,
             has_unsent_delivery && !state.is_aborted,
             LINGER_TIMEOUT,
@@ -663,13 +657,15 @@ impl Duplex {
 
         // A message that waits for the protocol's flow control counts like a full socket.
         let is_flow_controlled = Arc::strong_count(&self.writer.0.flow_control_guard) > 1;
-        state.output.unsent().or(is_flow_controlled.then_some(UnsentBytes { own: 0, sent }))
+        state
+            .output
+            .unsent()
+            .or(is_flow_controlled.then_some(UnsentBytes { unreserved: 0, sent_total: sent }))
     }
 }
 
 /// Whether a condition has been true for `duration` without a break. `condition` is its current value, and `timer` runs while it is true.
-#[deprecated = "RN:pub:64366:is_due:has_lasted"]
-pub fn is_due(
+pub fn has_lasted(
     timer: &mut Option<Timer>,
     condition: bool,
     duration: Duration,
@@ -688,11 +684,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_wait_for_room_ends_with_its_connection() {
-        for end in [Outlet::close, Outlet::cut] {
-            let outlet = Outlet::default();
+        for end in [ConnectionWriter::close, ConnectionWriter::abort] {
+            let outlet = ConnectionWriter::default();
             outlet.write(|output| output.tail().resize(DELIVERY_BYTES_MAX, 0));
             let waiter = outlet.clone();
-            let waiting = tokio::spawn(async move { waiter.room().await });
+            let waiting = tokio::spawn(async move { waiter.wait_for_capacity().await });
             tokio::task::yield_now().await;
             end(&outlet);
             assert_eq!(

@@ -9,16 +9,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use broker::budget::{
-    Awaited, Budget, Demand, Intake, Payer, READ_BYTES, Stalled, UNCOUNTED_BYTES,
+    AwaitedFromPeer, Budget, InputAccount, InputUsage, PeerStalled, QuotaOwner,
+    SOCKET_READ_BYTES_MAX, UNCOUNTED_INPUT_BYTES,
 };
 use bytes::{Bytes, BytesMut};
 use env::net::Stream;
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// The memory that a protocol holds of what it has taken out of the [`Input`].
+/// The memory that a protocol holds of what it has taken out of the [`InputBuffer`].
 #[derive(Clone, Copy, Debug, Default)]
-#[deprecated = "RN:pub:9135792:Decoded:DecodedMemory"]
-pub struct Decoded {
+pub struct DecodedMemory {
     /// Complete requests that are not done yet.
     pub requests: usize,
     /// The frames of incomplete messages, and of open transactions.
@@ -27,8 +27,7 @@ pub struct Decoded {
 
 /// Whether a connection reads its socket, as far as the budget allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:7128448:Reading:ReadState"]
-pub enum Reading {
+pub enum ReadState {
     /// It reads.
     Active,
     /// It waits for the node to carry out its requests.
@@ -39,16 +38,15 @@ pub enum Reading {
 
 /// What a connection has received.
 #[derive(Default)]
-#[deprecated = "RN:pub:9815962:Input:InputBuffer"]
-pub struct Input {
+pub struct InputBuffer {
     buffer: BytesMut,
-    intake: Intake,
+    intake: InputAccount,
 }
 
-impl Input {
+impl InputBuffer {
     /// Charges the buffer's memory to the quota of `quota_owner`, from the next read on.
-    pub fn charge_to(&mut self, quota_owner: Payer) {
-        self.intake = Intake::new(quota_owner);
+    pub fn charge_to(&mut self, quota_owner: QuotaOwner) {
+        self.intake = InputAccount::new(quota_owner);
     }
 
     /// The bytes that have arrived and have not been taken yet.
@@ -59,7 +57,7 @@ impl Input {
 
     /// Takes all buffered bytes.
     pub fn take_all(&mut self) -> Bytes {
-        self.intake.note_frame();
+        self.intake.record_frame();
         std::mem::take(&mut self.buffer).freeze()
     }
 
@@ -67,7 +65,7 @@ impl Input {
     pub fn take(&mut self, len: usize) -> Option<Bytes> {
         match len.cmp(&self.buffer.len()) {
             std::cmp::Ordering::Less => {
-                self.intake.note_frame();
+                self.intake.record_frame();
                 Some(self.buffer.split_to(len).freeze())
             }
             std::cmp::Ordering::Equal => Some(self.take_all()),
@@ -81,29 +79,32 @@ impl Input {
         context: &mut Context<'_>,
         stream: &mut Stream,
     ) -> Poll<io::Result<()>> {
-        let mut scratch = [MaybeUninit::uninit(); READ_BYTES];
+        let mut scratch = [MaybeUninit::uninit(); SOCKET_READ_BYTES_MAX];
         let mut read_buf = ReadBuf::uninit(&mut scratch);
         ready!(Pin::new(stream).poll_read(context, &mut read_buf))?;
         if read_buf.filled().is_empty() {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
 
-        self.intake.note_received(read_buf.filled().len());
+        self.intake.record_received(read_buf.filled().len());
         self.buffer.extend_from_slice(read_buf.filled());
         Poll::Ready(Ok(()))
     }
 
     /// Waits until the node's memory budget covers this input buffer and what was `decoded` from it. `complete_bytes` is the most that has to pass through the buffer until the messages that have begun are complete.
-    #[deprecated = "RN:pub:2042822:poll_room:poll_reserve_memory"]
-    pub fn poll_room(
+    pub fn poll_reserve_memory(
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
-        decoded: Decoded,
+        decoded: DecodedMemory,
         complete_bytes: usize,
     ) -> Poll<()> {
         let missing = complete_bytes.saturating_sub(self.buffer.len());
-        self.intake.poll_room(context, budget, Demand { missing, ..self.memory_demand(decoded) })
+        self.intake.poll_reserve(
+            context,
+            budget,
+            InputUsage { missing_bytes: missing, ..self.memory_demand(decoded) },
+        )
     }
 
     /// Whether the connection waits in the budget's queue.
@@ -114,47 +115,52 @@ impl Input {
 
     /// Whether the connection holds reserve memory of the budget, which others may be waiting for.
     pub(crate) fn holds_reserve_memory(&self) -> bool {
-        self.intake.borrows()
+        self.intake.has_loan()
     }
 
     /// Returns the memory that this connection's input no longer needs to the node's budget. A connection calls this before it sleeps.
     ///
     /// Fails if the connection has to close, because its peer stalls while others wait for memory.
-    #[deprecated = "RN:pub:9795292:settle:release_and_check_stall"]
-    pub fn settle(
+    pub fn release_and_check_stall(
         &mut self,
         context: &mut Context<'_>,
         protocol: &'static str,
         stream: &Stream,
-        decoded: Decoded,
-        read_state: Reading,
-    ) -> Result<(), Stalled> {
+        decoded: DecodedMemory,
+        read_state: ReadState,
+    ) -> Result<(), PeerStalled> {
         let demand = self.memory_demand(decoded);
-        self.intake.settle(demand);
+        self.intake.release_unused(demand);
         // A connection that does not read must not hold up those behind it in the queue for memory.
-        if read_state != Reading::Active {
-            self.intake.leave_line();
+        if read_state != ReadState::Active {
+            self.intake.leave_queue();
         }
 
         let awaited_from_peer = match read_state {
             // Small incomplete messages are not charged to the budget, so the peer may take its time with them.
-            Reading::Active if demand.unfinished() > UNCOUNTED_BYTES => Awaited::Input,
-            Reading::Active | Reading::PausedByNode => Awaited::Nothing,
-            Reading::PausedByPeer => Awaited::Reading,
+            ReadState::Active if demand.unfinished_bytes() > UNCOUNTED_INPUT_BYTES => {
+                AwaitedFromPeer::Input
+            }
+            ReadState::Active | ReadState::PausedByNode => AwaitedFromPeer::Nothing,
+            ReadState::PausedByPeer => AwaitedFromPeer::Reading,
         };
-        self.intake.poll_peer(context, protocol, awaited_from_peer, || stream.socket())
+        self.intake.poll_peer_progress(context, protocol, awaited_from_peer, || stream.socket())
     }
 
     /// Drops the buffer of a connection that reads no more. Only its complete requests keep memory.
-    #[deprecated = "RN:pub:912455:abandon:discard"]
-    pub fn abandon(&mut self, request_bytes: usize) {
+    pub fn discard(&mut self, request_bytes: usize) {
         self.buffer = BytesMut::new();
-        self.intake.leave_line();
-        self.intake.settle(Demand { requests: request_bytes, ..Demand::default() });
+        self.intake.leave_queue();
+        self.intake.release_unused(InputUsage { request_bytes, ..InputUsage::default() });
     }
 
-    fn memory_demand(&self, decoded: Decoded) -> Demand {
-        let Decoded { requests, partial } = decoded;
-        Demand { requests, partial, buffered: self.buffer.len(), missing: 0 }
+    fn memory_demand(&self, decoded: DecodedMemory) -> InputUsage {
+        let DecodedMemory { requests, partial } = decoded;
+        InputUsage {
+            request_bytes: requests,
+            partial_bytes: partial,
+            buffered_bytes: self.buffer.len(),
+            missing_bytes: 0,
+        }
     }
 }

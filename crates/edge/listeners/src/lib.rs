@@ -16,15 +16,18 @@ mod tasks;
 mod tls;
 pub mod websocket;
 
-pub use accept::accept;
-pub use backlog::{Backlog, UnsentBytes};
-pub use broker::budget::{READ_BYTES, UNCOUNTED_BYTES};
+pub use accept::accept_loop;
+pub use backlog::{SlowConsumerMonitor, UnsentBytes};
+pub use broker::budget::{SOCKET_READ_BYTES_MAX, UNCOUNTED_INPUT_BYTES};
 pub use counts::{ConnectionPermit, Counts, Limits};
-pub use duplex::{Duplex, Load, Mailbox, Outlet, PartialLoad, Protocol, SendProgress, is_due};
-pub use input::{Decoded, Input, Reading};
-pub use login::{BEARER, log_in};
-pub use output::{Output, linger};
-pub use reservation::Reservation;
+pub use duplex::{
+    ConnectionWriter, DuplexConnection, DuplexProtocol, Mailbox, PartialMessageMemory,
+    RequestMemory, SendProgress, has_lasted,
+};
+pub use input::{DecodedMemory, InputBuffer, ReadState};
+pub use login::{BEARER_USER, log_in};
+pub use output::{OutputBuffer, linger};
+pub use reservation::TransactionMemory;
 pub use service::{Service, Serving};
 pub use tasks::Tasks;
-pub use tls::{Tls, secure, secure_with_login};
+pub use tls::{Tls, accept_tls, secure_with_login};

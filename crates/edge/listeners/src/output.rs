@@ -15,7 +15,7 @@ use env::net::Stream;
 use tokio::io::AsyncWrite;
 
 use crate::backlog::UnsentBytes;
-use crate::input::Input;
+use crate::input::InputBuffer;
 
 /// A payload up to this size is copied. Connections share a larger one.
 const COPIED_BYTES_MAX: usize = 8 << 10;
@@ -28,8 +28,7 @@ const INITIAL_CAPACITY: usize = 512;
 
 /// What a connection has to send.
 #[derive(Default)]
-#[deprecated = "RN:pub:147103:Output:OutputBuffer"]
-pub struct Output {
+pub struct OutputBuffer {
     parts: VecDeque<Part>,
     /// The buffer for new frames. It is sent after `parts`.
     tail: Vec<u8>,
@@ -55,7 +54,7 @@ struct Part {
     is_shared: bool,
 }
 
-impl Output {
+impl OutputBuffer {
     /// The unsent bytes.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "callers compare it with limits")]
@@ -65,15 +64,15 @@ impl Output {
 
     /// The unsent bytes that are not shared with other connections.
     #[must_use]
-    #[deprecated = "RN:pub:4593826:own_len:unshared_len"]
-    pub fn own_len(&self) -> usize {
+    pub fn unshared_len(&self) -> usize {
         self.len() - self.shared_bytes
     }
 
-    /// What the [`Backlog`](crate::Backlog) counts after a pending send. Shared payloads count where they were read.
+    /// What the [`SlowConsumerMonitor`](crate::Backlog) counts after a pending send. Shared payloads count where they were read.
     #[must_use]
     pub fn unsent(&self) -> Option<UnsentBytes> {
-        (self.len() > 0).then(|| UnsentBytes { own: self.own_len(), sent: self.sent })
+        (self.len() > 0)
+            .then(|| UnsentBytes { unreserved: self.unshared_len(), sent_total: self.sent })
     }
 
     /// Where the next frame is written.
@@ -86,12 +85,11 @@ impl Output {
 
     /// Adds a payload. A large one is not copied.
     pub fn put_payload(&mut self, payload: &Bytes) {
-        self.put_part(payload, payload);
+        self.put_payload_slice(payload, payload);
     }
 
     /// Appends a payload that is a slice of `owner` to the output. A small one is copied, and a large one is shared with the other connections that send it.
-    #[deprecated = "RN:pub:9382552:put_part:put_payload_slice"]
-    pub fn put_part(&mut self, payload: &[u8], owner: &Bytes) {
+    pub fn put_payload_slice(&mut self, payload: &[u8], owner: &Bytes) {
         if payload.len() <= COPIED_BYTES_MAX {
             self.tail.extend_from_slice(payload);
             return;
@@ -109,8 +107,7 @@ impl Output {
     }
 
     /// Holds back all further frames until the save of the client's session with the number `save` has finished.
-    #[deprecated = "RN:pub:6667476:hold:hold_until_saved"]
-    pub fn hold(&mut self, save: u64) {
+    pub fn hold_until_saved(&mut self, save: u64) {
         if save > self.tail_awaited_save {
             self.enqueue_tail();
             self.tail_awaited_save = save;
@@ -118,8 +115,7 @@ impl Output {
     }
 
     /// Drops the frames that wait for a save of the client's session after number `last_saved`. Frames that are added later wait for no save.
-    #[deprecated = "RN:pub:1744036:drop_held:drop_unsaved"]
-    pub fn drop_held(&mut self, last_saved: u64) {
+    pub fn drop_unsaved(&mut self, last_saved: u64) {
         self.enqueue_tail();
         while let Some(part) = self.parts.pop_back_if(|part| part.awaited_save > last_saved) {
             self.subtract_unsent(&part, part.bytes.len());
@@ -129,7 +125,7 @@ impl Output {
 
     /// Drops all frames, but keeps the counters `sent` and `flushed`.
     pub(crate) fn clear(&mut self) {
-        *self = Output { sent: self.sent, flushed: self.flushed, ..Output::default() };
+        *self = OutputBuffer { sent: self.sent, flushed: self.flushed, ..OutputBuffer::default() };
     }
 
     /// Writes the buffered frames to the stream with vectored writes, and flushes it.
@@ -141,7 +137,7 @@ impl Output {
         stream: &mut Stream,
         last_saved: u64,
     ) -> Poll<io::Result<()>> {
-        let record_bytes = stream.unit_bytes();
+        let record_bytes = stream.record_bytes();
         loop {
             let mut write_limit = usize::MAX;
             // TLS and WebSocket buffer what is written. Flushing after each of their records shows exactly what the socket has.
@@ -250,7 +246,7 @@ impl Output {
 }
 
 /// Sends the last frames, and closes the socket once the peer has closed its side or a timeout has passed. Closing it with unread input could destroy those frames at the client.
-pub async fn linger(mut stream: Stream, mut output: Output) {
+pub async fn linger(mut stream: Stream, mut output: OutputBuffer) {
     let closing = async {
         if poll_fn(|context| output.poll_send(context, &mut stream, u64::MAX)).await.is_ok() {
             shut_down_and_drain(&mut stream).await;
@@ -266,7 +262,7 @@ pub(crate) async fn shut_down_and_drain(stream: &mut Stream) {
         if !is_shut_down {
             is_shut_down = Pin::new(&mut *stream).poll_shutdown(context)?.is_ready();
         }
-        while ready!(Input::default().poll_fill(context, stream)).is_ok() {}
+        while ready!(InputBuffer::default().poll_fill(context, stream)).is_ok() {}
         if is_shut_down { Poll::Ready(Ok(())) } else { Poll::Pending }
     });
     // The connection ends either way, so an error does not matter.

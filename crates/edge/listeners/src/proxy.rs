@@ -17,8 +17,7 @@ use self::header::{ParsedHeader, parse};
 
 /// Marks a listener as being behind load balancers that use the PROXY protocol, if the settings list any. An empty list of ports means all ports.
 #[must_use]
-#[deprecated = "RN:pub:6603674:behind:apply_proxy_settings"]
-pub fn behind(listener: Listener, config: &SecurityConfig) -> Listener {
+pub fn apply_proxy_settings(listener: Listener, config: &SecurityConfig) -> Listener {
     let is_listed = |address: SocketAddr| config.proxied_ports.contains(&address.port());
     let is_proxied_port =
         config.proxied_ports.is_empty() || listener.local_address().is_ok_and(is_listed);

@@ -2,20 +2,19 @@
 //!
 //! While the budget has plenty of memory, a client may keep a transaction open for as long as it likes. What does not fit counts like an incomplete message: the connection waits for memory, and is closed if its client stalls while others wait. Only a transaction above a fixed size is rejected.
 
-use broker::budget::{Budget, Grant, UNCOUNTED_BYTES};
+use broker::budget::{Budget, RequestReservation, UNCOUNTED_INPUT_BYTES};
 use security::Caller;
 
-use crate::duplex::{Load, Outlet, PartialLoad};
+use crate::duplex::{ConnectionWriter, PartialMessageMemory, RequestMemory};
 
 /// About what an item of a reservation takes beside its bytes.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 
 /// The memory of a transaction, from its beginning to the end of its commit.
-#[deprecated = "RN:pub:6777424:Reservation:TransactionMemory"]
-pub struct Reservation {
+pub struct TransactionMemory {
     budget: Budget,
-    writer: Outlet,
-    grant: Grant,
+    writer: ConnectionWriter,
+    grant: RequestReservation,
     bytes: usize,
     /// The part of `bytes` that `grant` holds, or that needs no grant.
     granted_bytes: usize,
@@ -24,30 +23,30 @@ pub struct Reservation {
 
 /// Charges the bytes that the budget has not granted to the connection.
 enum Excess {
-    Open(PartialLoad),
+    Open(PartialMessageMemory),
     /// A commit cannot wait for memory, so it may grow only to `bytes_max` while memory is short.
     Committing {
-        load: Load,
+        load: RequestMemory,
         bytes_max: usize,
     },
 }
 
-impl Reservation {
+impl TransactionMemory {
     /// Starts to count the memory of a client's transaction. It is charged to `caller` in the node's memory budget, and what the budget does not grant is charged to the connection of `writer`.
     #[must_use]
     pub fn new(
         budget: &Budget,
         caller: &Caller,
         protocol: &'static str,
-        writer: &Outlet,
-    ) -> Reservation {
-        Reservation {
+        writer: &ConnectionWriter,
+    ) -> TransactionMemory {
+        TransactionMemory {
             budget: budget.clone(),
             writer: writer.clone(),
-            grant: budget.grant_for(budget.payer(caller, protocol)),
+            grant: budget.request_reservation_for(budget.quota_owner(caller, protocol)),
             bytes: 0,
             granted_bytes: 0,
-            excess: Excess::Open(writer.partial_load()),
+            excess: Excess::Open(writer.track_partial_memory()),
         }
     }
 
@@ -55,7 +54,7 @@ impl Reservation {
     pub fn grow(&mut self, bytes: usize) -> bool {
         self.bytes += bytes + ITEM_OVERHEAD_BYTES;
         // The first few kilobytes are free.
-        if self.grant.try_keep(self.bytes.saturating_sub(UNCOUNTED_BYTES)) {
+        if self.grant.try_reserve_long_lived(self.bytes.saturating_sub(UNCOUNTED_INPUT_BYTES)) {
             self.granted_bytes = self.bytes;
         }
 
@@ -65,7 +64,8 @@ impl Reservation {
                 connection_charge.set(ungranted_bytes);
                 // The limit is the most that the budget could grant on an idle node.
                 ungranted_bytes == 0
-                    || self.bytes.max(self.writer.partial_bytes()) <= self.budget.keepable()
+                    || self.bytes.max(self.writer.partial_bytes())
+                        <= self.budget.long_lived_bytes_max()
             }
             Excess::Committing { load: connection_charge, bytes_max } => {
                 connection_charge.set(ungranted_bytes);
@@ -76,7 +76,7 @@ impl Reservation {
 
     /// Records that the client has requested the commit, so that the memory no longer waits for more input.
     pub fn begin_commit(&mut self) {
-        let load = self.writer.load(self.bytes - self.granted_bytes);
+        let load = self.writer.track_request_memory(self.bytes - self.granted_bytes);
         self.excess = Excess::Committing { load, bytes_max: 2 * self.bytes };
     }
 }

@@ -9,7 +9,7 @@ use broker::activity::Connections;
 use env::Supervisor;
 use env::net::{Listener, Stream};
 
-use crate::accept::accept;
+use crate::accept::accept_loop;
 use crate::counts::{ConnectionPermit, Counts};
 use crate::tasks::Tasks;
 
@@ -69,7 +69,7 @@ impl Service {
                 let Some(pending_handshake) = pending_handshake else { return };
                 let Some((serving, caller)) = pending_handshake.await else { return };
                 // A user who has reached the per-user connection limit is disconnected.
-                let is_within_limit = caller.is_none_or(|caller| permit.assign(&caller));
+                let is_within_limit = caller.is_none_or(|caller| permit.assign_user(&caller));
                 if is_within_limit {
                     serving.await;
                 }
@@ -77,10 +77,10 @@ impl Service {
             }
         };
 
-        crate::backlog::Backlog::prepare(&listener);
+        crate::backlog::SlowConsumerMonitor::limit_send_buffers(&listener);
         let table = self.connection_table.clone();
         self.tasks.spawn_supervised(&self.supervisor, async move {
-            accept(&mut listener, &counts, Some(&table), serve).await
+            accept_loop(&mut listener, &counts, Some(&table), serve).await
         });
     }
 

@@ -45,8 +45,7 @@ impl Tasks {
 
     /// Returns a guard that [`Tasks::stop`] waits for. A child task holds one if it ends with a task that was spawned here.
     #[must_use]
-    #[deprecated = "RN:pub:2901932:hold:stop_guard"]
-    pub fn hold(&self) -> impl Send + use<> {
+    pub fn stop_guard(&self) -> impl Send + use<> {
         self.0.subscribe()
     }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use env::net::Stream;
-use security::{Caller, Entrance, Guard};
+use security::{Caller, Entrance, SecurityGuard};
 
 /// Whether the connections of a listener use TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +19,8 @@ pub enum Tls {
 
 /// Performs the TLS handshake if the connection uses TLS, and records the client's certificate in `connection_info`. `alpn_protocols` are the names offered through ALPN.
 #[env::boxed]
-#[deprecated = "RN:pub:936565:secure:accept_tls"]
-pub async fn secure(
-    authenticator: &Guard,
+pub async fn accept_tls(
+    authenticator: &SecurityGuard,
     stream: Stream,
     connection_info: &mut Entrance,
     (tls, alpn_protocols): (Tls, &[&[u8]]),
@@ -44,7 +43,7 @@ pub async fn secure(
 /// Performs the TLS handshake if the connection uses TLS, without a time limit. Also returns the caller, if a client certificate alone authenticates it.
 #[env::boxed]
 pub async fn secure_with_login(
-    authenticator: &Guard,
+    authenticator: &SecurityGuard,
     stream: Stream,
     connection_info: &mut Entrance,
     tls: Tls,

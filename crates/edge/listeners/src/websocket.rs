@@ -139,7 +139,7 @@ impl Layer for WebSocketLayer {
         Poll::Ready(Ok(()))
     }
 
-    fn unit_bytes(&self) -> Option<usize> {
+    fn record_bytes(&self) -> Option<usize> {
         Some(WRITE_BYTES_MAX)
     }
 
@@ -147,7 +147,7 @@ impl Layer for WebSocketLayer {
         self.tcp_socket.clone()
     }
 
-    fn into_below(self: Box<Self>) -> Option<Stream> {
+    fn into_inner(self: Box<Self>) -> Option<Stream> {
         let (reader, writer) = self.messages.into_inner().into_inner();
         Some(reader.into_inner().1.unsplit(writer))
     }

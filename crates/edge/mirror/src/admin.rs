@@ -6,12 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Intent;
+use broker::SubmitMode;
 use broker::access::{Acl, Action, Resource};
 use env::clock::{Deadline, sleep, timeout};
-use gateway::admin::{self, AdminRequest, json};
-use gateway::{Agent, Kind, Result, no_such, unavailable};
-use metadata::mirrors::{Choice, Mirror, MirrorChange, MirroredPartition, Phase, Reversal, Stage};
+use gateway::admin::{self, AdminRequest, encode_response};
+use gateway::{Agent, Kind, Result, not_found, unavailable};
+use metadata::mirrors::{
+    Choice, Mirror, MirrorChange, MirrorPhase, MirrorStage, MirroredPartition, Reversal,
+};
 
 use crate::copy_back::{COPY_BACK_GROUP, Claim};
 use crate::following::checklist::{self, Check};
@@ -32,14 +34,16 @@ impl AdminRequest for MirrorRequest {
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let admin = MirrorAdmin::new(agent);
         match self {
-            MirrorRequest::Status(name) => json(&admin.list(name.as_deref()).await),
-            MirrorRequest::Promoted(cluster_id) => json(&admin.reversal_info(&cluster_id)),
-            MirrorRequest::QueueTopics => json(&Ok(admin.queue_topics())),
-            MirrorRequest::Of(topic) => json(&Ok(admin.mirror_of(&topic))),
-            MirrorRequest::Checklist(name) => json(&admin.checklist(&name).await),
-            MirrorRequest::Promotion(name) => json(&admin.describe_promotion(&name)),
-            MirrorRequest::Claim(claim) => json(&admin.claim(&claim).await),
-            MirrorRequest::Create(name, source, choice) => json(
+            MirrorRequest::Status(name) => encode_response(&admin.list(name.as_deref()).await),
+            MirrorRequest::Promoted(cluster_id) => {
+                encode_response(&admin.reversal_info(&cluster_id))
+            }
+            MirrorRequest::QueueTopics => encode_response(&Ok(admin.queue_topics())),
+            MirrorRequest::Of(topic) => encode_response(&Ok(admin.mirror_of(&topic))),
+            MirrorRequest::Checklist(name) => encode_response(&admin.checklist(&name).await),
+            MirrorRequest::Promotion(name) => encode_response(&admin.describe_promotion(&name)),
+            MirrorRequest::Claim(claim) => encode_response(&admin.claim(&claim).await),
+            MirrorRequest::Create(name, source, choice) => encode_response(
                 &admin
                     .apply_change(
                         "CreateMirror",
@@ -49,33 +53,33 @@ impl AdminRequest for MirrorRequest {
                     .await,
             ),
             MirrorRequest::Choose(name, choice) => {
-                let change = async { validate_selection(choice).map(MirrorChange::Choose) };
-                json(&admin.apply_change("ChangeMirror", &name, change).await)
+                let change = async { validate_selection(choice).map(MirrorChange::SetSelection) };
+                encode_response(&admin.apply_change("ChangeMirror", &name, change).await)
             }
-            MirrorRequest::Pause(name) => json(&admin.pause(&name).await),
+            MirrorRequest::Pause(name) => encode_response(&admin.pause(&name).await),
             MirrorRequest::Resume(name, accepts_gaps) => {
                 let gaps = if accepts_gaps { Gaps::Skip } else { Gaps::Stop };
-                json(&admin.resume(&name, gaps).await)
+                encode_response(&admin.resume(&name, gaps).await)
             }
             // With `--force`, the partitions open for writes without catching up with the source.
-            MirrorRequest::Promote(name, true) => json(
+            MirrorRequest::Promote(name, true) => encode_response(
                 &admin
                     .apply_change("ForcePromotion", &name, async {
-                        Ok(MirrorChange::Enter(Stage::Opening))
+                        Ok(MirrorChange::EnterStage(MirrorStage::Opening))
                     })
                     .await,
             ),
-            MirrorRequest::Promote(name, false) => json(
+            MirrorRequest::Promote(name, false) => encode_response(
                 &admin.apply_change("PromoteMirror", &name, admin.prepare_promote(&name)).await,
             ),
-            MirrorRequest::Delete(name) => json(
+            MirrorRequest::Delete(name) => encode_response(
                 &admin
                     .apply_change("DeleteMirror", &name, async { admin.prepare_delete(&name) })
                     .await,
             ),
             MirrorRequest::Reverse(name, source, is_confirmed) => {
                 let mode = if is_confirmed { ReverseMode::Apply } else { ReverseMode::DryRun };
-                json(&admin.reverse(&name, source, mode).await)
+                encode_response(&admin.reverse(&name, source, mode).await)
             }
         }
     }
@@ -104,35 +108,35 @@ enum ReverseMode {
 fn validate_selection(choice: Choice) -> Result<Choice> {
     patterns::validate_selection(&choice)
         .map(|()| choice)
-        .map_err(|reason| Kind::Invalid.because(reason))
+        .map_err(|reason| Kind::Invalid.error(reason))
 }
 
 fn unusable_source_error(source: &str, reason: &str) -> gateway::Error {
-    Kind::Failed.because(format_args!("The source '{source:.64}' cannot be used: {reason}"))
+    Kind::Failed.error(format_args!("The source '{source:.64}' cannot be used: {reason}"))
 }
 
 fn ensure_not_restoring(mirror: &Mirror) -> Result<()> {
-    restore_advice(mirror).map_or(Ok(()), |advice| Err(Kind::Conflict.because(advice)))
+    restore_advice(mirror).map_or(Ok(()), |advice| Err(Kind::Conflict.error(advice)))
 }
 
 impl MirrorAdmin {
     pub(crate) fn new(agent: Agent) -> MirrorAdmin {
-        MirrorAdmin { mirrors: agent.gateway().part(), agent }
+        MirrorAdmin { mirrors: agent.gateway().extension(), agent }
     }
 
     fn require_super_user(&self) -> Result<()> {
-        self.agent.require_for_cluster(Action::Alter)?;
+        self.agent.require_cluster_permission(Action::Alter)?;
         self.agent.require_super_user(
             "A mirror writes topics, offsets and ACLs, so only a super user can change one.",
         )
     }
 
     fn can_describe_topic(&self, topic: &str) -> bool {
-        self.agent.may(Action::Describe, Resource::topic(topic))
+        self.agent.is_allowed(Action::Describe, Resource::topic(topic))
     }
 
     fn find_mirror(&self, name: &str) -> Result<Mirror> {
-        self.mirrors.node().image().mirror(name).cloned().ok_or_else(|| no_such("mirror", name))
+        self.mirrors.node().image().mirror(name).cloned().ok_or_else(|| not_found("mirror", name))
     }
 
     /// The status of one mirror, or of all, without the topics that the caller may not describe.
@@ -154,7 +158,7 @@ impl MirrorAdmin {
 
         for status in &mut statuses {
             status.partitions.retain(|partition| self.can_describe_topic(&partition.topic));
-            if !self.agent.may(Action::DescribeConfigs, Resource::CLUSTER) {
+            if !self.agent.is_allowed(Action::DescribeConfigs, Resource::CLUSTER) {
                 status.problems.clear();
                 status.partitions.iter_mut().for_each(|partition| partition.reason = None);
             }
@@ -179,11 +183,12 @@ impl MirrorAdmin {
             }
 
             let locks_subjects = || {
-                self.find_mirror(name)
-                    .is_ok_and(|mirror| mirror.choice.schemas && mirror.stage != Stage::Promoted)
+                self.find_mirror(name).is_ok_and(|mirror| {
+                    mirror.choice.schemas && mirror.stage != MirrorStage::Promoted
+                })
             };
             let had_locked = locks_subjects();
-            let intent = Intent::applying(self.agent.caller().login());
+            let intent = SubmitMode::apply_for(self.agent.caller().login());
             self.mirrors.submit_change_as(&intent, name, change).await?;
             if had_locked && !locks_subjects() {
                 schemas::unlock_subjects(self.mirrors.local_clients.connect().await?)
@@ -203,7 +208,7 @@ impl MirrorAdmin {
             let source = self.mirrors.connect_source(source).await?;
             // Only the check matters here: a Walser that is too old has no isolation level that returns all its records.
             let _isolation_level = fetch_isolation_level(
-                &source.cluster.any().await.map_err(|error| error.to_string())?,
+                &source.cluster.connect_to_any().await.map_err(|error| error.to_string())?,
             )?;
             Ok(source)
         };
@@ -211,7 +216,7 @@ impl MirrorAdmin {
             .await
             .unwrap_or_else(|| Err("it does not answer".to_owned()));
         let source = connected.map_err(|reason| unusable_source_error(source, &reason))?;
-        Kind::Invalid.unless(
+        Kind::Invalid.ensure(
             source.cluster_id() != self.mirrors.node().image().cluster_id(),
             "The source has the id of this cluster.",
         )?;
@@ -225,9 +230,7 @@ impl MirrorAdmin {
         source: String,
         choice: Choice,
     ) -> Result<MirrorChange> {
-        check_name(name)
-            .and(check_name(&source))
-            .map_err(|reason| Kind::Invalid.because(reason))?;
+        check_name(name).and(check_name(&source)).map_err(|reason| Kind::Invalid.error(reason))?;
         let choice = validate_selection(choice)?;
         let connected = self.connect_source(&source).await?;
         connected
@@ -236,14 +239,21 @@ impl MirrorAdmin {
             .map_err(|reason| unusable_source_error(&source, &reason))?;
 
         let cluster_id = connected.cluster_id();
-        let mirror =
-            Mirror { source, cluster_id, choice, stage: Stage::Copying, acls: BTreeSet::new() };
+        let mirror = Mirror {
+            source,
+            cluster_id,
+            choice,
+            stage: MirrorStage::Copying,
+            acls: BTreeSet::new(),
+        };
         Ok(MirrorChange::Create(Box::new(mirror), Vec::new()))
     }
 
     pub(crate) async fn pause(&self, name: &str) -> Result<Option<Status>> {
-        self.apply_change("PauseMirror", name, async { Ok(MirrorChange::Enter(Stage::Paused)) })
-            .await
+        self.apply_change("PauseMirror", name, async {
+            Ok(MirrorChange::EnterStage(MirrorStage::Paused))
+        })
+        .await
     }
 
     pub(crate) async fn resume(&self, name: &str, gaps: Gaps) -> Result<Option<Status>> {
@@ -278,7 +288,9 @@ impl MirrorAdmin {
         self.require_super_user()?;
         let mirror = self.find_mirror(name)?;
         // A restore from a backup has no source cluster, and in these stages it is too late to cancel.
-        if mirror.is_restore() || matches!(mirror.stage, Stage::Opening | Stage::Promoted) {
+        if mirror.is_restore()
+            || matches!(mirror.stage, MirrorStage::Opening | MirrorStage::Promoted)
+        {
             return Ok(Vec::new());
         }
         Ok(checklist::build_checklist(&self.mirrors, name, &mirror).await)
@@ -291,8 +303,8 @@ impl MirrorAdmin {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         let mirror = self.find_mirror(name)?;
-        Kind::Conflict.unless(
-            mirror.stage == Stage::Promoted && !mirror.is_restore(),
+        Kind::Conflict.ensure(
+            mirror.stage == MirrorStage::Promoted && !mirror.is_restore(),
             "Only a promoted mirror can be copied back. This one is not promoted, or is a restore from a backup.",
         )?;
 
@@ -304,7 +316,7 @@ impl MirrorAdmin {
             // The seal is where copying ended. A partition that was added after the promotion has none.
             let ends = topic.partitions.iter().map(|partition| {
                 match partition.mirror.as_ref().map(|state| &state.phase) {
-                    Some(Phase::Open(seal)) => seal.end,
+                    Some(MirrorPhase::Open(seal)) => seal.end,
                     _ => 0,
                 }
             });
@@ -326,7 +338,7 @@ impl MirrorAdmin {
         self.describe_promotion(&claim.name)?;
         self.agent
             .require(Action::Read, Resource::group(&format!("{COPY_BACK_GROUP}{}", claim.name)))?;
-        claim.submit(self.agent.gateway().remote().node()).await
+        claim.submit(self.agent.gateway().internal_client().node()).await
     }
 
     /// Builds the change that begins a promotion, after which the mirror's topics take writes. Fails if a partition has stopped copying, or if the expected source cluster cannot be reached.
@@ -334,10 +346,10 @@ impl MirrorAdmin {
         let mirror = self.find_mirror(name)?;
         ensure_not_restoring(&mirror)?;
         // In these stages the source is no longer needed.
-        if !matches!(mirror.stage, Stage::Opening | Stage::Promoted) {
+        if !matches!(mirror.stage, MirrorStage::Opening | MirrorStage::Promoted) {
             let image = self.mirrors.node().image();
-            Kind::Conflict.unless(
-                !image.mirrored(name).any(|(_, state)| matches!(state.phase, Phase::Stopped(_))),
+            Kind::Conflict.ensure(
+                !image.mirrored_partitions(name).any(|(_, state)| matches!(state.phase, MirrorPhase::Stopped(_))),
                 "Partitions have stopped; see 'walser mirror status'. Resume them, delete their topics here, or give --force.",
             )?;
 
@@ -350,12 +362,12 @@ impl MirrorAdmin {
                 .ensure_cluster_id(&mirror.cluster_id)
                 .map_err(unavailable)?;
         }
-        Ok(MirrorChange::Enter(Stage::Promoting))
+        Ok(MirrorChange::EnterStage(MirrorStage::Promoting))
     }
 
     fn prepare_delete(&self, name: &str) -> Result<MirrorChange> {
-        Kind::Conflict.unless(
-            self.find_mirror(name)?.stage != Stage::Opening,
+        Kind::Conflict.ensure(
+            self.find_mirror(name)?.stage != MirrorStage::Opening,
             "The promotion has to end first.",
         )?;
         if self.mirrors.node().image().topics_of_mirror(name).next().is_some() {
@@ -378,7 +390,7 @@ impl MirrorAdmin {
         let topics = image
             .topology()
             .queues()
-            .filter(|queue| queue.owns_topic && !queue.rules.is_stream())
+            .filter(|queue| queue.owns_topic && !queue.arguments.is_stream())
             .filter_map(|queue| image.topic_by_id(queue.topic));
         topics
             .filter(|topic| self.can_describe_topic(&topic.name))
@@ -394,7 +406,7 @@ impl MirrorAdmin {
         let mut acls = BTreeSet::new();
         let mut topics = Vec::new();
         for (name, mirror) in image.mirrors().filter(|(_, mirror)| {
-            mirror.cluster_id == cluster_id && mirror.stage == Stage::Promoted
+            mirror.cluster_id == cluster_id && mirror.stage == MirrorStage::Promoted
         }) {
             choice.topics.extend_from_slice(&mirror.choice.topics);
             // Keep only the exclusions that all mirrors share. So a topic that one mirror left to another is mirrored back too, and so is
@@ -410,7 +422,7 @@ impl MirrorAdmin {
                 mirror
                     .acls
                     .iter()
-                    .filter(|_| self.agent.may(Action::Describe, Resource::CLUSTER))
+                    .filter(|_| self.agent.is_allowed(Action::Describe, Resource::CLUSTER))
                     .cloned(),
             );
             choice.acls = choice.acls || mirror.choice.acls;
@@ -426,7 +438,7 @@ impl MirrorAdmin {
                             ..state.clone()
                         };
                         let partitions = topic
-                            .mirrored()
+                            .mirrored_partitions()
                             .map(|(partition, state)| {
                                 (without_flags(state), partition.leader_epoch)
                             })
@@ -440,7 +452,7 @@ impl MirrorAdmin {
             );
         }
 
-        Kind::NotFound.unless(
+        Kind::NotFound.ensure(
             !topics.is_empty(),
             "The other cluster has no promoted mirror of this one. Run this at the former source.",
         )?;
@@ -458,23 +470,23 @@ impl MirrorAdmin {
         mode: ReverseMode,
     ) -> Result<Vec<(String, i32, i64)>> {
         self.require_super_user()?;
-        check_name(name).map_err(|reason| Kind::Invalid.because(reason))?;
-        Kind::Conflict.unless(
+        check_name(name).map_err(|reason| Kind::Invalid.error(reason))?;
+        Kind::Conflict.ensure(
             self.find_mirror(name).is_err(),
             format_args!("There is a mirror '{name}' already. If it is promoted, remove it with 'walser mirror delete'."),
         )?;
 
         let promoted_cluster = self.connect_source(&source).await?;
         let image = self.mirrors.node().image();
-        let connection = promoted_cluster.cluster.any().await?;
-        Kind::Invalid.unless(
+        let connection = promoted_cluster.cluster.connect_to_any().await?;
+        Kind::Invalid.ensure(
             connection.versions().feature(wire::WALSER).is_some(),
             "Run this at the former source, with a file that names the promoted cluster. Both have to be Walser.",
         )?;
 
         let request = MirrorRequest::Promoted(image.cluster_id().to_owned());
         let (choice, mut acls, mut reversals): (Choice, BTreeSet<Acl>, Vec<Reversal>) =
-            admin::read(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
+            admin::decode_response(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
 
         // Track the ACLs that the other cluster has copied, so that they are removed here once they are removed there.
         acls.retain(|acl| choice.acls && acls::is_mirrored_kind(acl));
@@ -487,12 +499,12 @@ impl MirrorAdmin {
             .iter()
             .filter_map(|reversal| Some((image.topic_by_id(reversal.topic)?, reversal)))
         {
-            image
-                .check_reversal(topic, reversal)
-                .map_err(|reason| Kind::Conflict.because(reason))?;
+            image.check_reversal(topic, reversal).map_err(|reason| Kind::Conflict.error(reason))?;
             truncation_offsets.extend((0..).zip(&reversal.partitions).filter_map(
                 |(partition_index, (state, _))| match state.phase {
-                    Phase::Open(seal) => Some((topic.name.to_string(), partition_index, seal.end)),
+                    MirrorPhase::Open(seal) => {
+                        Some((topic.name.to_string(), partition_index, seal.end))
+                    }
                     _ => None,
                 },
             ));
@@ -503,7 +515,7 @@ impl MirrorAdmin {
                 source,
                 cluster_id: promoted_cluster.cluster_id(),
                 choice: validate_selection(choice)?,
-                stage: Stage::Copying,
+                stage: MirrorStage::Copying,
                 acls: BTreeSet::new(),
             };
 

@@ -30,6 +30,6 @@ impl Claim {
     pub(crate) async fn submit(&self, node: &Node) -> Result<bool> {
         let name = format!("{COPY_BACK_GROUP}{}", self.name);
         let ttl = self.is_wanted.then_some(LEASE_TIME);
-        Ok(node.lease(&name, self.token, ttl).await? && self.is_wanted)
+        Ok(node.update_lease(&name, self.token, ttl).await? && self.is_wanted)
     }
 }

@@ -1,6 +1,6 @@
 //! What `MirroredPartition::synced_ms` says. Beside times, it has negative values that encode flags.
 
-use metadata::mirrors::{MirroredPartition, Step};
+use metadata::mirrors::{MirrorStep, MirroredPartition};
 
 const UNCHECKED: i64 = -1;
 const FIRST_COPY: i64 = -2;
@@ -24,8 +24,8 @@ impl CopyFlags {
     }
 
     /// The state change that stores these flags in the metadata, as a negative value in place of the sync time.
-    pub(crate) fn to_step(self) -> Step {
-        Step::Synced(match (self.is_initial_copy, self.needs_deletion_check) {
+    pub(crate) fn to_step(self) -> MirrorStep {
+        MirrorStep::Synced(match (self.is_initial_copy, self.needs_deletion_check) {
             (true, true) => FIRST_COPY_UNCHECKED,
             (true, false) => FIRST_COPY,
             (false, true) => UNCHECKED,

@@ -3,7 +3,7 @@
 
 use client::Connection;
 use gateway::admin::{self, AdminRequest};
-use insight::access::Copies;
+use insight::access::CopySources;
 use insight::request::InsightRequest;
 use metadata::mirrors::Mirror;
 
@@ -23,11 +23,12 @@ pub(crate) async fn sync_copy_sources(
     }
 
     let response = connection.ask_node(InsightRequest::Copies.encode(), SOURCE_WAIT).await;
-    let copies: Copies = match admin::read(&response.map_err(|error| error.to_string())?) {
-        // An older Walser does not know the request.
-        Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(()),
-        outcome => outcome.map_err(|error| error.message)?,
-    };
+    let copies: CopySources =
+        match admin::decode_response(&response.map_err(|error| error.to_string())?) {
+            // An older Walser does not know the request.
+            Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(()),
+            outcome => outcome.map_err(|error| error.message)?,
+        };
 
     for (target, sources) in copies {
         if patterns::selects_topic(&mirror.choice, &target) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use broker::{Image, TopicRef};
 use env::JoinSet;
 use env::clock::sleep;
-use metadata::mirrors::{Mirror, Stage};
+use metadata::mirrors::{Mirror, MirrorStage};
 
 use self::source_clients::SourceClients;
 use self::worker::{NextAction, PartitionKey, PartitionWorker};
@@ -59,7 +59,7 @@ struct CopyScheduler {
 
 /// Copies the partitions of one mirror that this node leads, until the mirror is deleted. It schedules one worker for each partition, and wakes when a task ends, the metadata changes or a worker is due.
 pub(crate) async fn run_copy_loop(mirrors: Arc<MirrorService>, name: String) {
-    let mut metadata_updates = mirrors.node().applied.subscribe();
+    let mut metadata_updates = mirrors.node().applied_version.subscribe();
     let tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
     let mut scheduler = CopyScheduler {
         mirrors,
@@ -112,9 +112,13 @@ impl CopyScheduler {
             else {
                 continue;
             };
-            for (partition_id, _) in topic.mirrored().filter(|(_, state)| state.is_read_only()) {
+            for (partition_id, _) in
+                topic.mirrored_partitions().filter(|(_, state)| state.is_read_only())
+            {
                 let key = (partition_id.topic, partition_id.partition);
-                let Ok(partition) = local_topic.partition(partition_id.partition) else { continue };
+                let Ok(partition) = local_topic.leader_partition(partition_id.partition) else {
+                    continue;
+                };
                 // Its worker is in a task, and is checked when it comes back.
                 if self.busy_partitions.contains(&key) {
                     continue;
@@ -165,7 +169,10 @@ impl CopyScheduler {
         }
 
         // These stages need no source.
-        if matches!(mirror.stage, Stage::Paused | Stage::Opening | Stage::Promoted) {
+        if matches!(
+            mirror.stage,
+            MirrorStage::Paused | MirrorStage::Opening | MirrorStage::Promoted
+        ) {
             self.source_clients = None;
             self.next_connect_at = self.next_connect_at.min(now + RETRY_PAUSE);
         } else if needs_connection && now >= self.next_connect_at {
@@ -233,7 +240,7 @@ impl CopyScheduler {
                 match *connected {
                     Ok(source) => {
                         self.source_clients = Some(Arc::new(SourceClients {
-                            fetch_client: source.cluster.with_own_connections(),
+                            fetch_client: source.cluster.with_separate_connections(),
                             source,
                         }));
                     }

@@ -10,7 +10,7 @@ use crate::{copying, following};
 
 /// Runs two tasks for each mirror in the metadata, and aborts them when the mirror is deleted: one copies records, and the other syncs topics, groups, ACLs and schemas.
 pub(crate) async fn run_mirrors(mirrors: Arc<MirrorService>) {
-    let mut metadata_updates = mirrors.node().applied.subscribe();
+    let mut metadata_updates = mirrors.node().applied_version.subscribe();
     let mut running = HashMap::new();
     loop {
         let image = mirrors.node().image();

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::join_all;
-use metadata::mirrors::{Mirror, Stage};
+use metadata::mirrors::{Mirror, MirrorStage};
 
 use self::sync_context::{ErrorAsText, SyncContext, SyncKind};
 use crate::limits::{ROUND_PAUSE, SLOW_ROUND_PAUSE};
@@ -51,15 +51,15 @@ async fn run_sync_loop(mirrors: &MirrorService, name: &str, task: SyncTask) {
         let working = async {
             let is_enabled = is_controller && (task != SyncTask::Acls || mirror.choice.acls);
             let problems = match (is_enabled, mirror.stage, task) {
-                (true, Stage::Opening, SyncTask::TopicsAndGroups) => {
+                (true, MirrorStage::Opening, SyncTask::TopicsAndGroups) => {
                     promotion::finish_promotion(mirrors, name, mirror)
                         .await
                         .err()
                         .into_iter()
                         .collect()
                 }
-                (true, Stage::Copying | Stage::Promoting, _)
-                | (true, Stage::Promoted, SyncTask::ConfigsAndSchemas) => {
+                (true, MirrorStage::Copying | MirrorStage::Promoting, _)
+                | (true, MirrorStage::Promoted, SyncTask::ConfigsAndSchemas) => {
                     sync_once(mirrors, name, mirror, task, &mut source, &mut cache).await
                 }
                 _ => {
@@ -76,10 +76,11 @@ async fn run_sync_loop(mirrors: &MirrorService, name: &str, task: SyncTask) {
             }
 
             // During a promotion, the task for topics and groups names all that it waits for.
-            let is_reported = task == SyncTask::TopicsAndGroups || mirror.stage != Stage::Promoting;
+            let is_reported =
+                task == SyncTask::TopicsAndGroups || mirror.stage != MirrorStage::Promoting;
             mirrors.set_problems(name, task, if is_reported { problems } else { Vec::new() });
             sleep(match (mirror.stage, task) {
-                (Stage::Promoting | Stage::Opening, SyncTask::TopicsAndGroups) => {
+                (MirrorStage::Promoting | MirrorStage::Opening, SyncTask::TopicsAndGroups) => {
                     PROMOTION_POLL_INTERVAL.max(started.elapsed())
                 }
                 (_, SyncTask::TopicsAndGroups | SyncTask::Acls) => {
@@ -105,7 +106,7 @@ async fn wait_for_change(
     was_controller: bool,
 ) {
     let node = mirrors.node();
-    let mut metadata_updates = mirrors.node().applied.subscribe();
+    let mut metadata_updates = mirrors.node().applied_version.subscribe();
     let is_same = |current: &Mirror| {
         (current.stage, &current.choice, &current.cluster_id)
             == (previous.stage, &previous.choice, &previous.cluster_id)
@@ -136,7 +137,7 @@ async fn sync_once(
             Some(source) => source,
             None => mirrors.connect_source(&mirror.source).await?,
         };
-        source.cluster.refresh().await.err_to_string()?;
+        source.cluster.refresh_brokers().await.err_to_string()?;
         source.ensure_cluster_id(&mirror.cluster_id)?;
         Ok((source, mirrors.local_clients.connect().await.map_err(|error| error.message)?))
     };
@@ -149,7 +150,7 @@ async fn sync_once(
             local_cluster: local,
         },
         // After a promotion, the source may be shut down.
-        Err(_) if mirror.stage == Stage::Promoted => return Vec::new(),
+        Err(_) if mirror.stage == MirrorStage::Promoted => return Vec::new(),
         Err(problem) => {
             // A forced promotion would keep these offsets.
             let groups_ahead = match mirrors.local_clients.connect().await {
@@ -161,15 +162,18 @@ async fn sync_once(
     };
 
     match (mirror.stage, task) {
-        (Stage::Promoted, _) => promotion::describe_late_records(&sync).await,
+        (MirrorStage::Promoted, _) => promotion::describe_late_records(&sync).await,
         (_, SyncTask::TopicsAndGroups) => {
             let mut problems = topics::sync_topics(&sync).await;
-            if mirror.stage == Stage::Promoting {
+            if mirror.stage == MirrorStage::Promoting {
                 problems.extend(promotion::resume_outdated_partitions(&sync).await.err());
             }
             let is_complete = problems.is_empty();
             // Every partition has all records of the source, so the promotion can do its final sync.
-            if mirror.stage == Stage::Promoting && is_complete && promotion::are_all_sealed(&sync) {
+            if mirror.stage == MirrorStage::Promoting
+                && is_complete
+                && promotion::are_all_sealed(&sync)
+            {
                 return promotion::final_sync_and_release(&sync, cache).await;
             }
             problems.extend(
@@ -206,7 +210,7 @@ async fn selection_warnings(sync: &SyncContext<'_>) -> Vec<String> {
     }
 
     if !choice.groups.is_empty()
-        && let Ok(groups) = sync.source_admin().list_groups_of(false).await
+        && let Ok(groups) = sync.source_admin().list_groups_on_brokers(false).await
     {
         check("group", &choice.groups, groups.iter().map(|group| &*group.id).collect());
     }

@@ -27,11 +27,11 @@ use std::sync::Arc;
 
 use env::Env;
 use gateway::Gateway;
-pub use metadata::mirrors::{Choice, Stage};
+pub use metadata::mirrors::{Choice, MirrorStage};
 
 pub use self::copy_back::{COPY_BACK_GROUP, Claim, LEASE_TIME};
 pub use self::following::checklist::Check;
-pub use self::following::groups::{offsets_of, set_offsets};
+pub use self::following::groups::{fetch_group_offsets, set_group_offsets};
 use self::mirrors::MirrorService;
 use self::node_keys::{KeysRequest, NodeKeys};
 pub use self::patterns::matches;
@@ -43,13 +43,16 @@ pub use self::status::{PartitionStatus, Status};
 /// Starts mirroring on this node, and registers its handlers for admin and inter-node requests. `outbound_env` is the `Env` without the TLS between nodes, for connections to source clusters.
 pub fn attach(gateway: &Gateway, outbound_env: Env) {
     let mirrors = Arc::new(MirrorService::new(gateway, outbound_env));
-    gateway.remote().router.serve(&mirrors, status::handle_report_request);
-    gateway.remote().router.serve(&mirrors, |mirrors: Arc<MirrorService>, _: KeysRequest| {
-        std::future::ready(Ok(NodeKeys::of(&mirrors.internal_client.guard)))
-    });
-    gateway.remote().spawn(driver::run_mirrors(mirrors.clone()));
-    gateway.attach(&mirrors);
+    gateway.internal_client().router.serve(&mirrors, status::handle_report_request);
+    gateway.internal_client().router.serve(
+        &mirrors,
+        |mirrors: Arc<MirrorService>, _: KeysRequest| {
+            std::future::ready(Ok(NodeKeys::of(&mirrors.internal_client.guard)))
+        },
+    );
+    gateway.internal_client().spawn(driver::run_mirrors(mirrors.clone()));
+    gateway.attach_extension(&mirrors);
 
-    insight::add(gateway, mirrors);
-    gateway.administer::<MirrorRequest>();
+    insight::register_protocol(gateway, mirrors);
+    gateway.register_admin_handler::<MirrorRequest>();
 }

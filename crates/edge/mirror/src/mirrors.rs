@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use broker::Intent;
+use broker::SubmitMode;
 use broker::{Accounts, Node, NodeId, TopicId};
 use env::Env;
-use gateway::{Gateway, Kind, OwnClients, Remote, Result};
-use metadata::mirrors::{MirrorChange, Mirroring, Step};
+use gateway::{Gateway, InternalClient, KafkaClientFactory, Kind, Result};
+use metadata::mirrors::{MirrorChange, MirrorOperation, MirrorStep};
 use metadata::{Operation, PartitionAtEpoch};
 use parking_lot::Mutex;
 
@@ -51,8 +51,8 @@ impl Drop for PendingFetch<'_> {
 
 /// What the tasks and the requests of all mirrors share on one node.
 pub(crate) struct MirrorService {
-    pub(crate) internal_client: Arc<Remote>,
-    pub(crate) local_clients: OwnClients,
+    pub(crate) internal_client: Arc<InternalClient>,
+    pub(crate) local_clients: KafkaClientFactory,
     pub(crate) accounts: Accounts,
     outbound_env: Env,
     /// The progress of the partitions that this node leads. The lock is held only for look-ups.
@@ -68,8 +68,8 @@ pub(crate) struct MirrorService {
 impl MirrorService {
     pub(crate) fn new(gateway: &Gateway, outbound_env: Env) -> MirrorService {
         MirrorService {
-            internal_client: gateway.remote().clone(),
-            local_clients: gateway.own_clients(),
+            internal_client: gateway.internal_client().clone(),
+            local_clients: gateway.kafka_client_factory(),
             accounts: gateway.accounts().clone(),
             outbound_env,
             progress: Mutex::default(),
@@ -118,27 +118,36 @@ impl MirrorService {
 
     /// Submits a change of a mirror, and returns once this node has applied it.
     pub(crate) async fn submit_change(&self, name: &str, change: MirrorChange) -> Result<()> {
-        self.submit_change_as(&Intent::Apply, name, change).await
+        self.submit_change_as(&SubmitMode::Apply, name, change).await
     }
 
     /// Like [`MirrorService::submit_change`], for a user's request.
     pub(crate) async fn submit_change_as(
         &self,
-        intent: &Intent,
+        intent: &SubmitMode,
         name: &str,
         change: MirrorChange,
     ) -> Result<()> {
-        self.submit(intent.wrap(Operation::Mirror(Mirroring::Of(name.to_owned(), change)))).await
+        self.submit(
+            intent.wrap(Operation::Mirror(MirrorOperation::Change(name.to_owned(), change))),
+        )
+        .await
     }
 
     /// Submits state changes of mirrored partitions to the controller, and returns once this node has applied them. One that comes too late is left out.
-    pub(crate) async fn submit_steps(&self, steps: Vec<(PartitionAtEpoch, Step)>) -> Result<()> {
-        self.submit(Operation::Mirror(Mirroring::Steps(steps))).await
+    pub(crate) async fn submit_steps(
+        &self,
+        steps: Vec<(PartitionAtEpoch, MirrorStep)>,
+    ) -> Result<()> {
+        self.submit(Operation::Mirror(MirrorOperation::Steps(steps))).await
     }
 
     /// Submits an operation to the controller, and waits for it. A rejection becomes [`Kind::Conflict`].
     async fn submit(&self, operation: Operation) -> Result<()> {
-        self.node().note(operation).await?.map_err(|rejection| Kind::Conflict.because(rejection))
+        self.node()
+            .submit_update(operation)
+            .await?
+            .map_err(|rejection| Kind::Conflict.error(rejection))
     }
 
     /// Replaces the problems that one sync task reports for the mirror `name`, and logs up to ten new ones.

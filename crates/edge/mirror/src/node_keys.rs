@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use broker::NodeId;
-use broker::security::Guard;
+use broker::security::SecurityGuard;
 use futures_util::future::join_all;
-use gateway::Remote;
+use gateway::InternalClient;
 use gateway::link::{self};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub(crate) struct NodeKeys(BTreeMap<String, String>);
 link::request!(KeysRequest, "mirrors.node_keys", Read, Background => gateway::Result<NodeKeys>);
 
 impl NodeKeys {
-    pub(crate) fn of(guard: &Guard) -> NodeKeys {
+    pub(crate) fn of(guard: &SecurityGuard) -> NodeKeys {
         NodeKeys(
             guard
                 .certificates()
@@ -52,7 +52,7 @@ impl KeysInUse {
     /// Asks all live nodes which certificate keys they use. `remembered` keeps their responses between calls, and stands in for the nodes that are down.
     #[env::boxed]
     pub(crate) async fn gather(
-        client: &Remote,
+        client: &InternalClient,
         remembered: &Mutex<BTreeMap<NodeId, NodeKeys>>,
     ) -> KeysInUse {
         let image = client.node().image();
@@ -106,8 +106,8 @@ impl KeysInUse {
     }
 }
 
-async fn request_node_keys(client: &Remote, node: NodeId) -> (NodeId, Option<NodeKeys>) {
-    (node, client.router.at_node(node, &KeysRequest, KEYS_WAIT).await.ok())
+async fn request_node_keys(client: &InternalClient, node: NodeId) -> (NodeId, Option<NodeKeys>) {
+    (node, client.router.call_node(node, &KeysRequest, KEYS_WAIT).await.ok())
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use http::api::page::All;
 use http::call::Call;
 use http::error::Result;
 use http::exchange::Json;
-use http::routes::{Need, Route, route};
-use metadata::mirrors::Stage;
+use http::routes::{RequiredAccess, Route, route};
+use metadata::mirrors::MirrorStage;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -18,7 +18,7 @@ use crate::status::{PartitionStatus, Status};
 #[rustfmt::skip]
 pub fn routes() -> Vec<Route> {
     use Action::{Alter, Describe};
-    use Need::Cluster;
+    use RequiredAccess::Cluster;
     vec![
         route("GET mirrors", Cluster(Describe), list, "Lists the mirrors, with their problems and the lag of each partition"),
         route("POST mirrors/{mirror}/pause", Cluster(Alter), pause, "Pauses a mirror, if the caller is a super user"),
@@ -33,7 +33,7 @@ struct Mirror {
     source: String,
     /// `copying`, `paused`, `promoting`, `opening` or `promoted`.
     #[schemars(with = "String")]
-    stage: Stage,
+    stage: MirrorStage,
     /// The patterns of the topics that it copies.
     topics: Vec<String>,
     /// The patterns of the groups whose offsets it copies.
@@ -63,11 +63,11 @@ async fn list(call: Call, (): ()) -> Result<Json<All<Mirror>>> {
 }
 
 async fn pause(call: Call, (): ()) -> Result<()> {
-    MirrorAdmin::new(call.agent.clone()).pause(call.name("mirror")).await?;
+    MirrorAdmin::new(call.agent.clone()).pause(call.path_param("mirror")).await?;
     Ok(())
 }
 
 async fn resume(call: Call, (): ()) -> Result<()> {
-    MirrorAdmin::new(call.agent.clone()).resume(call.name("mirror"), Gaps::Stop).await?;
+    MirrorAdmin::new(call.agent.clone()).resume(call.path_param("mirror"), Gaps::Stop).await?;
     Ok(())
 }

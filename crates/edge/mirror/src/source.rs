@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::read::{STORED_LEVEL, STORED_SINCE};
+use broker::read::{STORED_ISOLATION_FEATURE_LEVEL, STORED_ISOLATION_LEVEL};
 use client::{Admin, ClientOptions, Cluster, Connection};
 use env::Env;
 use gateway::dialing::{self, ClientFile, ClientOverrides, ClientSettingsError};
 use metadata::mirrors::Choice;
-use schema_client::Server;
+use schema_client::RegistryClient;
 use wire::messages::{
     DescribeAclsRequest, DescribeConfigsRequest, FetchRequest, FindCoordinatorRequest,
     ListGroupsRequest, ListOffsetsRequest, MetadataRequest, OffsetFetchRequest,
@@ -66,9 +66,13 @@ impl Source {
         let reading = env::blocking(move || {
             let file = ClientFile::read(&blocking_env, &path)?;
             let Some(bootstrap) = file.get("bootstrap.servers").map(str::to_owned) else {
-                return Err(file.fault("it lacks bootstrap.servers"));
+                return Err(file.error("it lacks bootstrap.servers"));
             };
-            let resolved = dialing::resolve(&blocking_env, &file, ClientOverrides::default())?;
+            let resolved = dialing::resolve_connection_settings(
+                &blocking_env,
+                &file,
+                ClientOverrides::default(),
+            )?;
             Ok((Arc::new(file), bootstrap, resolved))
         });
         let (file, bootstrap, (env, credentials)) =
@@ -111,7 +115,7 @@ impl Source {
     /// Rejects a source cluster that lacks the APIs, the authorizer or the schema registry for what the mirror selects in `choice`. Missing permissions are not checked, as the mirror's status reports them.
     #[env::boxed]
     pub(crate) async fn check_capabilities(&self, choice: &Choice) -> Result<(), String> {
-        let node = self.cluster.any().await.map_err(|error| error.to_string())?;
+        let node = self.cluster.connect_to_any().await.map_err(|error| error.to_string())?;
         let mut missing = vec![
             missing_api::<FetchRequest>(&node, FETCH_WITH_EPOCH),
             missing_api::<MetadataRequest>(&node, METADATA_WITH_EPOCH),
@@ -139,7 +143,7 @@ impl Source {
         if choice.acls
             && !is_walser
             && Admin::new(&self.cluster)
-                .acls()
+                .list_acls()
                 .await
                 .is_err_and(|error| error.code() == Some(ErrorCode::SecurityDisabled))
         {
@@ -155,17 +159,19 @@ impl Source {
     }
 
     /// A client of the source's schema registry: the one that its settings file names, or else the built-in one of a Walser cluster.
-    pub(crate) async fn registry(&self) -> Result<Server, String> {
+    pub(crate) async fn registry(&self) -> Result<RegistryClient, String> {
         if !self.has_registry_url() {
             let cluster = self.cluster.clone();
-            return Ok(Server::of_cluster(move || std::future::ready(Ok(cluster.clone()))));
+            return Ok(RegistryClient::for_cluster(move || {
+                std::future::ready(Ok(cluster.clone()))
+            }));
         }
 
         let Source { outbound_env, file, .. } = self.clone();
         let reading = env::blocking(move || {
             let access =
                 file.registry(&outbound_env).map_err(describe_settings_error)?.unwrap_or_default();
-            Server::at(&outbound_env, "schema.registry.url", &access)
+            RegistryClient::for_url(&outbound_env, "schema.registry.url", &access)
                 .map_err(|error| error.to_string())
         });
         reading.await.map_err(|error| error.to_string())?
@@ -200,7 +206,7 @@ pub(crate) fn fetch_isolation_level(node: &Connection) -> Result<i8, String> {
     match node.versions().feature(wire::WALSER) {
         None => Ok(0),
         Some(_) if is_disabled_for_test("hidden") => Ok(0),
-        Some(STORED_SINCE..) => Ok(STORED_LEVEL),
+        Some(STORED_ISOLATION_FEATURE_LEVEL..) => Ok(STORED_ISOLATION_LEVEL),
         Some(_) => Err(format!(
             "{} runs an older Walser, which would leave out delayed messages; upgrade it",
             node.address()

@@ -8,8 +8,8 @@ use broker::{Image, TopicId, TopicImage, TopicRef};
 use futures_util::future::{BoxFuture, join_all};
 use gateway::Result;
 use gateway::link::{self};
-use insight::{Inspect, Inspector, Need, Reader};
-use metadata::mirrors::{Choice, Mirror, MirroredPartition, Phase, Stage};
+use insight::{Inspect, Inspector, ReaderBacklog, RequiredPermission};
+use metadata::mirrors::{Choice, Mirror, MirrorPhase, MirrorStage, MirroredPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::copy_flags::CopyFlags;
@@ -30,7 +30,7 @@ pub struct Status {
     /// The name of the file with the source's address.
     pub source: String,
     /// The stage of the mirror.
-    pub stage: Stage,
+    pub stage: MirrorStage,
     /// What it copies.
     pub choice: Choice,
     /// Problems with mirroring, other than the problems of single partitions.
@@ -121,12 +121,12 @@ impl MirrorService {
 
         let name = topic.mirror.as_ref().map_or("", |mirrored| &mirrored.mirror);
         let reports =
-            local_topic.partitions().into_iter().filter(|replica| replica.is_mirror()).map(
+            local_topic.local_partitions().into_iter().filter(|replica| replica.is_mirror()).map(
                 |replica| {
                     let index = replica.id().index;
                     let end = replica.high_watermark();
                     let mut progress = self.progress_of(name, topic.id, index);
-                    progress.has_open_transaction |= replica.last_stable() < end;
+                    progress.has_open_transaction |= replica.last_stable_offset() < end;
                     (index, LeaderReport { end: end.0, progress })
                 },
             );
@@ -152,10 +152,9 @@ impl MirrorService {
         name: &str,
     ) -> (HashMap<(TopicId, i32), LeaderReport>, Vec<String>) {
         let request = ReportRequest(name.to_owned());
-        let requests = image
-            .brokers()
-            .filter(|broker| !broker.fenced)
-            .map(|broker| self.internal_client.router.at_node(broker.id, &request, REPORT_TIMEOUT));
+        let requests = image.brokers().filter(|broker| !broker.fenced).map(|broker| {
+            self.internal_client.router.call_node(broker.id, &request, REPORT_TIMEOUT)
+        });
         let mut by_partition = HashMap::new();
         let mut problems = Vec::new();
         for report in join_all(Vec::from_iter(requests)).await.into_iter().flatten() {
@@ -173,7 +172,7 @@ impl MirrorService {
         let mirror = image.mirror(name)?;
         let (mut leader_reports, mut problems) = self.collect_reports(image, name).await;
         problems.extend(restore_advice(mirror));
-        if mirror.stage == Stage::Copying {
+        if mirror.stage == MirrorStage::Copying {
             problems.extend(
                 image
                     .topics_of_mirror(name)
@@ -186,7 +185,7 @@ impl MirrorService {
         let now_ms = self.internal_client.now_ms();
         let mut partitions = Vec::new();
         for topic in image.topics_of_mirror(name) {
-            partitions.extend(topic.mirrored().map(|(id, state)| {
+            partitions.extend(topic.mirrored_partitions().map(|(id, state)| {
                 let report = leader_reports.remove(&(id.topic, id.partition));
                 partition_status(&topic.name, id.partition, mirror.stage, state, report, now_ms)
             }));
@@ -206,7 +205,7 @@ impl MirrorService {
 
 /// What a person can do about a mirror that `walser backup restore` has not finished to fill.
 pub(crate) fn restore_advice(mirror: &Mirror) -> Option<String> {
-    (mirror.is_restore() && mirror.stage == Stage::Paused).then(|| {
+    (mirror.is_restore() && mirror.stage == MirrorStage::Paused).then(|| {
         format!(
             "This is an unfinished restore. If its command has ended, 'walser backup restore URL {}' goes on with it. To give it up, delete its topics and then this mirror.",
             mirror.cluster_id
@@ -218,7 +217,7 @@ pub(crate) fn restore_advice(mirror: &Mirror) -> Option<String> {
 fn partition_status(
     topic: &str,
     partition: i32,
-    stage: Stage,
+    stage: MirrorStage,
     mirrored: &MirroredPartition,
     report: Option<LeaderReport>,
     now_ms: i64,
@@ -250,16 +249,16 @@ fn partition_status(
         reason,
     };
     match &mirrored.phase {
-        Phase::Open(seal) => {
+        MirrorPhase::Open(seal) => {
             let end = Some(seal.end);
             let lag = Some(seal.source_end.saturating_sub(seal.end));
             PartitionStatus { end, lag, lag_seconds: None, ..status("promoted", None) }
         }
-        Phase::Stopped(reason) => status("stopped", Some(reason.clone())),
-        Phase::Sealed(_) => {
-            status("sealed", progress.problem.clone().filter(|_| stage == Stage::Opening))
+        MirrorPhase::Stopped(reason) => status("stopped", Some(reason.clone())),
+        MirrorPhase::Sealed(_) => {
+            status("sealed", progress.problem.clone().filter(|_| stage == MirrorStage::Opening))
         }
-        _ if stage == Stage::Paused => status("paused", None),
+        _ if stage == MirrorStage::Paused => status("paused", None),
         _ if progress.problem.is_some() => status("waiting", progress.problem.clone()),
         _ => status("copying", None),
     }
@@ -268,45 +267,54 @@ fn partition_status(
 /// A mirror is a reader of its source. Its one consumer is this cluster.
 impl Inspect for MirrorService {
     /// The mirrors that are not paused and have a partition on this node whose copying has been failing for `STALLED_MS`.
-    fn stalled(&self) -> Vec<String> {
+    fn stalled_mirrors(&self) -> Vec<String> {
         let image = self.node().image();
         let is_stalled = |name: &str| {
-            image.mirrored(name).any(|(id, state)| {
-                matches!(state.phase, Phase::Copying | Phase::Skipping)
+            image.mirrored_partitions(name).any(|(id, state)| {
+                matches!(state.phase, MirrorPhase::Copying | MirrorPhase::Skipping)
                     && self
                         .has_lasted(self.progress_of(name, id.topic, id.partition).failing_since_ms)
             })
         };
         let stalled = image
             .mirrors()
-            .filter(|(name, mirror)| mirror.stage != Stage::Paused && is_stalled(name));
+            .filter(|(name, mirror)| mirror.stage != MirrorStage::Paused && is_stalled(name));
         stalled.map(|(name, _)| name.to_owned()).collect()
     }
 
-    fn incomplete(&self) -> Vec<String> {
+    fn incomplete_mirrors(&self) -> Vec<String> {
         let problems = self.problems.lock();
         let lasting = problems.iter().filter(|(_, problems)| self.has_lasted(problems.since_ms));
         lasting.map(|((name, _), _)| name.clone()).collect()
     }
 
     /// Reports each mirrored partition that this node leads as a consumer for monitoring, whose backlog is the lag behind the source.
-    fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
+    fn reader_backlogs<'a>(
+        &'a self,
+        _: &'a Inspector,
+        _: bool,
+    ) -> BoxFuture<'a, Vec<ReaderBacklog>> {
         let image = self.node().image();
         let mut readers = Vec::new();
         for (name, mirror) in image.mirrors() {
             for topic in image.topics_of_mirror(name) {
                 readers.extend(self.leader_reports(topic).into_iter().map(
                     |(_, LeaderReport { end, progress })| {
-                        let mut reader =
-                            Reader::new("mirror", name, Some(&topic.name), Need::Cluster);
+                        let mut reader = ReaderBacklog::new(
+                            "mirror",
+                            name,
+                            Some(&topic.name),
+                            RequiredPermission::Cluster,
+                        );
                         let is_current = progress.problem.is_none()
-                            && mirror.stage != Stage::Paused
+                            && mirror.stage != MirrorStage::Paused
                             && progress.lag(end) == Some(0);
                         reader.backlog.waiting =
                             progress.lag(end).filter(|lag| *lag > 0 || is_current);
                         reader.backlog.oldest =
                             if is_current { None } else { progress.complete_until() };
-                        reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());
+                        reader.backlog.consumers =
+                            Some((mirror.stage != MirrorStage::Paused).into());
                         reader
                     },
                 ));

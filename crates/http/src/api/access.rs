@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 
 use broker::access::{
-    self, Action, Change, DEFAULT_ENTITY, Entity, Name, QuotaKind, Rate, Resource, ResourceKind,
+    self, Action, DEFAULT_ENTITY, EntityName, PolicyChange, QuotaEntity, QuotaKind, Rate, Resource,
+    ResourceKind,
 };
-use insight::permission::{self, PermissionQuery, Verdict};
+use insight::permission::{self, PermissionDecision, PermissionQuery};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -150,7 +151,7 @@ impl Acl {
     }
 }
 
-async fn apply_policy_changes(call: &Call, changes: Vec<Change>) -> Result<()> {
+async fn apply_policy_changes(call: &Call, changes: Vec<PolicyChange>) -> Result<()> {
     Ok(call.agent.change_policy(changes).await?)
 }
 
@@ -172,20 +173,21 @@ pub(crate) async fn set_user(
     if password.is_empty() {
         return Err(invalid("The password is empty."));
     }
-    let user = call.name("user").to_owned();
+    let user = call.path_param("user").to_owned();
     let salt = call.gateway().env().random.id();
-    let end_sessions = Change::EndLogins(user.clone(), call.gateway().env().random.next_u64());
+    let end_sessions =
+        PolicyChange::EndLogins(user.clone(), call.gateway().env().random.next_u64());
     let policy = call.gateway().guard().policy();
     let hash_password = move || {
         // A tool that sets the same password at each run must not disconnect the user each time.
         let is_password_changed = || {
             policy.users().contains_key(&user) && !policy.has_password(&user, password.as_bytes())
         };
-        let mut changes = Change::password(&user, &password, salt);
+        let mut changes = PolicyChange::set_password(&user, &password, salt);
         changes.extend(disconnect.unwrap_or_else(is_password_changed).then_some(end_sessions));
         Ok(changes)
     };
-    let changes = call.app.work(hash_password).await?;
+    let changes = call.app.run_blocking(hash_password).await?;
     apply_policy_changes(&call, changes).await
 }
 
@@ -194,11 +196,11 @@ pub(crate) async fn preview_user_deletion(
     call: Call,
     (): (),
 ) -> Result<Json<insight::access::UserRemains>> {
-    Ok(Json(insight::access::remains_of(&call.agent, call.name("user")).await?))
+    Ok(Json(insight::access::preview_user_deletion(&call.agent, call.path_param("user")).await?))
 }
 
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.delete_user(call.name("user")).await?)
+    Ok(call.agent.delete_user(call.path_param("user")).await?)
 }
 
 /// Lists all ACLs, each with the reason if it does not do what it seems to do.
@@ -213,7 +215,7 @@ pub(crate) async fn list_acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
         resource_type: snake_case(acl.kind.name()),
         name: acl.name.clone(),
         pattern: if acl.is_prefix { Pattern::Prefixed } else { Pattern::Literal },
-        problem: acl.defect(&config.security.super_users).map(|defect| defect.to_string()),
+        problem: acl.find_mistake(&config.security.super_users).map(|defect| defect.to_string()),
     });
     Ok(Json(List { items: acls.collect() }))
 }
@@ -221,11 +223,11 @@ pub(crate) async fn list_acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
 /// Adds an ACL. Rejects one with a defect that would keep it from working as it seems to.
 pub(crate) async fn add_acl(call: Call, Json(acl): Json<Acl>) -> Result<()> {
     let broker_acl = acl.into_broker_acl()?;
-    let defect = broker_acl.defect(&call.gateway().config().security.super_users);
-    if let Some(message) = defect.and_then(|defect| defect.refusal_of(&broker_acl)) {
+    let defect = broker_acl.find_mistake(&call.gateway().config().security.super_users);
+    if let Some(message) = defect.and_then(|defect| defect.rejection_message(&broker_acl)) {
         return Err(invalid(message));
     }
-    apply_policy_changes(&call, vec![Change::AddAcl(broker_acl)]).await
+    apply_policy_changes(&call, vec![PolicyChange::AddAcl(broker_acl)]).await
 }
 
 pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()> {
@@ -233,14 +235,14 @@ pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()>
     if !call.gateway().guard().policy().acls().iter().any(|stored| *stored == broker_acl) {
         return Err(no_such("ACL", broker_acl));
     }
-    apply_policy_changes(&call, vec![Change::RemoveAcl(broker_acl)]).await
+    apply_policy_changes(&call, vec![PolicyChange::RemoveAcl(broker_acl)]).await
 }
 
 /// Tells whether this node would allow a principal an action on a resource, and why. The address defaults to the caller's.
 pub(crate) async fn test_permission(
     call: Call,
     Query(params): Query<AclTestQuery>,
-) -> Result<Json<Verdict>> {
+) -> Result<Json<PermissionDecision>> {
     let (action, Resource { kind, name }) =
         parse_action_and_resource(&params.action, &params.resource_type, &params.name)?;
     let query = PermissionQuery {
@@ -251,13 +253,13 @@ pub(crate) async fn test_permission(
         kind,
         name: name.to_owned(),
     };
-    Ok(Json(permission::test(&call.agent, &query)?))
+    Ok(Json(permission::explain_permission(&call.agent, &query)?))
 }
 
 /// Lists all quotas, with an item for each entity and kind.
 pub(crate) async fn list_quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
     let policy = call.gateway().guard().policy();
-    let display_name = |name: &Option<Name>| {
+    let display_name = |name: &Option<EntityName>| {
         name.as_ref().map(|name| name.text().unwrap_or(DEFAULT_ENTITY).to_owned())
     };
     let quotas = policy.quotas().iter().flat_map(|(entity, rates)| {
@@ -267,7 +269,7 @@ pub(crate) async fn list_quotas(call: Call, (): ()) -> Result<Json<List<Quota>>>
             ip: display_name(&entity.ip),
             kind: kind.name().to_owned(),
             value: Some(rate.get()),
-            problem: entity.defect().map(|defect| defect.to_string()),
+            problem: entity.find_mistake().map(|defect| defect.to_string()),
         })
     });
     Ok(Json(List { items: quotas.collect() }))
@@ -276,7 +278,7 @@ pub(crate) async fn list_quotas(call: Call, (): ()) -> Result<Json<List<Quota>>>
 /// Sets one quota of a user, client id or address, or removes it if its value is null.
 pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()> {
     let kind_names = || QuotaKind::ALL.map(QuotaKind::name).join(", ");
-    let kind = QuotaKind::named(&quota.kind)
+    let kind = QuotaKind::from_name(&quota.kind)
         .ok_or_else(|| invalid(format!("The kind must be one of {}.", kind_names())))?;
     let parts = [("user", &quota.user), ("client-id", &quota.client_id), ("ip", &quota.ip)];
     // `<default>` means the default entity, unless the client repeats the `problem` of a listed quota that has this literal name.
@@ -284,11 +286,11 @@ pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()
     let parts = parts.map(|(entity_type, name)| {
         Some((entity_type, Some(name.as_deref()?).filter(is_literal_name)))
     });
-    let literal_entity = Entity::from_parts(parts.into_iter().flatten()).unwrap_or_default();
+    let literal_entity = QuotaEntity::from_parts(parts.into_iter().flatten()).unwrap_or_default();
 
     let entity = if quota.value.is_some() {
         // A new quota gets the normalized names, and is rejected if it could match no client.
-        literal_entity.to_effective().map_err(invalid)?
+        literal_entity.normalize_and_check().map_err(invalid)?
     } else {
         // A stored quota is removed by the name that the list shows, however odd that is. Any other name is normalized.
         let policy = call.gateway().guard().policy();
@@ -297,12 +299,12 @@ pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()
         if is_stored || quota.problem.is_some() {
             literal_entity
         } else {
-            literal_entity.as_meant()
+            literal_entity.normalized()
         }
     };
     apply_policy_changes(
         &call,
-        vec![Change::SetQuota { entity, kind, rate: quota.value.map(Rate::new) }],
+        vec![PolicyChange::SetQuota { entity, kind, rate: quota.value.map(Rate::new) }],
     )
     .await
 }

@@ -1,6 +1,6 @@
 //! The placement of replicas: each node's load, the reassignments, and the commands for the balancer.
 
-use broker::{BalanceCommand, MoveView, NodeId, NodeView, Reason, Service};
+use broker::{BalanceCommand, MoveReason, NodeId, PartitionMove, ServiceState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ struct NodeBalance {
     id: i32,
     alive: bool,
     #[schemars(with = "String", extend("enum" = ["serving", "drained", "leaving"]))]
-    service: Service,
+    service: ServiceState,
     leaders: u64,
     replicas: u64,
     /// The number of replicas after all moves.
@@ -59,7 +59,7 @@ struct Move {
     copied: u64,
     /// Why it is planned: removal, dead_node, factor, full_disk, racks, bytes or replicas. Null once it is under way.
     #[schemars(with = "Option<String>")]
-    reason: Option<Reason>,
+    reason: Option<MoveReason>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -74,8 +74,8 @@ pub(crate) async fn describe_balance(
     call: Call,
     Query(query): Query<BalanceQuery>,
 ) -> Result<Json<Balance>> {
-    let overview = call.agent.overview(query.dry_run).await?;
-    let to_node_load = |NodeView {
+    let overview = call.agent.balancer_overview(query.dry_run).await?;
+    let to_node_load = |broker::NodeBalance {
                             node,
                             is_alive,
                             service,
@@ -96,7 +96,7 @@ pub(crate) async fn describe_balance(
     };
 
     let ids = |nodes: Vec<NodeId>| nodes.iter().map(|node| node.0).collect();
-    let to_move = |MoveView { topic, partition, from, to, bytes, copied, reason }| Move {
+    let to_move = |PartitionMove { topic, partition, from, to, bytes, copied, reason }| Move {
         topic,
         partition,
         from: ids(from),
@@ -120,37 +120,38 @@ pub(crate) async fn describe_balance(
 }
 
 pub(crate) async fn rebalance(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.steer_balancer(BalanceCommand::Rebalance).await?)
+    Ok(call.agent.send_balancer_command(BalanceCommand::Rebalance).await?)
 }
 
 pub(crate) async fn pause_balancer(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.steer_balancer(BalanceCommand::Pause(true)).await?)
+    Ok(call.agent.send_balancer_command(BalanceCommand::Pause(true)).await?)
 }
 
 pub(crate) async fn resume_balancer(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.steer_balancer(BalanceCommand::Pause(false)).await?)
+    Ok(call.agent.send_balancer_command(BalanceCommand::Pause(false)).await?)
 }
 
 pub(crate) async fn drain_node(call: Call, (): ()) -> Result<()> {
-    set_node_state(&call, Service::Drained).await
+    set_node_state(&call, ServiceState::Drained).await
 }
 
 pub(crate) async fn undrain_node(call: Call, (): ()) -> Result<()> {
-    set_node_state(&call, Service::Serving).await
+    set_node_state(&call, ServiceState::Serving).await
 }
 
 pub(crate) async fn remove_node(call: Call, (): ()) -> Result<()> {
-    set_node_state(&call, Service::Leaving).await
+    set_node_state(&call, ServiceState::Leaving).await
 }
 
 /// Tells the balancer whether the node in the path serves, is drained of its leaders, or leaves the cluster.
-async fn set_node_state(call: &Call, state: Service) -> Result<()> {
+async fn set_node_state(call: &Call, state: ServiceState) -> Result<()> {
     let node = call.integer_path_param("node")?;
-    Ok(call.agent.steer_balancer(BalanceCommand::Serve(NodeId(node), state)).await?)
+    Ok(call.agent.send_balancer_command(BalanceCommand::Serve(NodeId(node), state)).await?)
 }
 
 /// Has the balancer begin to change the replication factor of the topic in the path.
 pub(crate) async fn set_replication_factor(call: Call, Json(request): Json<Factor>) -> Result<()> {
-    let command = BalanceCommand::Factor(call.name("topic").to_owned(), request.replication_factor);
-    Ok(call.agent.steer_balancer(command).await?)
+    let command =
+        BalanceCommand::Factor(call.path_param("topic").to_owned(), request.replication_factor);
+    Ok(call.agent.send_balancer_command(command).await?)
 }

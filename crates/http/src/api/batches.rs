@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use broker::TopicImage;
-use forms::record::Draft;
+use forms::record::RecordInput;
 use futures_util::future::try_join_all;
 use gateway::{Agent, IdempotencyKey};
 
@@ -41,7 +41,7 @@ impl PartitionAssignment {
     pub(super) async fn resolve(
         agent: &Agent,
         topic: &TopicImage,
-        records: &[Draft],
+        records: &[RecordInput],
         key: Option<IdempotencyKey>,
         dedup_window_ms: u64,
     ) -> Result<PartitionAssignment> {
@@ -54,12 +54,12 @@ impl PartitionAssignment {
         };
 
         let assignment_for = |earlier_growths, partition_count| PartitionAssignment {
-            key: Some(key.after_growths(earlier_growths)),
-            partitions: assign_partitions(records, key.seed(), partition_count),
+            key: Some(key.with_expansion_count(earlier_growths)),
+            partitions: assign_partitions(records, key.partitioning_seed(), partition_count),
         };
         let window_start_ms = env.clock.wall_ms().saturating_sub_unsigned(dedup_window_ms);
         // A growth is one increase of the topic's partition count.
-        for (earlier_growths, growth) in topic.growths.iter().enumerate() {
+        for (earlier_growths, growth) in topic.partition_increases.iter().enumerate() {
             if growth.time_ms > window_start_ms {
                 let mut earlier = assignment_for(earlier_growths, growth.partitions_before);
                 let was_attempted = earlier.load_stored_batches(agent, topic).await?;
@@ -68,7 +68,7 @@ impl PartitionAssignment {
                 }
             }
         }
-        Ok(assignment_for(topic.growths.len(), topic.partitions.len()))
+        Ok(assignment_for(topic.partition_increases.len(), topic.partitions.len()))
     }
 
     /// Asks the partitions which batches earlier attempts with this idempotency key have stored, so that a retry can form the same batches. Returns whether there are any.
@@ -81,7 +81,7 @@ impl PartitionAssignment {
         let requests = self
             .partitions
             .keys()
-            .map(|partition_index| agent.stored_batches(topic, *partition_index, key));
+            .map(|partition_index| agent.stored_batch_lengths(topic, *partition_index, key));
         let responses = try_join_all(Vec::from_iter(requests)).await?;
         for (records, batch_lens) in self.partitions.values_mut().zip(responses) {
             records.stored_batch_lens = batch_lens;
@@ -92,7 +92,11 @@ impl PartitionAssignment {
 
 impl PartitionRecords {
     /// Splits this partition's records into batches, and returns the indexes into `records` for each. It first repeats the batches that an earlier attempt has stored, so that they are deduplicated. New ones have at most `bytes_max`, but at least one record.
-    pub(super) fn split_into_batches(&self, records: &[Draft], bytes_max: usize) -> Vec<&[usize]> {
+    pub(super) fn split_into_batches(
+        &self,
+        records: &[RecordInput],
+        bytes_max: usize,
+    ) -> Vec<&[usize]> {
         let mut stored_lens = self.stored_batch_lens.iter().copied();
         let mut rest = self.indexes.as_slice();
         let mut batches = Vec::new();
@@ -112,13 +116,13 @@ impl PartitionRecords {
 }
 
 /// Fails if a record names a partition that the topic lacks, or has a negative timestamp.
-fn validate_records(topic: &TopicImage, records: &[Draft]) -> Result<()> {
+fn validate_records(topic: &TopicImage, records: &[RecordInput]) -> Result<()> {
     for record in records {
         if let Some(partition) = record.partition {
             topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
         }
         // A record that was copied from a log may have -1, which stands for no timestamp.
-        let timestamp_min = if record.is_copy { -1 } else { 0 };
+        let timestamp_min = if record.has_offset { -1 } else { 0 };
         if record.timestamp.is_some_and(|timestamp| timestamp < timestamp_min) {
             return Err(invalid("A timestamp cannot be negative."));
         }
@@ -128,7 +132,7 @@ fn validate_records(topic: &TopicImage, records: &[Draft]) -> Result<()> {
 
 /// Groups the indexes of the records by partition: the one that a record names, or else the one for its key. Records with neither go to the partition of `fallback_key`, so they stay in order.
 fn assign_partitions(
-    records: &[Draft],
+    records: &[RecordInput],
     fallback_key: &[u8],
     partition_count: usize,
 ) -> BTreeMap<i32, PartitionRecords> {
@@ -146,7 +150,7 @@ fn assign_partitions(
 }
 
 /// An upper bound on the bytes that a record takes in a batch.
-fn max_encoded_size(record: &Draft) -> usize {
+fn max_encoded_size(record: &RecordInput) -> usize {
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
     let header_bytes: usize =
         record.headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + len(value)).sum();

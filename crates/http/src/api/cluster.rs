@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker::BrokerImage;
-use monitor::Series;
+use monitor::TimeSeries;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -43,9 +43,9 @@ pub(crate) struct Cluster {
 /// Pairs of time and value for the last hour.
 #[derive(Serialize, JsonSchema)]
 struct History {
-    records_per_second: Series,
-    bytes: Series,
-    lag: Series,
+    records_per_second: TimeSeries,
+    bytes: TimeSeries,
+    lag: TimeSeries,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -95,16 +95,16 @@ pub(crate) struct Elected {
 }
 
 fn first_address(node: &BrokerImage) -> String {
-    node.endpoints.first().map(broker::address).unwrap_or_default()
+    node.endpoints.first().map(broker::endpoint_address).unwrap_or_default()
 }
 
 /// Describes the cluster: its nodes and topics from the metadata, and the totals and their history from the statistics last collected from all nodes.
 pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>> {
-    let stats = call.gateway().surveyor().survey().await;
+    let stats = call.gateway().stats_collector().cluster_stats().await;
     let gateway = call.gateway();
-    let [records_per_second, bytes, lag] = call.gateway().surveyor().history.lock().totals();
+    let [records_per_second, bytes, lag] = call.gateway().stats_collector().history.lock().totals();
     let image = gateway.image();
-    let health = gateway.condition();
+    let health = gateway.cluster_health();
     let partition_counts: Vec<_> = image
         .topics()
         .filter(|topic| !topic.internal)
@@ -113,9 +113,9 @@ pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>
     Ok(Json(Cluster {
         id: image.cluster_id().to_owned(),
         version: env!("CARGO_PKG_VERSION"),
-        node: gateway.node().0,
+        node: gateway.node_id().0,
         controller: gateway.quorum_status().leader.map(|leader| leader.0),
-        bootstrap: image.broker(gateway.node()).map(first_address).unwrap_or_default(),
+        bootstrap: image.broker(gateway.node_id()).map(first_address).unwrap_or_default(),
         nodes: image.brokers().count(),
         nodes_alive: image.brokers().filter(|node| health.is_up(node.id)).count(),
         topics: partition_counts.len(),
@@ -123,64 +123,62 @@ pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>
         groups: stats.groups.len(),
         bytes: stats.total.bytes,
         lag: stats.lag(),
-        open_letters: stats.total.open_letters.unwrap_or(0),
-        under_replicated: stats.counts.under_replicated,
-        offline: stats.counts.offline,
+        open_letters: stats.total.open_dead_letters.unwrap_or(0),
+        under_replicated: stats.partition_counts.under_replicated,
+        offline: stats.partition_counts.offline,
         records_per_second: stats.total.records_per_second,
         history: History { records_per_second, bytes, lag },
         as_of: stats.time_ms,
-        missing_nodes: stats.missing.clone(),
+        missing_nodes: stats.missing_nodes.clone(),
     }))
 }
 
 /// Lists the nodes, each with its role in the metadata quorum, and with its partition counts and disks from the statistics last collected from all nodes.
 pub(crate) async fn list_nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
-    let stats = call.gateway().surveyor().survey().await;
+    let stats = call.gateway().stats_collector().cluster_stats().await;
     let image = call.gateway().image();
     let quorum = call.gateway().quorum_status();
-    let health = call.gateway().condition();
-    let to_disk = |monitor::Disk { path, total_bytes, free_bytes, used_bytes, error, .. }| Disk {
-        path,
-        total_bytes,
-        free_bytes,
-        used_bytes,
-        error,
-    };
+    let health = call.gateway().cluster_health();
+    let to_disk = |monitor::DiskStats {
+                       path, total_bytes, free_bytes, used_bytes, error, ..
+                   }| Disk { path, total_bytes, free_bytes, used_bytes, error };
 
-    let page = Page::of(&stats, &image.brokers().collect::<Vec<_>>(), 0, Some(PAGE_MAX), |node| {
-        let node_stats = stats.nodes.get(&node.id);
-        Node {
-            id: node.id.0,
-            address: first_address(node),
-            rack: node.rack.clone(),
-            alive: health.is_up(node.id),
-            role: match node.id {
-                id if quorum.leader == Some(id) => "leader",
-                id if quorum.voters.iter().any(|voter| voter.node == id) => "voter",
-                _ => "observer",
-            },
-            leaders: node_stats.map_or(0, |node_stats| node_stats.led.partitions),
-            replicas: node_stats.map_or(0, |node_stats| node_stats.replicas),
-            disks: node_stats
-                .iter()
-                .flat_map(|node_stats| &node_stats.disks)
-                .cloned()
-                .map(to_disk)
-                .collect(),
-        }
-    });
+    let page =
+        Page::build(&stats, &image.brokers().collect::<Vec<_>>(), 0, Some(PAGE_MAX), |node| {
+            let node_stats = stats.nodes.get(&node.id);
+            Node {
+                id: node.id.0,
+                address: first_address(node),
+                rack: node.rack.clone(),
+                alive: health.is_up(node.id),
+                role: match node.id {
+                    id if quorum.leader == Some(id) => "leader",
+                    id if quorum.voters.iter().any(|voter| voter.node == id) => "voter",
+                    _ => "observer",
+                },
+                leaders: node_stats.map_or(0, |node_stats| node_stats.leader_partitions.partitions),
+                replicas: node_stats.map_or(0, |node_stats| node_stats.replicas),
+                disks: node_stats
+                    .iter()
+                    .flat_map(|node_stats| &node_stats.disks)
+                    .cloned()
+                    .map(to_disk)
+                    .collect(),
+            }
+        });
     page.map(Json)
 }
 
 /// Lists the recent changes of leaders, without the topics that the caller may not describe. An election without a partition is one of the controller.
 pub(crate) async fn list_elections(call: Call, (): ()) -> Result<Json<Elections>> {
-    let not_preferred = call.gateway().surveyor().survey().await.counts.not_preferred;
-    let history = call.gateway().surveyor().history.lock();
-    let visible = history.elections().filter(|election| {
-        election.place.as_ref().is_none_or(|(topic, _)| call.can_describe_topic(topic))
+    let not_preferred =
+        call.gateway().stats_collector().cluster_stats().await.partition_counts.not_preferred;
+    let history = call.gateway().stats_collector().history.lock();
+    let visible = history.leader_changes().filter(|election| {
+        election.topic_partition.as_ref().is_none_or(|(topic, _)| call.can_describe_topic(topic))
     });
     let items = visible.map(|election| {
-        let (topic, partition) = election.place.clone().unzip();
+        let (topic, partition) = election.topic_partition.clone().unzip();
         Election {
             time: election.time_ms,
             topic,
@@ -193,5 +191,5 @@ pub(crate) async fn list_elections(call: Call, (): ()) -> Result<Json<Elections>
 }
 
 pub(crate) async fn elect_preferred_leaders(call: Call, (): ()) -> Result<Json<Elected>> {
-    Ok(Json(Elected { elected: call.agent.elect_preferred().await? }))
+    Ok(Json(Elected { elected: call.agent.elect_preferred_leaders().await? }))
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use broker::TopicImage;
 use broker::access::{Action, QuotaKind, Resource};
 use client::TopicPartition;
-use dead_letters::{Extent, LEDGER};
+use dead_letters::{LEDGER_TOPIC, PartitionRange};
 use env::clock::Deadline;
 use gateway::DeadLetterCursor;
-use gateway::admin::LetterAction;
+use gateway::admin::DeadLetterAction;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -151,15 +151,15 @@ impl<'a> DeadLetterScan<'a> {
             }
             None => None,
         };
-        let limit_to_cursor = move |(topic_partition, retained): Extent| {
+        let limit_to_cursor = move |(topic_partition, retained): PartitionRange| {
             let Some((starts, ends)) = &remaining else { return Some((topic_partition, retained)) };
             // A partition that the cursor lacks is finished.
             let start = Offset(*starts.get(&topic_partition.partition)?);
             let end = Offset(*ends.get(&topic_partition.partition)?);
             Some((topic_partition, retained.start.max(start)..retained.end.min(end)))
         };
-        let search_permit = Some(call.app.search_permits.take(call.user(), 1).await);
-        let reader = call.agent.letters(topic, limit_to_cursor).await?;
+        let search_permit = Some(call.app.search_permits.acquire(call.user(), 1).await);
+        let reader = call.agent.open_dead_letters(topic, limit_to_cursor).await?;
         Ok(DeadLetterScan {
             call,
             topic_id: topic.id,
@@ -199,13 +199,13 @@ impl<'a> DeadLetterScan<'a> {
     /// Releases the search permit, and charges the fetch quota, which may sleep. Returns the cursor for the next request, or `None` if nothing is left.
     async fn finish(mut self) -> Option<String> {
         self.search_permit = None;
-        self.call.agent.pay(QuotaKind::Fetch, self.bytes).await;
+        self.call.agent.charge_quota_and_wait(QuotaKind::Fetch, self.bytes).await;
         self.cursor()
     }
 
     /// The cursor for the offsets that are not read yet, as `TOPIC_ID/STARTS~ENDS`. `None` if nothing is left.
     fn cursor(&self) -> Option<String> {
-        let (unread, _) = self.reader.rest();
+        let (unread, _) = self.reader.remaining();
         let starts = cursor::format_positions(
             unread
                 .iter()
@@ -223,9 +223,9 @@ pub(crate) async fn count_dead_letter_errors(
     call: Call,
     Query(query): Query<DeadLetterQuery>,
 ) -> Result<Json<LetterErrors>> {
-    let limit = page::limit(query.limit, PAGE_MAX)?;
+    let limit = page::page_limit(query.limit, PAGE_MAX)?;
     let mut counts = BTreeMap::new();
-    let topic = call.topic()?;
+    let topic = call.path_topic()?;
     let mut scan = DeadLetterScan::open(&call, &topic, query).await?;
     while counts.len() < limit
         && let Some(dead_letter) = scan.next().await?
@@ -271,22 +271,23 @@ pub(crate) async fn list_dead_letters(
     call: Call,
     Query(query): Query<DeadLetterQuery>,
 ) -> Result<Json<LetterPage>> {
-    let limit = page::limit(query.limit, 50)?;
+    let limit = page::page_limit(query.limit, 50)?;
     let mut items = Vec::new();
-    let topic = call.topic()?;
+    let topic = call.path_topic()?;
     let mut scan = DeadLetterScan::open(&call, &topic, query).await?;
     while items.len() < limit
         && let Some(dead_letter) = scan.next().await?
     {
-        let record = scan.reader.original(&dead_letter).await?.as_ref().map(Record::of);
-        scan.bytes += record.as_ref().map_or(0, Record::cost);
+        let record =
+            scan.reader.original_record(&dead_letter).await?.as_ref().map(Record::from_consumed);
+        scan.bytes += record.as_ref().map_or(0, Record::memory_size);
         items.push(DeadLetterView {
             partition: dead_letter.record.partition,
             offset: dead_letter.record.offset.0,
             timestamp: dead_letter.record.timestamp.0,
             group: dead_letter.group,
             reason: dead_letter.reason,
-            deliveries: dead_letter.deliveries,
+            deliveries: dead_letter.delivery_count,
             source: dead_letter.source.topic,
             source_partition: dead_letter.source.partition,
             source_offset: dead_letter.source_offset.0,
@@ -307,7 +308,7 @@ pub(crate) async fn redrive_dead_letters(
         // Fails if the topic does not exist.
         call.find_topic(topic)?;
     }
-    settle_exclusively(call, selection, LetterAction::Redrive(target_topic)).await
+    settle_exclusively(call, selection, DeadLetterAction::Redrive(target_topic)).await
 }
 
 pub(crate) async fn discard_dead_letters(
@@ -317,14 +318,14 @@ pub(crate) async fn discard_dead_letters(
     if selection.to.is_some() {
         return Err(invalid("Discarded dead letters go nowhere. Leave out 'to', or redrive them."));
     }
-    settle_exclusively(call, selection, LetterAction::Discard).await
+    settle_exclusively(call, selection, DeadLetterAction::Discard).await
 }
 
 /// Redrives or discards the selected dead letters while no other request does so on the same topic. It runs in a task of its own, so it finishes even if the client disconnects.
 async fn settle_exclusively(
     call: Call,
     selection: Selection,
-    action: LetterAction,
+    action: DeadLetterAction,
 ) -> Result<Json<SettleResponse>> {
     let task = env::spawn(async move {
         let is_dry_run = selection.dry_run;
@@ -333,8 +334,8 @@ async fn settle_exclusively(
         if is_dry_run {
             return settling.await;
         }
-        let topic = call.topic()?;
-        call.agent.in_turn(&topic, settling).await?
+        let topic = call.path_topic()?;
+        call.agent.with_redrive_lease(&topic, settling).await?
     });
     task.await.map_err(|_| crate::error::internal("the node is stopping"))?
 }
@@ -343,11 +344,11 @@ async fn settle_exclusively(
 async fn settle(
     call: &Call,
     selection: Selection,
-    action: dead_letters::Action<'_>,
+    action: dead_letters::SettleAction<'_>,
 ) -> Result<Json<SettleResponse>> {
-    call.require(Action::Write, Resource::topic(LEDGER))?;
+    call.require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
     let Selection { reason, group, source, letters: selected_ids, dry_run, cursor, .. } = selection;
-    let topic = call.topic()?;
+    let topic = call.path_topic()?;
     let mut scan = DeadLetterScan::open(
         call,
         &topic,
@@ -355,7 +356,9 @@ async fn settle(
     )
     .await?;
     let first_cursor = scan.cursor();
-    scan.reader.begin(action, broker::admin::Mode::of_flag(dry_run)).await?;
+    scan.reader
+        .begin_settlement(action, broker::admin::ExecutionMode::from_dry_run_flag(dry_run))
+        .await?;
 
     let settle_selected = async {
         while let Some(dead_letter) = scan.next().await? {
@@ -364,7 +367,7 @@ async fn settle(
                 offset: dead_letter.record.offset.0,
             };
             if selected_ids.as_ref().is_none_or(|ids| ids.contains(&id)) {
-                scan.reader.take(dead_letter).await?;
+                scan.reader.settle(dead_letter).await?;
             }
         }
         Ok(())
@@ -372,12 +375,12 @@ async fn settle(
 
     let result: gateway::Result<()> = settle_selected.await;
     // What was settled before a failure is saved too.
-    let (counts, failure) = scan.reader.save(result.err()).await;
+    let (counts, failure) = scan.reader.save_settlement(result.err()).await;
     failure.map_or(Ok(()), Err)?;
     let settled = counts.settled;
     // Without the broker's stamp, the source that a dead letter states may be false.
     let skipped = counts.skipped + counts.unstamped;
-    let (_, remaining) = scan.reader.rest();
+    let (_, remaining) = scan.reader.remaining();
     Ok(Json(SettleResponse {
         settled,
         skipped,

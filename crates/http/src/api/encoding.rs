@@ -16,5 +16,4 @@ pub struct SchemaChoice {
 }
 
 /// The schemas of keys and of values.
-#[deprecated = "RN:pub:1501240:Choices:KeyValueSchemas"]
-pub type Choices = [Option<SchemaChoice>; 2];
+pub type KeyValueSchemas = [Option<SchemaChoice>; 2];

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::Response;
-use broker::security::Portion;
+use broker::security::PoolReservation;
 use client::Isolation;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
@@ -24,12 +24,11 @@ use crate::reading::fetch::TopicReader;
 use crate::reading::filter::DecodingFilter;
 use crate::reading::filter::tree::Filter;
 use crate::reading::tail::{Events, StreamEvent, TailRequest, TopicTail};
-use crate::response::{header, set, typed};
+use crate::response::{header_text, response_with_type, set_header};
 use crate::websocket::ValidatedUpgrade;
 
 /// The media type of Server-Sent Events.
-#[deprecated = "RN:pub:9832629:EVENTS:EVENT_STREAM_TYPE"]
-pub const EVENTS: &str = "text/event-stream";
+pub const EVENT_STREAM_TYPE: &str = "text/event-stream";
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -69,49 +68,47 @@ pub(crate) async fn stream_records(
     mut call: Call,
     Query(query): Query<StreamQuery>,
 ) -> Result<Response> {
-    let upgrade = ValidatedUpgrade::of(&mut call).await?;
+    let upgrade = ValidatedUpgrade::from_request(&mut call).await?;
     let events = open_event_stream(call, query).await?;
     if let Some(upgrade) = upgrade {
         let messages = events
             .flat_map(stream::iter)
             .map(|(event, id)| format_websocket_message(event, id.as_deref()));
-        return Ok(upgrade.send(messages.boxed()));
+        return Ok(upgrade.send_texts(messages.boxed()));
     }
-    Ok(event_stream(Body::from_stream(
+    Ok(event_stream_response(Body::from_stream(
         events.map(|events| Ok::<_, Infallible>(format_sse(events))),
     )))
 }
 
 /// Builds a response whose body is a stream of Server-Sent Events.
-#[deprecated = "RN:pub:4238820:event_stream:event_stream_response"]
-pub fn event_stream(body: Body) -> Response {
-    let mut response = typed(EVENTS, body);
+pub fn event_stream_response(body: Body) -> Response {
+    let mut response = response_with_type(EVENT_STREAM_TYPE, body);
     // Otherwise nginx holds events back.
-    set(&mut response, "x-accel-buffering", "no");
+    set_header(&mut response, "x-accel-buffering", "no");
     response
 }
 
 /// Counts a stream against the node's and the user's limits, until the result is dropped. Fails if a limit is reached.
-#[deprecated = "RN:pub:4975418:stream_place:acquire_stream_permit"]
-pub fn stream_place(call: &Call) -> Result<Portion> {
+pub fn acquire_stream_permit(call: &Call) -> Result<PoolReservation> {
     let permit = call.app.stream_permits.take(call.agent.caller(), 1, STREAMS_MAX);
     permit.ok_or_else(|| {
-        Code::Busy.says("This node has too many streams. Try another node, or later.")
+        Code::Busy.with_message("This node has too many streams. Try another node, or later.")
     })
 }
 
 /// Opens the endless stream of record events for the topic in the path. It resumes at the client's last event id, or else starts at `from`. The first event is `Ready`, and an error ends the stream with a `Failure`.
 async fn open_event_stream(call: Call, query: StreamQuery) -> Result<BoxStream<'static, Events>> {
-    let permit = stream_place(&call)?;
+    let permit = acquire_stream_permit(&call)?;
     let isolation = query.isolation();
     let filter = Filter::new(query.key, query.contains.as_deref(), query.filter.as_deref())?
         .and_message_key(query.message_key);
     let filter = Arc::new(DecodingFilter { filter, decoder: call.decoder() });
-    let reader = TopicReader::of(&call, isolation)?;
+    let reader = TopicReader::for_path_topic(&call, isolation)?;
     let partitions = cursor::partition_indexes(&reader.topic, query.partition)?;
     cursor::check_partition_count(partitions.len())?;
 
-    let last_id = header(&call.head.headers, "last-event-id").filter(|id| !id.is_empty());
+    let last_id = header_text(&call.head.headers, "last-event-id").filter(|id| !id.is_empty());
     let last_id = last_id.or(query.cursor.as_deref());
     let is_recreated = call.gateway().image().had_topic(&reader.topic.name);
     let name_history = if is_recreated { TopicName::Reused } else { TopicName::New };
@@ -136,17 +133,20 @@ async fn open_event_stream(call: Call, query: StreamQuery) -> Result<BoxStream<'
             };
             let epochs = partitions.iter().map(current_epoch).collect();
             let from = query.from.as_deref();
-            (reader.locate(&partitions, StartPosition::parse("from", from)?).await?, epochs)
+            (
+                reader.resolve_offsets(&partitions, StartPosition::parse("from", from)?).await?,
+                epochs,
+            )
         }
     };
 
     let tail = TopicTail::new(
         TailRequest {
             call,
-            source: reader,
+            reader,
             filter,
-            only: query.partition,
-            rate: query.rate.map(NonZeroUsize::get),
+            only_partition: query.partition,
+            max_rate: query.rate.map(NonZeroUsize::get),
         },
         positions,
         epochs,
@@ -155,7 +155,7 @@ async fn open_event_stream(call: Call, query: StreamQuery) -> Result<BoxStream<'
     let ready = stream::iter([vec![(StreamEvent::Ready, tail.cursor())]]);
     let later_events = stream::unfold(Some((tail, permit)), |state| async move {
         let (mut tail, permit) = state?;
-        Some(match tail.next().await {
+        Some(match tail.next_events().await {
             Ok(events) => (events, Some((tail, permit))),
             Err(error) => (vec![(StreamEvent::Failure(error), None)], None),
         })

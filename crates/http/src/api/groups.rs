@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use broker::access::{Action, Resource};
 use gateway::CommittedOffsets;
-use monitor::Series;
+use monitor::TimeSeries;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ pub(crate) struct GroupDetails {
     members: Vec<Member>,
     offsets: Vec<GroupOffset>,
     /// Pairs of time and lag for the last hour.
-    history: Series,
+    history: TimeSeries,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -85,11 +85,11 @@ pub(crate) async fn list_groups(
     call: Call,
     Query(query): Query<GroupListQuery>,
 ) -> Result<Json<Page<Group>>> {
-    let stats = call.gateway().surveyor().survey().await;
+    let stats = call.gateway().stats_collector().cluster_stats().await;
     let matches_name = page::name_matcher(&query.q);
     let mut groups = Vec::new();
     for group in stats.groups.iter().filter(|group| {
-        matches_name(&group.name) && call.may(Action::Describe, Resource::group(&group.name))
+        matches_name(&group.name) && call.is_allowed(Action::Describe, Resource::group(&group.name))
     }) {
         let topics: Vec<_> =
             group.topics.iter().filter(|(topic, _)| call.can_describe_topic(topic)).collect();
@@ -111,14 +111,15 @@ pub(crate) async fn list_groups(
         ],
     )?;
 
-    let page = Page::of(&stats, &groups, query.offset, query.limit, |(group, lag, topics)| Group {
-        name: group.name.clone(),
-        kind: group.kind.clone(),
-        state: group.state.clone(),
-        topics: topics.iter().take(LISTED_TOPICS_MAX).map(|(topic, _)| topic.clone()).collect(),
-        lag: *lag,
-        coordinator: group.coordinator,
-    });
+    let page =
+        Page::build(&stats, &groups, query.offset, query.limit, |(group, lag, topics)| Group {
+            name: group.name.clone(),
+            kind: group.kind.clone(),
+            state: group.state.clone(),
+            topics: topics.iter().take(LISTED_TOPICS_MAX).map(|(topic, _)| topic.clone()).collect(),
+            lag: *lag,
+            coordinator: group.coordinator,
+        });
     page.map(Json)
 }
 
@@ -134,7 +135,7 @@ pub(super) async fn fill_missing_lags(call: &Call, offsets: &mut CommittedOffset
     }
 
     for (lag, count) in
-        missing_lags.into_iter().zip(insight::lags::count(&call.agent, positions).await)
+        missing_lags.into_iter().zip(insight::lags::count_messages(&call.agent, positions).await)
     {
         *lag = count;
     }
@@ -143,8 +144,8 @@ pub(super) async fn fill_missing_lags(call: &Call, offsets: &mut CommittedOffset
 /// Describes the group in the path: its members, and its committed offset and lag in each partition. Topics that the caller may not describe are left out.
 pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     let (group, mut committed, sees_all_topics) =
-        call.agent.describe_group(call.name("group")).await?;
-    let stats = call.gateway().surveyor().survey().await;
+        call.agent.describe_group(call.path_param("group")).await?;
+    let stats = call.gateway().stats_collector().cluster_stats().await;
     let image = call.gateway().image();
     let member_by_partition: HashMap<_, _> = group
         .members
@@ -162,7 +163,7 @@ pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetai
     let offsets = committed.iter().map(|(topic_partition, &(committed, lag))| {
         let offset_range = image
             .topic(&topic_partition.topic)
-            .and_then(|topic| stats.topic(topic.id).extent(topic_partition.partition));
+            .and_then(|topic| stats.topic(topic.id).partition_offsets(topic_partition.partition));
         GroupOffset {
             topic: topic_partition.topic.clone(),
             partition: topic_partition.partition,
@@ -197,9 +198,9 @@ pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetai
         members: members.collect(),
         // The history is the lag over all topics, so it would reveal the hidden ones.
         history: if sees_all_topics {
-            call.gateway().surveyor().history.lock().lag(&group.id)
+            call.gateway().stats_collector().history.lock().lag(&group.id)
         } else {
-            Series::new()
+            TimeSeries::new()
         },
         group: Group {
             name: group.id.into(),
@@ -218,5 +219,5 @@ pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetai
 }
 
 pub(crate) async fn delete_group(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.delete_group(call.name("group")).await?)
+    Ok(call.agent.delete_group(call.path_param("group")).await?)
 }

@@ -2,12 +2,13 @@
 
 use insight::health::{self, Health};
 use insight::{
-    Backlog, Listing, Question, Step, Unsettled, backlog, connections, drops, peek, route, trace,
+    Backlog, Listing, Question, RouteStep, Unsettled, backlog, connections, drops, peek, route,
+    trace,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::page::limit;
+use super::page::page_limit;
 use crate::call::Call;
 use crate::error::Result;
 use crate::exchange::{Json, Query};
@@ -17,12 +18,12 @@ pub(crate) async fn list_connections(
     Query(query): Query<connections::ViewQuery>,
 ) -> Result<Json<Listing<connections::OpenConnection>>> {
     // Only validates the limit.
-    limit(query.limit, 1)?;
+    page_limit(query.limit, 1)?;
     Ok(Json(connections::list(&call.agent, query).await?))
 }
 
 pub(crate) async fn close_connection(call: Call, (): ()) -> Result<()> {
-    Ok(connections::close(&call.agent, call.name("connection")).await?)
+    Ok(connections::close(&call.agent, call.path_param("connection")).await?)
 }
 
 pub(crate) async fn list_backlogs(
@@ -30,7 +31,7 @@ pub(crate) async fn list_backlogs(
     Query(query): Query<backlog::ViewQuery>,
 ) -> Result<Json<Listing<Backlog>>> {
     // Only validates the limit.
-    limit(query.limit, 1)?;
+    page_limit(query.limit, 1)?;
     Ok(Json(backlog::list(&call.agent, query).await?))
 }
 
@@ -46,7 +47,7 @@ pub(crate) async fn peek_backlog(
 pub(crate) async fn explain_route(
     call: Call,
     Json(request): Json<Question>,
-) -> Result<Json<Listing<Step>>> {
+) -> Result<Json<Listing<RouteStep>>> {
     Ok(Json(route::explain(&call.agent, request).await?))
 }
 
@@ -54,7 +55,7 @@ pub(crate) async fn trace_message(
     call: Call,
     Query(query): Query<trace::ViewQuery>,
 ) -> Result<Json<trace::Trace>> {
-    Ok(Json(trace::follow(&call.agent, query).await?))
+    Ok(Json(trace::trace_message(&call.agent, query).await?))
 }
 
 pub(crate) async fn list_dropped_messages(
@@ -62,12 +63,12 @@ pub(crate) async fn list_dropped_messages(
     Query(query): Query<drops::ViewQuery>,
 ) -> Result<Json<Listing<drops::Dropped>>> {
     // Only validates the limit.
-    limit(query.limit, 1)?;
+    page_limit(query.limit, 1)?;
     Ok(Json(drops::list(&call.agent, query).await?))
 }
 
 pub(crate) async fn describe_health(call: Call, (): ()) -> Result<Json<Health>> {
-    Ok(Json(health::show(&call.agent).await?))
+    Ok(Json(health::check(&call.agent).await?))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -79,8 +80,10 @@ pub(crate) struct Stopping {
 
 /// Tells whether every partition would still accept writes without the node in the path, and if not, why.
 pub(crate) async fn can_stop_node(call: Call, (): ()) -> Result<Json<Stopping>> {
-    let node =
-        call.name("node").parse().map_err(|_| gateway::no_such("node", call.name("node")))?;
+    let node = call
+        .path_param("node")
+        .parse()
+        .map_err(|_| gateway::not_found("node", call.path_param("node")))?;
     let (_, reasons) = health::can_stop(&call.agent, Some(node)).await?;
     Ok(Json(Stopping { can_stop: reasons.is_empty(), reasons }))
 }

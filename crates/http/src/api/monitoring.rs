@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use axum::response::Response;
-use monitor::metrics::{self, View};
+use monitor::metrics::{self, ScrapeView};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::call::Call;
 use crate::error::{Code, Result, internal};
 use crate::exchange::Query;
-use crate::response::{JSON, typed};
+use crate::response::{JSON, response_with_type};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -38,19 +38,22 @@ pub(crate) async fn render_metrics(
     Query(query): Query<MetricsQuery>,
 ) -> Result<Response> {
     let view = match query.view {
-        ViewName::Node => View::Node,
-        ViewName::Topics => View::Topics,
-        ViewName::Partitions => View::Partitions,
-        ViewName::Strimzi => View::Strimzi,
-        ViewName::KafkaExporter => View::Exporter,
+        ViewName::Node => ScrapeView::Node,
+        ViewName::Topics => ScrapeView::Topics,
+        ViewName::Partitions => ScrapeView::Partitions,
+        ViewName::Strimzi => ScrapeView::Strimzi,
+        ViewName::KafkaExporter => ScrapeView::Exporter,
     };
     let scrape = insight::scrape(&call.agent, view).await?;
-    let text = call.app.work(move || scrape.render().map_err(internal)).await?;
-    Ok(typed("application/openmetrics-text; version=1.0.0; charset=utf-8", text.into()))
+    let text = call.app.run_blocking(move || scrape.render().map_err(internal)).await?;
+    Ok(response_with_type(
+        "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        text.into(),
+    ))
 }
 
 pub(crate) async fn liveness_probe(_: Call, (): ()) -> Result<Response> {
-    Ok(typed("text/plain", "ok\n".into()))
+    Ok(response_with_type("text/plain", "ok\n".into()))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -66,19 +69,19 @@ pub(crate) async fn readiness_probe(
     Query(query): Query<ReadinessQuery>,
 ) -> Result<Response> {
     let stopping = call.app.is_stopping.load(Ordering::Relaxed).then_some("The node is stopping.");
-    let slowness = call.gateway().slowness();
-    let unready_reason = stopping.or_else(|| call.gateway().obstacle());
+    let slowness = call.gateway().slowdown_cause();
+    let unready_reason = stopping.or_else(|| call.gateway().unavailable_reason());
     match (slowness, unready_reason) {
         (Some(problem), Some(_)) if problem.is_critical => {
-            Err(Code::Unavailable.says(problem.summary))
+            Err(Code::Unavailable.with_message(problem.summary))
         }
-        (_, Some(reason)) => Err(Code::Unavailable.says(reason)),
-        (_, None) if query.caught_up && !has_caught_up(&call) => {
-            Err(Code::Unavailable.says("Replicas of the node have not caught up since its start."))
-        }
-        (Some(problem), None) => {
-            Ok(typed("text/plain", format!("ok\nwarning: {}\n", problem.summary).into()))
-        }
+        (_, Some(reason)) => Err(Code::Unavailable.with_message(reason)),
+        (_, None) if query.caught_up && !has_caught_up(&call) => Err(Code::Unavailable
+            .with_message("Replicas of the node have not caught up since its start.")),
+        (Some(problem), None) => Ok(response_with_type(
+            "text/plain",
+            format!("ok\nwarning: {}\n", problem.summary).into(),
+        )),
         (None, None) => liveness_probe(call, ()).await,
     }
 }
@@ -87,7 +90,7 @@ pub(crate) async fn readiness_probe(
 fn has_caught_up(call: &Call) -> bool {
     let flag = &call.app.has_caught_up;
     if !flag.load(Ordering::Relaxed)
-        && insight::health::is_in_sync(call.gateway(), call.gateway().node())
+        && insight::health::is_in_sync(call.gateway(), call.gateway().node_id())
     {
         flag.store(true, Ordering::Relaxed);
     }
@@ -103,9 +106,9 @@ pub(crate) async fn prometheus_alert_rules(call: Call, (): ()) -> Result<Respons
 }
 
 pub(crate) async fn openapi_document(call: Call, (): ()) -> Result<Response> {
-    Ok(typed(JSON, call.app.openapi.clone().into()))
+    Ok(response_with_type(JSON, call.app.openapi.clone().into()))
 }
 
 fn pretty_json_response(value: &Value) -> Response {
-    typed(JSON, format!("{value:#}\n").into())
+    response_with_type(JSON, format!("{value:#}\n").into())
 }

@@ -30,28 +30,30 @@ pub(crate) struct Page<T> {
 
 impl<T> Page<T> {
     /// Builds the page of up to `requested_limit` items (100 by default) from `offset` on. Calls `to_row` only for those items. The page also says when the cluster's `stats` were collected, and which nodes are missing from them.
-    #[deprecated = "RN:pub:5298967:of:build"]
-    pub fn of<I>(
+    pub fn build<I>(
         stats: &Survey,
         all_items: &[I],
         offset: usize,
         requested_limit: Option<usize>,
         to_row: impl Fn(&I) -> T,
     ) -> Result<Page<T>> {
-        let items =
-            all_items.iter().skip(offset).take(limit(requested_limit, 100)?).map(to_row).collect();
+        let items = all_items
+            .iter()
+            .skip(offset)
+            .take(page_limit(requested_limit, 100)?)
+            .map(to_row)
+            .collect();
         Ok(Page {
             items,
             total: all_items.len(),
             as_of: stats.time_ms,
-            missing_nodes: stats.missing.clone(),
+            missing_nodes: stats.missing_nodes.clone(),
         })
     }
 }
 
 /// The length of a page: `requested`, or else `default`. Fails if it is 0 or too large.
-#[deprecated = "RN:pub:9813887:limit:page_limit"]
-pub fn limit(requested: Option<usize>, default: usize) -> Result<usize> {
+pub fn page_limit(requested: Option<usize>, default: usize) -> Result<usize> {
     match requested.unwrap_or(default) {
         limit @ 1..=PAGE_MAX => Ok(limit),
         _ => Err(invalid(format!("The limit must be 1 to {PAGE_MAX}."))),

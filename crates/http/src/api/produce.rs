@@ -13,7 +13,7 @@ use axum::http::request::Parts;
 use broker::config::TopicConfig;
 use broker::{CreateTopic, TopicImage};
 use bytes::Bytes;
-use forms::record::{Draft, Headers};
+use forms::record::{Headers, RecordInput};
 use gateway::IdempotencyKey;
 use records::{BatchBuilder, Codec, Timestamp, TimestampType};
 use schemars::JsonSchema;
@@ -26,7 +26,7 @@ use super::encoding::SchemaChoice;
 use super::topics;
 use crate::call::Call;
 use crate::error::{Result, internal, invalid};
-use crate::exchange::{Input, Json, query};
+use crate::exchange::{Input, Json, parse_query};
 use crate::limits::RECORDS_MAX;
 use crate::operation::Operation;
 use crate::reading::record::{Header, Time, from_text_or_base64};
@@ -39,7 +39,7 @@ const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 pub(crate) struct NewRecords {
     #[serde(deserialize_with = "bounded")]
     #[schemars(with = "Vec<NewRecord>")]
-    records: Vec<Draft>,
+    records: Vec<RecordInput>,
     /// Encodes the JSON of each key by a schema.
     key_schema: Option<SchemaChoice>,
     /// Encodes the JSON of each value by a schema. `{}` is the latest version of TOPIC-value.
@@ -105,10 +105,10 @@ pub(crate) struct Receipts {
 }
 
 /// Deserializes a list of records. Fails as soon as it exceeds `RECORDS_MAX`, before the rest takes memory.
-fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft>, D::Error> {
+fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<RecordInput>, D::Error> {
     struct Records;
     impl<'de> Visitor<'de> for Records {
-        type Value = Vec<Draft>;
+        type Value = Vec<RecordInput>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             write!(f, "a list of at most {RECORDS_MAX} records")
@@ -123,7 +123,7 @@ fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft
             while let Some(record) = list.next_element()? {
                 records.push(record);
                 if records.len() > RECORDS_MAX {
-                    broker::refusals::note(
+                    broker::refusals::record_limit_hit(
                         "http",
                         &format_args!("A request has at most {RECORDS_MAX} records."),
                     );
@@ -136,11 +136,11 @@ fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft
     input.deserialize_seq(Records)
 }
 
-impl Input for Draft {
+impl Input for RecordInput {
     /// Builds one record whose value is the request's body. The URL's parameters give its key, partition, timestamp and headers.
-    fn read(head: &Parts, body: Bytes) -> Result<Draft> {
+    fn read(head: &Parts, body: Bytes) -> Result<RecordInput> {
         let mut params = RecordParams::default();
-        for (name, value) in query::<Vec<(String, String)>>(head)? {
+        for (name, value) in parse_query::<Vec<(String, String)>>(head)? {
             let not_a_number = |_| invalid(format!("The {name} must be a whole number."));
             match name.as_str() {
                 "key" => params.key = Some(value),
@@ -164,13 +164,13 @@ impl Input for Draft {
             headers.push(name, Some(value.as_bytes())).map_err(invalid)?;
         }
 
-        Ok(Draft {
+        Ok(RecordInput {
             headers,
             key: from_text_or_base64("key", params.key, params.key_base64)?,
             value: Some(body.into()),
             partition: params.partition,
             timestamp: params.timestamp,
-            ..Draft::default()
+            ..RecordInput::default()
         })
     }
 
@@ -181,7 +181,10 @@ impl Input for Draft {
 }
 
 /// Appends the request's body as one record to the topic in the path.
-pub(crate) async fn produce_record(call: Call, record: Draft) -> Result<Json<RecordMetadata>> {
+pub(crate) async fn produce_record(
+    call: Call,
+    record: RecordInput,
+) -> Result<Json<RecordMetadata>> {
     append_records(&call, vec![record])
         .await?
         .pop()
@@ -214,19 +217,18 @@ pub(crate) async fn produce_records(
 
 /// The topic in the path. Creates it if it is missing and `auto.create.topics.enable` is set.
 async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
-    let name = call.name("topic");
+    let name = call.path_param("topic");
     topics::reject_internal_topic(name)?;
-    match call.topic() {
+    match call.path_topic() {
         Err(_) if call.gateway().config().auto_create_topics_enable => {}
         result => return result,
     }
     let request = CreateTopic { name: name.to_owned(), ..Default::default() };
-    Ok(call.agent.create_missing_topic(request).await?)
+    Ok(call.agent.get_or_create_topic(request).await?)
 }
 
 /// The value of the header `Idempotency-Key`, without quotes. Fails if it is empty, too long or repeated.
-#[deprecated = "RN:pub:4920591:given_key:idempotency_key_header"]
-pub fn given_key(call: &Call) -> Result<Option<&[u8]>> {
+pub fn idempotency_key_header(call: &Call) -> Result<Option<&[u8]>> {
     let mut keys = call.head.headers.get_all("idempotency-key").iter();
     let Some(key) = keys.next().map(|value| value.as_bytes().trim_ascii()) else { return Ok(None) };
     // The standard puts quotes around it, and most clients do not.
@@ -240,8 +242,8 @@ pub fn given_key(call: &Call) -> Result<Option<&[u8]>> {
 }
 
 /// The request's idempotency key, if it has one, bound to a checksum of its records and their partitions.
-fn idempotency_key(call: &Call, records: &[Draft]) -> Result<Option<IdempotencyKey>> {
-    let Some(key) = given_key(call)? else { return Ok(None) };
+fn idempotency_key(call: &Call, records: &[RecordInput]) -> Result<Option<IdempotencyKey>> {
+    let Some(key) = idempotency_key_header(call)? else { return Ok(None) };
     let partitions = records.iter().flat_map(|record| record.partition.unwrap_or(-1).to_be_bytes());
     // A fixed default timestamp, so that a retry has the same checksum.
     let checksum = records::crc::crc32c(&encode_batch(records.iter(), 0)?).to_be_bytes();
@@ -250,7 +252,7 @@ fn idempotency_key(call: &Call, records: &[Draft]) -> Result<Option<IdempotencyK
 }
 
 /// Encodes records as one uncompressed batch, or as no bytes if there are none. Records without a timestamp get `now`.
-fn encode_batch<'a>(records: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Bytes> {
+fn encode_batch<'a>(records: impl Iterator<Item = &'a RecordInput>, now: i64) -> Result<Bytes> {
     let mut builder = BatchBuilder::new(Codec::None);
     for record in records {
         let timestamp = Timestamp(record.timestamp.unwrap_or(now));
@@ -261,7 +263,7 @@ fn encode_batch<'a>(records: impl Iterator<Item = &'a Draft>, now: i64) -> Resul
 }
 
 /// Gives the request's W3C trace context to the records that have none of their own.
-fn add_trace_context(call: &Call, records: &mut [Draft]) -> Result<()> {
+fn add_trace_context(call: &Call, records: &mut [RecordInput]) -> Result<()> {
     let request_headers = &call.head.headers;
     let Some(parent) = request_headers.get(messages::TRACE_PARENT) else { return Ok(()) };
     let state = Vec::from_iter(
@@ -269,7 +271,7 @@ fn add_trace_context(call: &Call, records: &mut [Draft]) -> Result<()> {
     )
     .join(&b',');
 
-    for Draft { headers, .. } in records {
+    for RecordInput { headers, .. } in records {
         if headers.iter().all(|(name, _)| name != messages::TRACE_PARENT) {
             headers.push(messages::TRACE_PARENT, Some(parent.as_bytes())).map_err(invalid)?;
             if !state.is_empty() {
@@ -283,7 +285,7 @@ fn add_trace_context(call: &Call, records: &mut [Draft]) -> Result<()> {
 /// Appends records to the topic in the path, and returns the outcome of each in the order of the request. With an `Idempotency-Key`, a retry stores nothing twice.
 async fn append_records(
     call: &Call,
-    mut records: Vec<Draft>,
+    mut records: Vec<RecordInput>,
 ) -> Result<Vec<Result<RecordMetadata>>> {
     // A retry has another span, so the trace context is no part of the key.
     let key = idempotency_key(call, &records)?;
@@ -312,7 +314,7 @@ async fn append_records(
 async fn append_batches(
     call: &Call,
     (topic, config): (&TopicImage, &TopicConfig),
-    records: &[Draft],
+    records: &[RecordInput],
     assignment: &PartitionAssignment,
 ) -> Result<Vec<Result<RecordMetadata>>> {
     let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;

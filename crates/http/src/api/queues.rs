@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker::access::{Action, Resource};
-use broker::queues::Census;
+use broker::queues::QueueStats;
 use client::GroupKind;
 use records::Offset;
 use schemars::JsonSchema;
@@ -41,7 +41,7 @@ struct Queue {
 
 /// Counts the records of the share group in the path, for each partition by state: ready, held by a consumer, waiting for a retry, delayed, and dead-lettered. The last needs the permission to read the dead-letter topic.
 pub(crate) async fn list_queues(call: Call, (): ()) -> Result<Json<Queues>> {
-    let (group, committed, _) = call.agent.describe_group(call.name("group")).await?;
+    let (group, committed, _) = call.agent.describe_group(call.path_param("group")).await?;
     if group.kind != GroupKind::Share {
         return Err(invalid("Only share groups and RocketMQ groups have queues."));
     }
@@ -52,13 +52,13 @@ pub(crate) async fn list_queues(call: Call, (): ()) -> Result<Json<Queues>> {
             (Offset((*start)?), (*lag)?),
         ))
     });
-    let counts = call.agent.count_queues(&group.id, starts_and_lags.collect()).await?;
+    let counts = call.agent.queue_stats(&group.id, starts_and_lags.collect()).await?;
 
     let settings = call.gateway().group_settings(&group.id);
     let dead_letter_topic = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
     let dead_letter_topic = dead_letter_topic
         .unwrap_or_else(|| call.gateway().config().dead_letter_topic_of(&group.id));
-    let may_read = call.may(Action::Read, Resource::topic(&dead_letter_topic));
+    let may_read = call.is_allowed(Action::Read, Resource::topic(&dead_letter_topic));
     let topic_image = if may_read { call.find_topic(&dead_letter_topic).ok() } else { None };
     let (dead_counts, has_counted_all) = match &topic_image {
         Some(topic_image) => {
@@ -69,10 +69,10 @@ pub(crate) async fn list_queues(call: Call, (): ()) -> Result<Json<Queues>> {
 
     let items = committed.into_keys().map(|topic_partition| {
         let queue_stats = counts.get(&(topic_partition.topic.clone(), topic_partition.partition));
-        let count = |read: fn(&Census) -> i64| queue_stats.map(read);
+        let count = |read: fn(&QueueStats) -> i64| queue_stats.map(read);
         Queue {
             ready: count(|stats| stats.ready),
-            held: count(|stats| stats.held),
+            held: count(|stats| stats.acquired),
             retrying: count(|stats| stats.retrying),
             delayed: count(|stats| stats.delayed),
             dead: may_read.then(|| dead_counts.get(&topic_partition).copied().unwrap_or(0)),

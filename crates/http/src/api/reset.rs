@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use broker::access::{Action, Resource};
 use client::{GroupKind, Isolation, TopicPartition};
-use monitor::Extent;
+use monitor::PartitionOffsets;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use crate::exchange::Json;
 use crate::reading::cursor;
 use crate::reading::record::Time;
 use gateway::{CommittedOffsets, Kind};
-use gateway::{END, Offsets, START};
+use gateway::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, Offsets};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -64,7 +64,7 @@ pub(crate) async fn reset_offsets(
     call: Call,
     Json(request): Json<Reset>,
 ) -> Result<Json<OffsetChanges>> {
-    let name = call.name("group");
+    let name = call.path_param("group");
     let (kind, members, mut committed) = match call.agent.describe_group(name).await {
         Ok((group, committed, _)) => (group.kind, group.members_with_positions(), committed),
         // With a topic, the reset creates a missing group.
@@ -83,14 +83,14 @@ pub(crate) async fn reset_offsets(
     // The planned lag counts offsets. The leaders' count of messages replaces it where they respond.
     let positions =
         changes.iter().map(|change| (change.topic.to_string(), change.partition, change.after));
-    let lags = insight::lags::count(&call.agent, positions.collect()).await;
+    let lags = insight::lags::count_messages(&call.agent, positions.collect()).await;
     for (change, lag) in changes.iter_mut().zip(lags) {
         change.lag_after = lag.unwrap_or(change.lag_after);
     }
 
     if !request.dry_run {
         if members > 0 {
-            return Err(Code::Conflict.says(
+            return Err(Code::Conflict.with_message(
                 "The group has members, which would overwrite the offsets. Stop them first.",
             ));
         }
@@ -100,7 +100,7 @@ pub(crate) async fn reset_offsets(
                 (TopicPartition::new(change.topic.clone(), change.partition), Offset(change.after))
             })
             .collect();
-        call.agent.reset_group(name, kind, &offsets).await?;
+        call.agent.reset_group_offsets(name, kind, &offsets).await?;
     }
     Ok(Json(OffsetChanges { dry_run: request.dry_run, members, changes }))
 }
@@ -146,7 +146,7 @@ impl Reset {
         committed: &CommittedOffsets,
     ) -> Result<Vec<OffsetChange>> {
         let value = || match &self.value {
-            Some(time) if self.to == ResetTarget::Time => time.ms(),
+            Some(time) if self.to == ResetTarget::Time => time.to_millis(),
             Some(Time::Number(number)) => Ok(*number),
             Some(Time::Text(_)) => Err(invalid("An offset and a shift must be numbers.")),
             None => Err(invalid("An offset, a time and a shift need a value.")),
@@ -154,15 +154,15 @@ impl Reset {
 
         let topic = call.find_topic(topic)?;
         let list_offsets = |timestamp| {
-            call.agent.offsets(&topic, partitions, timestamp, Isolation::ReadUncommitted)
+            call.agent.list_offsets(&topic, partitions, timestamp, Isolation::ReadUncommitted)
         };
         let offsets_at_time = if self.to == ResetTarget::Time {
             list_offsets(value()?).await?
         } else {
             Offsets::new()
         };
-        let starts = list_offsets(START).await?;
-        let ends = list_offsets(END).await?;
+        let starts = list_offsets(EARLIEST_TIMESTAMP).await?;
+        let ends = list_offsets(LATEST_TIMESTAMP).await?;
 
         let mut changes = Vec::new();
         for ((partition, start), end) in starts.into_iter().zip(ends.into_values()) {
@@ -178,7 +178,7 @@ impl Reset {
             };
 
             let after = target.max(start).min(end);
-            let offset_range = Extent { start, end, ..Extent::default() };
+            let offset_range = PartitionOffsets { start, end, ..PartitionOffsets::default() };
             let lag_before = lag.or(before.map(|offset| offset_range.lag(offset)));
             changes.push(OffsetChange {
                 topic: topic_partition.topic,

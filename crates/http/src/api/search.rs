@@ -8,8 +8,8 @@ use axum::response::Response;
 use broker::access::QuotaKind;
 use client::Isolation;
 use env::clock::Deadline;
-use gateway::END;
-use gateway::finding::Term;
+use gateway::LATEST_TIMESTAMP;
+use gateway::finding::SearchTerm;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ use crate::reading::filter::DecodingFilter;
 use crate::reading::filter::tree::Filter;
 use crate::reading::record::{Record, from_text_or_base64};
 use crate::reading::search::{ScanStats, Search, StopReason};
-use crate::response::{BINARY, set, typed};
+use crate::response::{BINARY, response_with_type, set_header};
 
 const BUDGET_MS_MAX: u64 = 10_000;
 
@@ -106,8 +106,8 @@ pub(crate) async fn download_record_value(call: Call, (): ()) -> Result<Response
     let Json(record) = get_record(call, ()).await?;
     let bytes = from_text_or_base64("value", record.value, record.value_base64)?
         .ok_or_else(|| no_such("value at offset", record.offset))?;
-    let mut response = typed(BINARY, bytes.into());
-    set(&mut response, "content-disposition", "attachment");
+    let mut response = response_with_type(BINARY, bytes.into());
+    set_header(&mut response, "content-disposition", "attachment");
     Ok(response)
 }
 
@@ -123,37 +123,38 @@ async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse
     let filter =
         Filter::new(params.key.clone(), params.contains.as_deref(), params.filter.as_deref())?
             .and_message_key(params.message_key.clone());
-    let reader = TopicReader::of(call, params.isolation())?;
+    let reader = TopicReader::for_path_topic(call, params.isolation())?;
     let start_position = StartPosition::parse("from", params.from.as_deref())?;
     let id = params.id.clone().map(|id| Filter::Id(reader.topic.name.clone(), id));
     let filter = Filter::All(id.into_iter().chain([filter]).collect());
     let filter = Arc::new(DecodingFilter { filter, decoder: call.decoder() });
-    let key = || params.key.clone().or(params.message_key.clone()).map(|key| Term::Key(key.into()));
-    let term = params.id.clone().map(Term::Id).or_else(key);
+    let key =
+        || params.key.clone().or(params.message_key.clone()).map(|key| SearchTerm::Key(key.into()));
+    let term = params.id.clone().map(SearchTerm::Id).or_else(key);
     let index_term = if term.is_some() && reader.has_key_index() { term } else { None };
 
-    let limit = page::limit(params.limit, 50)?;
-    let direction = if start_position == StartPosition::Timestamp(END) {
+    let limit = page::page_limit(params.limit, 50)?;
+    let direction = if start_position == StartPosition::Timestamp(LATEST_TIMESTAMP) {
         Direction::Backward
     } else {
         Direction::Forward
     };
     let ranges = search_ranges(&reader, &params, start_position).await?;
 
-    let permit = call.app.search_permits.take(call.user(), 1).await;
+    let permit = call.app.search_permits.acquire(call.user(), 1).await;
     let clock = &call.gateway().env().clock;
 
     // A response counts against the memory for deliveries only once it exists. So no search begins while that memory is full.
-    call.gateway().budget().deliveries().until_room().await;
+    call.gateway().budget().deliveries().wait_for_free_memory().await;
     let started_at = clock.monotonic();
     let deadline = Deadline::after(Duration::from_millis(budget_ms));
     let search = Search {
-        source: reader,
+        reader,
         filter,
-        indexed: index_term,
+        index_term,
         direction,
         limit,
-        until: deadline,
+        deadline,
         bytes_max: params.budget_bytes.unwrap_or(usize::MAX),
     };
 
@@ -163,18 +164,18 @@ async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse
         (clock.monotonic() - started_at).as_millis().try_into().unwrap_or(u64::MAX);
 
     // The gateway has already charged for what the index has found.
-    let uncharged_bytes = if search.indexed.is_some() { 0 } else { outcome.scanned.bytes };
-    call.agent.pay(QuotaKind::Fetch, uncharged_bytes).await;
+    let uncharged_bytes = if search.index_term.is_some() { 0 } else { outcome.scanned.bytes };
+    call.agent.charge_quota_and_wait(QuotaKind::Fetch, uncharged_bytes).await;
 
-    let topic_id = search.source.topic.id;
-    let next_offsets = outcome.rest.iter().map(|(partition, unread)| match direction {
+    let topic_id = search.reader.topic.id;
+    let next_offsets = outcome.unread.iter().map(|(partition, unread)| match direction {
         Direction::Forward => (*partition, unread.start),
         Direction::Backward => (*partition, unread.end),
     });
     Ok(SearchResponse {
         cursor: cursor::format_positions(next_offsets)
             .map(|next_offsets| cursor::with_topic_id(topic_id, &next_offsets)),
-        remaining: outcome.rest.iter().map(|(_, unread)| unread.end - unread.start).sum(),
+        remaining: outcome.unread.iter().map(|(_, unread)| unread.end - unread.start).sum(),
         records: outcome.records,
         scanned: outcome.scanned,
         stopped: outcome.stopped,
@@ -191,7 +192,7 @@ async fn search_ranges(
         Some(text) => cursor::parse_positions(cursor::positions_for_topic(reader.topic.id, text)?)?,
         None => {
             reader
-                .locate(
+                .resolve_offsets(
                     &cursor::partition_indexes(&reader.topic, params.partition)?,
                     start_position,
                 )
@@ -204,7 +205,7 @@ async fn search_ranges(
         |((partition, from_offset), (start, end))| {
             (
                 partition,
-                if start_position == StartPosition::Timestamp(END) {
+                if start_position == StartPosition::Timestamp(LATEST_TIMESTAMP) {
                     start..end.min(from_offset)
                 } else {
                     start.max(from_offset)..end

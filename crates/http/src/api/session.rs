@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::exchange::{Json, Output};
 use crate::operation::Operation;
 use crate::origin::{self, Authentication};
-use crate::response::{header, set};
+use crate::response::{header_text, set_header};
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Session {
@@ -31,7 +31,7 @@ pub(crate) struct WithCookie<O>(O, String);
 impl<O: Output> Output for WithCookie<O> {
     fn respond(self) -> Response {
         let mut response = self.0.respond();
-        set(&mut response, "set-cookie", &self.1);
+        set_header(&mut response, "set-cookie", &self.1);
         response
     }
 
@@ -45,7 +45,8 @@ impl<O: Output> Output for WithCookie<O> {
 fn set_cookie_value(call: &Call, token: &str) -> String {
     // An `https` origin shows that the browser uses TLS, even if a proxy has terminated it.
     let is_tls = call.peer.is_tls
-        || header(&call.head.headers, "origin").is_some_and(|origin| origin.starts_with("https:"));
+        || header_text(&call.head.headers, "origin")
+            .is_some_and(|origin| origin.starts_with("https:"));
     let secure = if is_tls { "; Secure" } else { "" };
     let expiry = if token.is_empty() { "; Max-Age=0" } else { "" };
     format!("{}={token}; HttpOnly; SameSite=Strict{secure}{expiry}", auth::cookie_name(call.peer))
@@ -86,14 +87,14 @@ pub(crate) async fn log_in(
         .log_in(&credentials.user, &credentials.password, call.peer.connection)
         .await?;
     let token = random_text(call.gateway().env());
-    call.app.auth_cache.remember(Secret::Cookie(&token), call.peer, &caller);
+    call.app.auth_cache.insert(Secret::Cookie(&token), call.peer, &caller);
     let session = Session { login_required: true, user: Some(caller.name().to_owned()) };
     Ok(WithCookie(Json(session), set_cookie_value(&call, &token)))
 }
 
 pub(crate) async fn log_out(call: Call, (): ()) -> Result<WithCookie<()>> {
     if let Some(secret) = auth::session_cookie(&call.head.headers, call.peer) {
-        call.app.auth_cache.forget(secret, call.peer);
+        call.app.auth_cache.remove(secret, call.peer);
     }
     Ok(WithCookie((), set_cookie_value(&call, "")))
 }

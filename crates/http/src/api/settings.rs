@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use broker::NodeId;
 use broker::config::{DescribedConfig, Scope, Source, is_without_effect, lookup};
-use gateway::SettingsOf;
+use gateway::SettingsTarget;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -62,44 +62,45 @@ struct SettingChange {
 }
 
 /// The topic, group or node in the path, whose settings the request is about.
-fn settings_owner(call: &Call) -> Result<SettingsOf<'_>> {
+fn settings_owner(call: &Call) -> Result<SettingsTarget<'_>> {
     Ok(
         match call.path_params.first().map(|(parameter, name)| (parameter.as_str(), name.as_str()))
         {
             // The topic has to exist.
-            Some(("topic", name)) => call.topic().map(|_| SettingsOf::Topic(name))?,
-            Some(("group", name)) => SettingsOf::Group(name),
-            _ => SettingsOf::Node(NodeId(call.integer_path_param("node")?)),
+            Some(("topic", name)) => call.path_topic().map(|_| SettingsTarget::Topic(name))?,
+            Some(("group", name)) => SettingsTarget::Group(name),
+            _ => SettingsTarget::Node(NodeId(call.integer_path_param("node")?)),
         },
     )
 }
 
 /// Lists the settings of a topic, a group or a node, each with the value that applies if its override is removed.
-async fn settings_of(call: &Call, owner: SettingsOf<'_>) -> Result<Vec<Setting>> {
+async fn settings_of(call: &Call, owner: SettingsTarget<'_>) -> Result<Vec<Setting>> {
     let config = call.gateway().config();
     let no_overrides = BTreeMap::new();
     let (effective, inherited) = match owner {
-        SettingsOf::Topic(name) => {
+        SettingsTarget::Topic(name) => {
             (call.agent.topic_settings(name)?, config.describe_topic(&no_overrides))
         }
-        SettingsOf::Group(name) => {
+        SettingsTarget::Group(name) => {
             (call.agent.group_settings(name)?, config.describe_group(&no_overrides))
         }
-        SettingsOf::Node(node) => return node_settings(call, node).await,
+        SettingsTarget::Node(node) => return node_settings(call, node).await,
     };
     let to_setting = |(effective, inherited): (DescribedConfig, DescribedConfig)| Setting {
         name: effective.name.to_owned(),
         default: match (effective.is_default, effective.name) {
             (true, _) => effective.value.clone(),
             // This default depends on the number of replicas.
-            (_, "min.insync.replicas") if inherited.is_default => call
-                .topic()
-                .ok()
-                .map(|topic| broker::config::default_min_in_sync(topic.factor(0)).to_string()),
+            (_, "min.insync.replicas") if inherited.is_default => {
+                call.path_topic().ok().map(|topic| {
+                    broker::config::default_min_in_sync(topic.replication_factor(0)).to_string()
+                })
+            }
             _ => inherited.value,
         },
         value: effective.value,
-        source: setting_source(effective.source.kafka_number()),
+        source: setting_source(effective.source.wire_code()),
         read_only: false,
         secret: effective.sensitive,
         doc: effective.documentation,
@@ -114,9 +115,9 @@ async fn node_settings(call: &Call, node: NodeId) -> Result<Vec<Setting>> {
         // A read-only setting is compared with Walser's default.
         let is_fallback = |source| {
             if config.read_only {
-                source == Source::Default.kafka_number()
+                source == Source::Default.wire_code()
             } else {
-                source != Source::DynamicBroker.kafka_number()
+                source != Source::DynamicBroker.wire_code()
             }
         };
         Setting {
@@ -163,7 +164,7 @@ pub(crate) async fn change_settings(
     let mut changes = Vec::new();
     for (name, value) in &request.changes {
         let Some(current) = settings.iter().find(|setting| setting.name == *name) else {
-            let hint = broker::config::nearest(owner.scope(), &format!("{name:.100}"))
+            let hint = broker::config::nearest_name(owner.scope(), &format!("{name:.100}"))
                 .map(|nearest| format!(" Did you mean {nearest}?"));
             return Err(invalid(format!(
                 "There is no {} setting '{name}'.{}",
@@ -189,7 +190,7 @@ pub(crate) async fn change_settings(
     }
 
     call.agent.change_settings(owner, &request.changes, request.dry_run).await?;
-    if let SettingsOf::Node(node) = owner
+    if let SettingsTarget::Node(node) = owner
         && !request.dry_run
         // The change is stored, so a failed read must not fail the request.
         && let Ok(effective_settings) = node_settings(&call, node).await

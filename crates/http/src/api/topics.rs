@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use broker::{CreateTopic, NodeId, TopicImage, is_internal};
-use monitor::TopicFigures;
+use monitor::TopicStats;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -97,27 +97,27 @@ pub(crate) struct Growth {
 }
 
 /// Describes a topic from its metadata and its last collected statistics.
-fn topic_summary(topic: &TopicImage, stats: &TopicFigures) -> Topic {
+fn topic_summary(topic: &TopicImage, stats: &TopicStats) -> Topic {
     let online_partitions =
         || (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_some());
     Topic {
         name: topic.name.clone(),
         internal: topic.internal,
         partitions: topic.partitions.len(),
-        replication_factor: topic.factor(0),
+        replication_factor: topic.replication_factor(0),
         records: stats.records,
         bytes: stats.bytes,
         bucket_bytes: topic
             .partitions
             .iter()
-            .filter_map(|partition| Some(partition.in_bucket()?.bytes))
+            .filter_map(|partition| Some(partition.remote_range()?.bytes))
             .reduce(|sum, bytes| sum + bytes),
         records_per_second: stats.records_per_second,
         under_replicated: online_partitions()
-            .filter(|(index, partition)| partition.isr.len() < topic.factor(*index))
+            .filter(|(index, partition)| partition.isr.len() < topic.replication_factor(*index))
             .count(),
         offline: topic.partitions.len() - online_partitions().count(),
-        open_letters: stats.open_letters,
+        open_letters: stats.open_dead_letters,
     }
 }
 
@@ -133,7 +133,7 @@ pub(crate) async fn list_dead_letter_topics(
     call: Call,
     Query(query): Query<TopicListQuery>,
 ) -> Result<Json<Page<Topic>>> {
-    let amqp_dead_letter_queues = call.agent.letter_queues();
+    let amqp_dead_letter_queues = call.agent.dead_letter_queue_topics();
     let is_dead_letter_topic = |topic: &TopicImage| {
         amqp_dead_letter_queues.contains(&*topic.name)
             || call
@@ -150,7 +150,7 @@ async fn topic_page(
     query: &TopicListQuery,
     is_included: &(dyn Fn(&TopicImage) -> bool + Sync),
 ) -> Result<Json<Page<Topic>>> {
-    let stats = call.gateway().surveyor().survey().await;
+    let stats = call.gateway().stats_collector().cluster_stats().await;
     let image = call.gateway().image();
     let matches_name = page::name_matcher(&query.q);
     let topics = image.topics().filter(|topic| {
@@ -170,15 +170,18 @@ async fn topic_page(
             }),
         ],
     )?;
-    Page::of(&stats, &topics, query.offset, query.limit, |(topic, topic_stats)| {
+    Page::build(&stats, &topics, query.offset, query.limit, |(topic, topic_stats)| {
         topic_summary(topic, topic_stats)
     })
     .map(Json)
 }
 
 pub(crate) async fn describe_topic(call: Call, (): ()) -> Result<Json<Topic>> {
-    let topic = call.topic()?;
-    Ok(Json(topic_summary(&topic, call.gateway().surveyor().survey().await.topic(topic.id))))
+    let topic = call.path_topic()?;
+    Ok(Json(topic_summary(
+        &topic,
+        call.gateway().stats_collector().cluster_stats().await.topic(topic.id),
+    )))
 }
 
 /// Lists one page of a topic's partitions, with their replicas from the metadata, and their offsets and sizes from the last collected statistics. The bucket is the tiered storage.
@@ -186,25 +189,26 @@ pub(crate) async fn list_partitions(
     call: Call,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Partition>>> {
-    let topic = call.topic()?;
-    let stats = call.gateway().surveyor().survey().await;
+    let topic = call.path_topic()?;
+    let stats = call.gateway().stats_collector().cluster_stats().await;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let partitions: Vec<_> = (0..).zip(&topic.partitions).collect();
-    let page = Page::of(&stats, &partitions, paging.offset, paging.limit, |&(partition, state)| {
-        let offset_range = stats.topic(topic.id).extent(partition);
-        Partition {
-            partition,
-            leader: state.leader.map(|leader| leader.0),
-            leader_epoch: state.leader_epoch.0,
-            replicas: ids(&state.replicas),
-            in_sync: ids(&state.isr),
-            start: offset_range.map(|range| range.start),
-            end: offset_range.map(|range| range.end),
-            bytes: offset_range.map_or(0, |range| range.bytes),
-            bucket_bytes: state.in_bucket().map(|uploaded| uploaded.bytes),
-            uploaded_end: state.in_bucket().map(|uploaded| uploaded.end),
-        }
-    });
+    let page =
+        Page::build(&stats, &partitions, paging.offset, paging.limit, |&(partition, state)| {
+            let offset_range = stats.topic(topic.id).partition_offsets(partition);
+            Partition {
+                partition,
+                leader: state.leader.map(|leader| leader.0),
+                leader_epoch: state.leader_epoch.0,
+                replicas: ids(&state.replicas),
+                in_sync: ids(&state.isr),
+                start: offset_range.map(|range| range.start),
+                end: offset_range.map(|range| range.end),
+                bytes: offset_range.map_or(0, |range| range.bytes),
+                bucket_bytes: state.remote_range().map(|uploaded| uploaded.bytes),
+                uploaded_end: state.remote_range().map(|uploaded| uploaded.end),
+            }
+        });
     page.map(Json)
 }
 
@@ -224,15 +228,15 @@ pub(crate) async fn create_topic(
             ..Default::default()
         })
         .await?;
-    Ok((StatusCode::CREATED, topic_summary(&topic, &TopicFigures::default())))
+    Ok((StatusCode::CREATED, topic_summary(&topic, &TopicStats::default())))
 }
 
 pub(crate) async fn delete_topic(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.delete_topic(&*call.topic()?).await?)
+    Ok(call.agent.delete_topic(&*call.path_topic()?).await?)
 }
 
 pub(crate) async fn add_partitions(call: Call, Json(Growth { total }): Json<Growth>) -> Result<()> {
-    Ok(call.agent.grow_topic(&*call.topic()?, total).await?)
+    Ok(call.agent.add_partitions(&*call.path_topic()?, total).await?)
 }
 
 pub(super) fn reject_internal_topic(name: &str) -> Result<()> {

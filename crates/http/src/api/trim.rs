@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::error::{Code, Result, invalid};
 use crate::exchange::Json;
 use crate::reading::cursor::{self, StartPosition};
-use gateway::{END, START};
+use gateway::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -43,7 +43,7 @@ struct TrimmedPartition {
 
 /// Deletes the records before an offset or a time (DeleteRecords), unless the request is a dry run. Returns each partition's old and new log start offset.
 pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<Json<Trimmed>> {
-    let topic = call.topic()?;
+    let topic = call.path_topic()?;
     reject_internal_topic(&topic.name)?;
     let before = match &request.before {
         Place::Offset(offset) => StartPosition::Offset((*offset).try_into().unwrap_or(i64::MAX)),
@@ -56,19 +56,22 @@ pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<
 
     let config = call.gateway().topic_config(topic.id);
     if config.is_some_and(|config| !config.log.cleanup.delete) {
-        return Err(Code::Conflict
-            .says("The topic is only compacted. To trim it, add delete to its cleanup.policy."));
+        return Err(Code::Conflict.with_message(
+            "The topic is only compacted. To trim it, add delete to its cleanup.policy.",
+        ));
     }
 
     let partition_indexes = cursor::partition_indexes(&topic, request.partition)?;
     let list_offsets = |timestamp| {
-        call.agent.offsets(&topic, &partition_indexes, timestamp, Isolation::ReadUncommitted)
+        call.agent.list_offsets(&topic, &partition_indexes, timestamp, Isolation::ReadUncommitted)
     };
     let (starts, mut ends) = match before {
         StartPosition::Timestamp(timestamp) => {
-            (list_offsets(START).await?, list_offsets(timestamp).await?)
+            (list_offsets(EARLIEST_TIMESTAMP).await?, list_offsets(timestamp).await?)
         }
-        StartPosition::Offset(_) => (list_offsets(START).await?, list_offsets(END).await?),
+        StartPosition::Offset(_) => {
+            (list_offsets(EARLIEST_TIMESTAMP).await?, list_offsets(LATEST_TIMESTAMP).await?)
+        }
     };
 
     if let StartPosition::Offset(offset) = before {
@@ -87,7 +90,7 @@ pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<
     if !request.dry_run {
         let changed = partitions.iter().filter(|partition| partition.new_start > partition.start);
         call.agent
-            .trim(
+            .delete_records(
                 &topic,
                 &changed
                     .map(|partition| (partition.partition, partition.new_start))

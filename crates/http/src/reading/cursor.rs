@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use broker::mirrors::Phase;
+use broker::mirrors::MirrorPhase;
 use broker::{TopicId, TopicImage};
 
 use super::record::Time;
 use crate::error::{Code, Result, invalid, no_such};
 use crate::limits::PARTITIONS_MAX;
-use gateway::{END, Offsets, START};
+use gateway::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, Offsets};
 
 /// Where reading starts: the parameter `from`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,8 +27,8 @@ impl StartPosition {
     /// errors.
     pub fn parse(name: &str, text: Option<&str>) -> Result<StartPosition> {
         let text = match text {
-            None | Some("newest" | "end") => return Ok(StartPosition::Timestamp(END)),
-            Some("start") => return Ok(StartPosition::Timestamp(START)),
+            None | Some("newest" | "end") => return Ok(StartPosition::Timestamp(LATEST_TIMESTAMP)),
+            Some("start") => return Ok(StartPosition::Timestamp(EARLIEST_TIMESTAMP)),
             Some(text) => text,
         };
         if let Some(offset) = parse_unsigned(text) {
@@ -38,7 +38,7 @@ impl StartPosition {
         // A date begins with `YYYY-`.
         let is_date = text.get(4..5) == Some("-");
         match text.strip_prefix('@').or(is_date.then_some(text)) {
-            Some(time) => Time::Text(time.to_owned()).ms().map(StartPosition::Timestamp),
+            Some(time) => Time::Text(time.to_owned()).to_millis().map(StartPosition::Timestamp),
             None => Err(invalid(format!(
                 "'{name}' must be start, end, an offset, a date, or @ and a time in milliseconds."
             ))),
@@ -65,7 +65,7 @@ fn split_topic_id(text: &str) -> (Option<TopicId>, &str) {
 /// The positions in the cursor of a search. Fails if the search began in another topic.
 pub(crate) fn positions_for_topic(topic: TopicId, text: &str) -> Result<&str> {
     match split_topic_id(text) {
-        (Some(id), _) if id != topic => Err(Code::Conflict.says(
+        (Some(id), _) if id != topic => Err(Code::Conflict.with_message(
             "The cursor is of another topic, or the topic was recreated. Begin without a cursor.",
         )),
         (_, positions) => Ok(positions),
@@ -117,7 +117,7 @@ pub(crate) fn resume_after(
                 let mirror =
                     topic.partition(*partition_index).and_then(|image| image.mirror.as_deref());
                 // The mirror was promoted, and the copied records end at `promotion.end`.
-                if let Some(Phase::Open(promotion)) = mirror.map(|mirror| &mirror.phase) {
+                if let Some(MirrorPhase::Open(promotion)) = mirror.map(|mirror| &mirror.phase) {
                     *offset = promotion.end.min(*offset);
                 }
             }

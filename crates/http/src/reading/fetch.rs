@@ -15,8 +15,8 @@ use super::record::RecordView;
 use crate::call::Call;
 use crate::error::{Code, Result};
 use crate::limits::BATCH_BYTES_MAX;
-use gateway::finding::{Page, SearchQuery, SearchRange, Term};
-use gateway::{Agent, END, FetchedBatches, Offsets, START};
+use gateway::finding::{SearchPage, SearchQuery, SearchRange, SearchTerm};
+use gateway::{Agent, EARLIEST_TIMESTAMP, FetchedBatches, LATEST_TIMESTAMP, Offsets};
 
 /// The most headers that are read of a record. A header takes two bytes in a batch and a hundred here, so a compressed batch could fill
 /// the memory.
@@ -41,27 +41,28 @@ pub(crate) enum Direction {
 pub(crate) struct FetchedChunk {
     pub partition: i32,
     /// The next offset to visit.
-    #[deprecated = "RN:pub:3513325:next:next_offset"]
-    pub next: i64,
+    pub next_offset: i64,
     pub bytes: Bytes,
     aborted: Vec<AbortedTransaction>,
 }
 
 impl TopicReader {
-    #[deprecated = "RN:pub:20260:of:for_path_topic"]
-    pub fn of(call: &Call, isolation: Isolation) -> Result<TopicReader> {
-        Ok(TopicReader { agent: call.agent.clone(), topic: call.topic()?, isolation })
+    pub fn for_path_topic(call: &Call, isolation: Isolation) -> Result<TopicReader> {
+        Ok(TopicReader { agent: call.agent.clone(), topic: call.path_topic()?, isolation })
     }
 
     /// Resolves `start` to an offset in each partition, with ListOffsets. An offset beyond the end becomes the end.
-    #[deprecated = "RN:pub:1372582:locate:resolve_offsets"]
-    pub async fn locate(&self, partitions: &[i32], start: StartPosition) -> Result<Offsets> {
+    pub async fn resolve_offsets(
+        &self,
+        partitions: &[i32],
+        start: StartPosition,
+    ) -> Result<Offsets> {
         let (timestamp, offset_max) = match start {
             StartPosition::Timestamp(timestamp) => (timestamp, i64::MAX),
-            StartPosition::Offset(offset) => (END, offset),
+            StartPosition::Offset(offset) => (LATEST_TIMESTAMP, offset),
         };
         let offsets =
-            self.agent.offsets(&self.topic, partitions, timestamp, self.isolation).await?;
+            self.agent.list_offsets(&self.topic, partitions, timestamp, self.isolation).await?;
         Ok(offsets
             .into_iter()
             .map(|(partition, offset)| (partition, offset.min(offset_max)))
@@ -69,9 +70,11 @@ impl TopicReader {
     }
 
     /// The high watermark of each partition.
-    #[deprecated = "RN:pub:1296450:ends:high_watermarks"]
-    pub async fn ends(&self, partitions: &[i32]) -> Result<Offsets> {
-        Ok(self.agent.offsets(&self.topic, partitions, END, Isolation::ReadUncommitted).await?)
+    pub async fn high_watermarks(&self, partitions: &[i32]) -> Result<Offsets> {
+        Ok(self
+            .agent
+            .list_offsets(&self.topic, partitions, LATEST_TIMESTAMP, Isolation::ReadUncommitted)
+            .await?)
     }
 
     /// Sends one fetch to `leader`, from the given offset in each partition. Each partition succeeds or fails by itself.
@@ -91,65 +94,63 @@ impl TopicReader {
     pub async fn read(&self, partition: i32, offset: i64, max_bytes: i32) -> Result<FetchedChunk> {
         Ok(self
             .agent
-            .read((&self.topic, self.isolation), partition, offset, max_bytes)
+            .fetch_partition((&self.topic, self.isolation), partition, offset, max_bytes)
             .await?
             .into())
     }
 
-    /// Whether [`TopicReader::look_up`] is faster than reading.
+    /// Whether [`TopicReader::search_key_index`] is faster than reading.
     pub fn has_key_index(&self) -> bool {
         self.agent.has_key_index(&self.topic)
     }
 
     /// Finds up to `count` records with a key or an id through the partition's key index, from the beginning of `offsets` or from their end. The gateway charges the fetch quota for them.
-    #[deprecated = "RN:pub:8649108:look_up:search_key_index"]
-    pub async fn look_up(
+    pub async fn search_key_index(
         &self,
-        term: &Term,
+        term: &SearchTerm,
         count: usize,
         partition: i32,
         offsets: Range<i64>,
         direction: Direction,
-    ) -> Result<Page> {
+    ) -> Result<SearchPage> {
         let is_uncommitted = self.isolation == Isolation::ReadUncommitted;
         let is_backward = direction == Direction::Backward;
         let ranges = vec![SearchRange { partition, offsets, is_backward, is_uncommitted }];
         Ok(self
             .agent
-            .find_page(&self.topic, &SearchQuery::ever(term.clone(), count), ranges)
+            .search_page(&self.topic, &SearchQuery::for_all_time(term.clone(), count), ranges)
             .await?)
     }
 
     /// The start and the end of each partition.
     pub async fn bounds(&self, partitions: &[i32]) -> Result<(Offsets, Offsets)> {
         Ok((
-            self.locate(partitions, StartPosition::Timestamp(START)).await?,
-            self.locate(partitions, StartPosition::Timestamp(END)).await?,
+            self.resolve_offsets(partitions, StartPosition::Timestamp(EARLIEST_TIMESTAMP)).await?,
+            self.resolve_offsets(partitions, StartPosition::Timestamp(LATEST_TIMESTAMP)).await?,
         ))
     }
 }
 
 impl From<FetchedBatches> for FetchedChunk {
     fn from(
-        FetchedBatches { partition, next, bytes, aborted, .. }: FetchedBatches,
+        FetchedBatches { partition, next_offset: next, bytes, aborted, .. }: FetchedBatches,
     ) -> FetchedChunk {
-        FetchedChunk { partition, next, bytes, aborted }
+        FetchedChunk { partition, next_offset: next, bytes, aborted }
     }
 }
 
 impl FetchedChunk {
     /// Calls `visitor` for the records below `end_offset` in order, without those of aborted transactions, and moves `next_offset` past them. The visitor or the deadline may stop it after a record. Returns whether it stopped early.
-    #[deprecated = "RN:pub:5563613:visit:visit_records"]
-    pub fn visit(
+    pub fn visit_records(
         &mut self,
         end_offset: i64,
         deadline: Deadline,
         visitor: &mut dyn FnMut(&RecordView<'_>) -> ControlFlow<()>,
     ) -> Result<bool> {
         let partition = self.partition;
-        let start_offset = self.next;
+        let start_offset = self.next_offset;
         let damage_error = |cause: &dyn Display| {
-            Code::Internal.says(format!(
+            Code::Internal.with_message(format!(
                 "Partition {partition} cannot be read after offset {start_offset}: {cause}"
             ))
         };
@@ -157,7 +158,7 @@ impl FetchedChunk {
         let mut abort_filter = AbortFilter::new(Isolation::ReadCommitted, &self.aborted);
         for batch in records::batches(&self.bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|error| damage_error(&error))?;
-            if abort_filter.passes(&batch) && batch.header.next_offset().0 > self.next {
+            if abort_filter.is_visible(&batch) && batch.header.next_offset().0 > self.next_offset {
                 batch.check_crc().map_err(|error| damage_error(&error))?;
                 let records_bytes = batch
                     .uncompressed_records(BATCH_BYTES_MAX)
@@ -169,7 +170,7 @@ impl FetchedChunk {
                     if offset >= end_offset {
                         break;
                     }
-                    if offset < self.next {
+                    if offset < self.next_offset {
                         continue;
                     }
 
@@ -178,7 +179,7 @@ impl FetchedChunk {
                     let timestamp = record.timestamp(&batch.header).0;
                     let key = record.key;
                     let value = record.value;
-                    self.next = offset + 1;
+                    self.next_offset = offset + 1;
 
                     let view =
                         RecordView { partition, offset, timestamp, key, value, headers: &headers };
@@ -190,8 +191,8 @@ impl FetchedChunk {
             }
 
             // Also moves past a skipped batch, and past offsets that compaction has removed.
-            self.next = self.next.max(batch.header.next_offset().0.min(end_offset));
-            if self.next >= end_offset {
+            self.next_offset = self.next_offset.max(batch.header.next_offset().0.min(end_offset));
+            if self.next_offset >= end_offset {
                 break;
             }
         }

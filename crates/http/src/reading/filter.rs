@@ -6,7 +6,7 @@ pub(crate) mod tree;
 use std::cmp::Ordering;
 
 use self::tree::{Field, Filter, Predicate};
-use super::decoding::{Decoded, Decoder};
+use super::decoding::{DecodedRecord, Decoder};
 use super::record::{Record, RecordView};
 use crate::error::Result;
 
@@ -20,7 +20,8 @@ impl DecodingFilter {
     /// The record in its JSON form, if it matches. It may wait for the schema registry, so it has to run on a blocking thread.
     pub fn select(&self, view: &RecordView<'_>) -> Option<Record> {
         // A filter that does not depend on schemas can reject a record before it is decoded.
-        if !self.filter.depends_on_schema() && !self.filter.matches(view, &Decoded::default()) {
+        if !self.filter.depends_on_schema() && !self.filter.matches(view, &DecodedRecord::default())
+        {
             return None;
         }
         let decoded = self.decoder.decode((view.key, view.value, view.headers));

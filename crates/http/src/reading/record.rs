@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::decoding::{Decoded, Part};
+use super::decoding::{DecodedPayload, DecodedRecord};
 use crate::error::{Result, invalid};
 
 /// A record inside a fetched batch.
@@ -75,11 +75,10 @@ pub(crate) enum Time {
 
 impl Time {
     /// The time in milliseconds since 1970. Fails if it is malformed or implausible.
-    #[deprecated = "RN:pub:3967535:ms:to_millis"]
-    pub fn ms(&self) -> Result<i64> {
+    pub fn to_millis(&self) -> Result<i64> {
         let ms = match self {
-            Time::Number(ms) => forms::time::plausible((*ms).max(0)),
-            Time::Text(text) => forms::time::of_query(text),
+            Time::Number(ms) => forms::time::check_plausible_ms((*ms).max(0)),
+            Time::Text(text) => forms::time::parse_query_time(text),
         };
         ms.map_err(|reason| invalid(format!("The {reason}.")))
     }
@@ -97,10 +96,12 @@ impl RecordView<'_> {
     }
 
     /// Copies the record into its JSON form, with what its schemas have decoded.
-    pub fn to_record(&self, decoded: Decoded) -> Record {
+    pub fn to_record(&self, decoded: DecodedRecord) -> Record {
         let schema_fields = |payload| match payload {
-            Some(Part { id, json: Ok(json) }) => (Some(id), Some(json), None),
-            Some(Part { id, json: Err(error) }) => (Some(id), None, Some(error)),
+            Some(DecodedPayload { schema_id: id, json: Ok(json) }) => (Some(id), Some(json), None),
+            Some(DecodedPayload { schema_id: id, json: Err(error) }) => {
+                (Some(id), None, Some(error))
+            }
             None => (None, None, None),
         };
         let (key_schema_id, key_decoded, key_schema_error) = schema_fields(decoded.key);
@@ -134,8 +135,7 @@ impl RecordView<'_> {
 
 impl Record {
     /// Converts a consumed record into its JSON form, without decoding by a schema.
-    #[deprecated = "RN:pub:4737570:of:from_consumed"]
-    pub fn of(record: &ConsumedRecord) -> Record {
+    pub fn from_consumed(record: &ConsumedRecord) -> Record {
         let headers: Vec<_> = record
             .headers
             .iter()
@@ -147,12 +147,11 @@ impl Record {
         let key = record.key.as_deref();
         let value = record.value.as_deref();
         RecordView { partition, offset, timestamp, key, value, headers: &headers }
-            .to_record(Decoded::default())
+            .to_record(DecodedRecord::default())
     }
 
     /// About how much memory this record takes.
-    #[deprecated = "RN:pub:8393183:cost:memory_size"]
-    pub fn cost(&self) -> usize {
+    pub fn memory_size(&self) -> usize {
         let decoded =
             self.key_decoded.iter().chain(&self.value_decoded).map(|json| json.get().len());
         self.size + decoded.sum::<usize>() + size_of::<Record>() + size_of_val(&self.headers[..])

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::clock::Deadline;
-use gateway::finding::Term;
+use gateway::finding::SearchTerm;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::fetch::{Direction, HEADERS_MAX, TopicReader};
 use super::filter::DecodingFilter;
 use super::record::{Record, RecordView};
-use crate::call::App;
+use crate::call::AppState;
 use crate::error::Result;
 use crate::limits::FOUND_BYTES_MAX;
 
@@ -51,16 +51,13 @@ pub(crate) struct ScanStats {
 }
 
 pub(crate) struct Search {
-    #[deprecated = "RN:pub:7309248:source:reader"]
-    pub source: TopicReader,
+    pub reader: TopicReader,
     pub filter: Arc<DecodingFilter>,
     /// The key or id that all matches have, if the topic has a key index.
-    #[deprecated = "RN:pub:2231005:indexed:index_term"]
-    pub indexed: Option<Term>,
+    pub index_term: Option<SearchTerm>,
     pub direction: Direction,
     pub limit: usize,
-    #[deprecated = "RN:pub:7625589:until:deadline"]
-    pub until: Deadline,
+    pub deadline: Deadline,
     pub bytes_max: usize,
 }
 
@@ -69,8 +66,7 @@ pub(crate) struct SearchOutcome {
     pub scanned: ScanStats,
     pub stopped: StopReason,
     /// What is left of each partition.
-    #[deprecated = "RN:pub:2344492:rest:unread"]
-    pub rest: Vec<(i32, Range<i64>)>,
+    pub unread: Vec<(i32, Range<i64>)>,
 }
 
 /// One partition during a search.
@@ -109,7 +105,11 @@ struct WindowResult {
 
 impl Search {
     /// Searches these offset ranges of partitions, and merges the matches by timestamp, until the limit or the budget is reached. It reads each partition in windows of offsets, and always continues with the one whose next timestamp comes first.
-    pub async fn run(&self, app: &App, ranges: Vec<(i32, Range<i64>)>) -> Result<SearchOutcome> {
+    pub async fn run(
+        &self,
+        app: &AppState,
+        ranges: Vec<(i32, Range<i64>)>,
+    ) -> Result<SearchOutcome> {
         let scan = |(partition, unread)| PartitionScan {
             partition,
             unread,
@@ -148,7 +148,7 @@ impl Search {
                 }
 
                 let matches_max = self.limit - records.len();
-                matches_memory += match &self.indexed {
+                matches_memory += match &self.index_term {
                     Some(term) => self.read_from_key_index(app, scan, term, &mut scanned).await?,
                     None => {
                         let first_fetch = if has_progressed {
@@ -182,7 +182,7 @@ impl Search {
             Some(stop_reason) if records.len() < self.limit => stop_reason,
             _ => StopReason::Limit,
         };
-        Ok(SearchOutcome { records, scanned, stopped: stop_reason, rest: unread_ranges })
+        Ok(SearchOutcome { records, scanned, stopped: stop_reason, unread: unread_ranges })
     }
 
     /// Which budget is used up, if any.
@@ -190,7 +190,7 @@ impl Search {
         if scanned_bytes >= self.bytes_max || matches_memory >= FOUND_BYTES_MAX {
             return Some(StopReason::Bytes);
         }
-        self.until.has_passed().then_some(StopReason::Time)
+        self.deadline.has_passed().then_some(StopReason::Time)
     }
 
     /// The offsets of a partition that the next page has to search, including those of matches that were not returned.
@@ -207,15 +207,16 @@ impl Search {
     /// Gets the next candidates of one partition from its key index, filters them, and stores the matches in `scan`. Each call asks for more than the last. Returns the size of the matches in memory.
     async fn read_from_key_index(
         &self,
-        app: &App,
+        app: &AppState,
         scan: &mut PartitionScan,
-        term: &Term,
+        term: &SearchTerm,
         scanned: &mut ScanStats,
     ) -> Result<usize> {
         let partition = scan.partition;
         let count = scan.window_size.try_into().unwrap_or(usize::MAX);
         let unread = scan.unread.clone();
-        let mut page = self.source.look_up(term, count, partition, unread, self.direction).await?;
+        let mut page =
+            self.reader.search_key_index(term, count, partition, unread, self.direction).await?;
         scan.unread = match page.rest.pop() {
             Some(rest) => rest.offsets,
             None if self.direction == Direction::Backward => scan.unread.start..scan.unread.start,
@@ -226,7 +227,7 @@ impl Search {
         let Some(last) = page.messages.last() else { return Ok(0) };
         scan.edge_timestamp = Some(last.timestamp);
         let filter = self.filter.clone();
-        let filtering = app.work(move || {
+        let filtering = app.run_blocking(move || {
             let mut window = WindowResult::default();
             for message in page.messages {
                 let entry = message.entry();
@@ -252,7 +253,7 @@ impl Search {
     /// Reads and filters the next window of offsets in one partition, and stores up to about `matches_max` matches in `scan`. A log can only be read forwards, so a backward search takes the window at the end of the unread range. The next window is larger if this one was cheap, and else smaller. Returns the size of the matches in memory.
     async fn read_window(
         &self,
-        app: &App,
+        app: &AppState,
         scan: &mut PartitionScan,
         matches_max: usize,
         first_fetch: FirstFetch,
@@ -278,16 +279,16 @@ impl Search {
                 break;
             }
 
-            let mut chunk = self.source.read(scan.partition, next_offset, fetch_bytes).await?;
+            let mut chunk = self.reader.read(scan.partition, next_offset, fetch_bytes).await?;
             let filter = self.filter.clone();
-            let deadline = self.until;
-            let filtering = app.work(move || {
+            let deadline = self.deadline;
+            let filtering = app.run_blocking(move || {
                 let time_slice = Deadline::after(TIME_SLICE);
-                chunk.visit(end, time_slice.min(deadline), &mut |view| {
+                chunk.visit_records(end, time_slice.min(deadline), &mut |view| {
                     window.add(view, &filter, matches_max, direction)
                 })?;
                 window.is_slow |= time_slice.has_passed();
-                Ok((window, chunk.next))
+                Ok((window, chunk.next_offset))
             });
             (window, next_offset) = filtering.await?;
             fetch_bytes = (fetch_bytes * 2).min(1 << 20);
@@ -336,7 +337,7 @@ impl WindowResult {
         }
 
         let Some(record) = filter.select(view) else { return ControlFlow::Continue(()) };
-        self.memory_size += record.cost();
+        self.memory_size += record.memory_size();
         if !is_backward {
             self.matches.push_back(record);
             self.is_full = self.matches.len() >= matches_max || self.memory_size > WINDOW_BYTES;
@@ -348,7 +349,7 @@ impl WindowResult {
             || (self.memory_size > WINDOW_BYTES && self.matches.len() > 1))
             && let Some(oldest) = self.matches.pop_back()
         {
-            self.memory_size -= oldest.cost();
+            self.memory_size -= oldest.memory_size();
             self.edge_timestamp = Some(oldest.timestamp);
             self.is_full = true;
         }

@@ -12,7 +12,7 @@ use broker::access::{Action, QuotaKind, Resource};
 use broker::{LogPosition, NodeId};
 use env::JoinSet;
 use env::clock::{Deadline, sleep, timeout};
-use gateway::{END, Offsets};
+use gateway::{LATEST_TIMESTAMP, Offsets};
 use records::{LeaderEpoch, Offset};
 
 use super::cursor::{self, LeaderEpochs, StartPosition};
@@ -58,14 +58,11 @@ pub(crate) type Events = Vec<(StreamEvent, Option<String>)>;
 /// What to follow.
 pub(crate) struct TailRequest {
     pub call: Call,
-    #[deprecated = "RN:pub:8061616:source:reader"]
-    pub source: TopicReader,
+    pub reader: TopicReader,
     pub filter: Arc<DecodingFilter>,
-    #[deprecated = "RN:pub:693377:only:only_partition"]
-    pub only: Option<i32>,
+    pub only_partition: Option<i32>,
     /// Records per second, beyond which the stream skips to the end.
-    #[deprecated = "RN:pub:5459169:rate:max_rate"]
-    pub rate: Option<usize>,
+    pub max_rate: Option<usize>,
 }
 
 /// The leader, the offsets that were requested from it, and the result for each partition.
@@ -84,7 +81,7 @@ pub(crate) struct TopicTail {
     /// The records that were sent in that second.
     sent_in_second: usize,
     /// What the quota demands before the next fetch.
-    quota_pause: Option<broker::security::Pause>,
+    quota_pause: Option<broker::security::ClientThrottle>,
 }
 
 impl TopicTail {
@@ -106,8 +103,9 @@ impl TopicTail {
     /// The event id from which a client can resume at the current positions. `None` if there is no partition.
     pub fn cursor(&self) -> Option<String> {
         // Only partitions that may have been truncated get an epoch, so other ids keep the form that clients know.
-        let TailRequest { call, source: reader, .. } = &self.request;
-        let may_be_truncated = |partition| call.agent.last_recovery(reader.topic.id, partition) > 0;
+        let TailRequest { call, reader, .. } = &self.request;
+        let may_be_truncated =
+            |partition| call.agent.last_truncation_epoch(reader.topic.id, partition) > 0;
         let epochs = self.epochs.iter().map(|(partition, epoch)| (*partition, *epoch));
         let epochs = epochs.filter(|(partition, _)| may_be_truncated(*partition));
         let text = cursor::format_positions_with_epochs(&self.positions, &epochs.collect())?;
@@ -115,15 +113,14 @@ impl TopicTail {
     }
 
     /// Waits for the next events of the stream. Returns an `Idle` event if there are none for a while, because proxies close silent connections. Fails once the caller's authentication or permission has ended.
-    #[deprecated = "RN:pub:1715782:next:next_events"]
-    pub async fn next(&mut self) -> Result<Events> {
+    pub async fn next_events(&mut self) -> Result<Events> {
         let keepalive = Deadline::after(KEEPALIVE_INTERVAL);
         while !keepalive.has_passed() {
             self.check_access().await?;
             let events = match self.chunks.pop() {
                 Some(chunk) => self.chunk_to_events(chunk).await?,
                 None => {
-                    let logout = self.request.call.agent.logout().ended();
+                    let logout = self.request.call.agent.watch_logout().ended();
                     tokio::select! {
                         fetched = self.fetch() => fetched.map(|()| Events::new())?,
                         () = logout => return Err(self.check_access().await.err().unwrap_or_else(auth::authentication_ended)),
@@ -147,20 +144,19 @@ impl TopicTail {
                 .authenticate(call.app.gateway.guard(), &call.head.headers, call.peer)
                 .await?;
         }
-        call.require(Action::Read, Resource::topic(&self.request.source.topic.name))
+        call.require(Action::Read, Resource::topic(&self.request.reader.topic.name))
     }
 
     /// Starts a fetch at every leader that has none in flight, and waits up to a second for the first response, whose batches it queues. Rewinds the positions that a log truncation or a recreated topic has made invalid.
     async fn fetch(&mut self) -> Result<()> {
-        let TailRequest { source: reader, call, only: only_partition, rate: max_rate, .. } =
-            &self.request;
+        let TailRequest { reader, call, only_partition, max_rate, .. } = &self.request;
         if let Some(pause) = self.quota_pause.take() {
             // Cancel the fetches in flight, because their responses would hold memory during the quota's pause.
             (self.fetches, self.leaders_in_flight) = Default::default();
             pause.await;
         }
 
-        let topic = call.gateway().current(reader.topic.id)?;
+        let topic = call.gateway().topic_by_id(reader.topic.id)?;
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for partition_index in cursor::partition_indexes(&topic, *only_partition)? {
             // A partition that was added after the stream began is read from its start.
@@ -168,7 +164,7 @@ impl TopicTail {
             let Some(partition) = topic.partition(partition_index) else { continue };
             let position_epoch = self.epochs.get(&partition_index).copied().map(LeaderEpoch);
             let epoch = position_epoch
-                .or(partition.safety.undated_epoch())
+                .or(partition.safety.assumed_offset_epoch())
                 .unwrap_or(partition.leader_epoch);
             let unchecked = LogPosition {
                 topic: topic.id,
@@ -177,7 +173,7 @@ impl TopicTail {
                 offset: Offset(*position),
             };
             // The position is checked against truncation. If the leader cannot tell now, the next call tries again.
-            let Ok(valid) = call.agent.validate(&topic, unchecked).await else { continue };
+            let Ok(valid) = call.agent.validate_position(&topic, unchecked).await else { continue };
             *position = valid.offset.0;
             self.epochs.insert(partition_index, valid.epoch.0);
             if let Some(leader) = topic
@@ -221,10 +217,10 @@ impl TopicTail {
                         != self.positions.get(&chunk.partition) => {}
                 // The fetch may have read later records at an offset from before a truncation.
                 Ok(FetchedChunk { partition, .. })
-                    if call.agent.last_recovery(topic.id, partition)
+                    if call.agent.last_truncation_epoch(topic.id, partition)
                         > self.epochs.get(&partition).copied().unwrap_or(0) => {}
                 Ok(chunk) if chunk.bytes.is_empty() => {
-                    self.positions.extend([(chunk.partition, chunk.next)]);
+                    self.positions.extend([(chunk.partition, chunk.next_offset)]);
                 }
                 Ok(chunk) => self.chunks.push(chunk),
                 // The next call fetches again.
@@ -238,7 +234,7 @@ impl TopicTail {
         if let Some(error) = offset_error {
             let mut is_explained = false;
             for (partition_index, end) in
-                reader.ends(&Vec::from_iter(fetch_offsets.keys().copied())).await?
+                reader.high_watermarks(&Vec::from_iter(fetch_offsets.keys().copied())).await?
             {
                 let Some(position) =
                     self.positions.get_mut(&partition_index).filter(|position| **position > end)
@@ -246,7 +242,7 @@ impl TopicTail {
                     continue;
                 };
                 // Without a truncation, the position is that of an earlier topic with this name. After one, the next call corrects it.
-                if call.agent.last_recovery(topic.id, partition_index)
+                if call.agent.last_truncation_epoch(topic.id, partition_index)
                     <= self.epochs.get(&partition_index).copied().unwrap_or(0)
                 {
                     *position = 0;
@@ -258,9 +254,10 @@ impl TopicTail {
             }
         }
 
-        self.quota_pause = call
-            .agent
-            .pause_for(QuotaKind::Fetch, self.chunks.iter().map(|chunk| chunk.bytes.len()).sum());
+        self.quota_pause = call.agent.charge_quota_and_get_pause(
+            QuotaKind::Fetch,
+            self.chunks.iter().map(|chunk| chunk.bytes.len()).sum(),
+        );
         Ok(())
     }
 
@@ -273,28 +270,31 @@ impl TopicTail {
             self.sent_in_second = 0;
         }
 
-        let records_max =
-            self.request.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.sent_in_second));
+        let records_max = self
+            .request
+            .max_rate
+            .map_or(usize::MAX, |rate| rate.saturating_sub(self.sent_in_second));
         if records_max == 0 {
             sleep(self.second_ends_at - now).await;
             return self.skip_to_end().await;
         }
 
         let filter = self.request.filter.clone();
-        let filtering = self.request.call.app.work(move || {
+        let filtering = self.request.call.app.run_blocking(move || {
             let mut records = Vec::new();
             let mut memory_size = 0;
-            let has_more = chunk.visit(i64::MAX, Deadline::after(TIME_SLICE), &mut |view| {
-                if let Some(record) = filter.select(view) {
-                    memory_size += record.cost();
-                    records.push((record.partition, record.offset, json_text(&record)));
-                }
-                if records.len() < records_max && memory_size < STEP_BYTES {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
-            })?;
+            let has_more =
+                chunk.visit_records(i64::MAX, Deadline::after(TIME_SLICE), &mut |view| {
+                    if let Some(record) = filter.select(view) {
+                        memory_size += record.memory_size();
+                        records.push((record.partition, record.offset, json_text(&record)));
+                    }
+                    if records.len() < records_max && memory_size < STEP_BYTES {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                })?;
             Ok((chunk, records, has_more))
         });
 
@@ -311,7 +311,7 @@ impl TopicTail {
                 .push((StreamEvent::Record(record), if has_cursor { self.cursor() } else { None }));
         }
 
-        self.positions.insert(chunk.partition, chunk.next);
+        self.positions.insert(chunk.partition, chunk.next_offset);
         if has_more {
             self.chunks.push(chunk);
         }
@@ -321,7 +321,11 @@ impl TopicTail {
     /// Moves all positions to the ends of their partitions. Returns a `Skipped` event if that passes over any offsets.
     async fn skip_to_end(&mut self) -> Result<Events> {
         let partitions: Vec<_> = self.positions.keys().copied().collect();
-        let ends = self.request.source.locate(&partitions, StartPosition::Timestamp(END)).await?;
+        let ends = self
+            .request
+            .reader
+            .resolve_offsets(&partitions, StartPosition::Timestamp(LATEST_TIMESTAMP))
+            .await?;
         let skipped: i64 = ends
             .values()
             .zip(self.positions.values())
@@ -347,18 +351,18 @@ async fn fetch_from_leader(
         sleep(delay).await;
     }
 
-    let mut reservation = reader.agent.room(&reader.topic.name);
+    let mut reservation = reader.agent.new_delivery_reservation(&reader.topic.name);
     let chunks = loop {
         let fetched = reader.fetch(leader, &fetch_offsets, FETCH_BYTES, FETCH_WAIT_MS).await;
         let mut chunks = fetched.unwrap_or_else(|error| vec![Err(error)]);
         let non_empty = chunks.iter_mut().flatten().filter(|chunk| !chunk.bytes.is_empty());
-        let is_reserved =
-            reservation.keep(&mut Vec::from_iter(non_empty.rev()), |chunk| &mut chunk.bytes);
+        let is_reserved = reservation
+            .try_attach_to(&mut Vec::from_iter(non_empty.rev()), |chunk| &mut chunk.bytes);
         if is_reserved {
             break chunks;
         }
         drop(chunks);
-        reservation.turn().await;
+        reservation.wait_for_memory().await;
     };
 
     // A failure returns at once, and fetching again at once would spin.

@@ -10,10 +10,11 @@ mod settings;
 mod topics;
 
 pub use self::cluster::{
-    ClusterOperation, ClusterRefusal, ElectLeaders, Election, Reassign, RecoverPartitions,
-    UnregisterBroker, UpdateFeatures,
+    ClusterOperation, ClusterOperationError, ElectLeaders, ElectionType, Reassign,
+    RecoverPartitions, UnregisterBroker, UpdateFeatures,
 };
 pub use self::operation::{
-    AdminError, AdminOperation, Administration, Author, Mode, Outcome, Plan, Throttling,
+    AdminError, AdminOperation, AdminResult, Administration, ChangePlan, ExecutionMode,
+    QuotaEnforcement, Requester,
 };
 pub use self::topics::DeleteTopic;

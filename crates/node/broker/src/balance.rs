@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::JoinSet;
-use metadata::balance::{Plan, Situation, Tolerance, Usage, plan};
-use metadata::{Image, NodeId, Reason, Service, TopicId};
+use metadata::balance::{BalancerInput, DiskReport, Plan, Tolerance, plan};
+use metadata::{Image, MoveReason, NodeId, ServiceState, TopicId};
 use replicas::requests::NodeUsage;
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ pub(crate) enum UsageDetail {
 #[serde(rename_all = "snake_case")]
 pub enum BalanceCommand {
     /// Drain a node, move its replicas away and remove it, or take either back.
-    Serve(NodeId, Service),
+    Serve(NodeId, ServiceState),
     /// Give a topic this many replicas.
     Factor(String, u16),
     /// Even out the nodes now.
@@ -48,9 +48,9 @@ pub enum BalanceCommand {
 impl std::fmt::Display for BalanceCommand {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            BalanceCommand::Serve(node, Service::Serving) => write!(f, "undrain node {node}"),
-            BalanceCommand::Serve(node, Service::Drained) => write!(f, "drain node {node}"),
-            BalanceCommand::Serve(node, Service::Leaving) => write!(f, "remove node {node}"),
+            BalanceCommand::Serve(node, ServiceState::Serving) => write!(f, "undrain node {node}"),
+            BalanceCommand::Serve(node, ServiceState::Drained) => write!(f, "drain node {node}"),
+            BalanceCommand::Serve(node, ServiceState::Leaving) => write!(f, "remove node {node}"),
             BalanceCommand::Factor(topic, factor) => {
                 write!(f, "replication factor {factor} for topic {topic}")
             }
@@ -63,8 +63,7 @@ impl std::fmt::Display for BalanceCommand {
 
 /// The placement of a cluster at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6172941:Overview:BalanceOverview"]
-pub struct Overview {
+pub struct BalanceOverview {
     /// `balance.enable`.
     pub is_enabled: bool,
     /// Whether an operator has paused the balancer.
@@ -74,13 +73,13 @@ pub struct Overview {
     /// What keeps moves from beginning, if anything does.
     pub obstacle: Option<String>,
     /// All nodes.
-    pub nodes: Vec<NodeView>,
+    pub nodes: Vec<NodeBalance>,
     /// The first of the moves that are under way.
-    pub running: Vec<MoveView>,
+    pub running: Vec<PartitionMove>,
     /// Their number.
     pub running_count: usize,
     /// The first of the moves that follow.
-    pub planned: Vec<MoveView>,
+    pub planned: Vec<PartitionMove>,
     /// Their number.
     pub planned_count: usize,
     /// What all these moves have yet to copy.
@@ -89,14 +88,13 @@ pub struct Overview {
 
 /// The load of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6941759:NodeView:NodeBalance"]
-pub struct NodeView {
+pub struct NodeBalance {
     /// The node.
     pub node: NodeId,
     /// Whether it is alive.
     pub is_alive: bool,
     /// Whether an operator has drained it or is removing it.
-    pub service: Service,
+    pub service: ServiceState,
     /// The partitions that it leads.
     pub leaders: u64,
     /// Its replicas.
@@ -111,8 +109,7 @@ pub struct NodeView {
 
 /// A move of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9879976:MoveView:PartitionMove"]
-pub struct MoveView {
+pub struct PartitionMove {
     /// The topic.
     pub topic: String,
     /// The partition.
@@ -126,13 +123,13 @@ pub struct MoveView {
     /// What they have.
     pub copied: u64,
     /// Why, if the move has not begun.
-    pub reason: Option<Reason>,
+    pub reason: Option<MoveReason>,
 }
 
 /// A snapshot of the metadata and of the nodes' disk usage, with the plan that follows from it.
 pub(crate) struct PlanSnapshot {
     pub image: Arc<Image>,
-    pub usage: BTreeMap<NodeId, Usage>,
+    pub usage: BTreeMap<NodeId, DiskReport>,
     pub plan: Plan,
 }
 
@@ -150,7 +147,7 @@ impl Cluster {
         {
             let replicas = self.replicas.clone();
             calls.spawn(async move {
-                Some((node, replicas.usage_of(node, with_sizes, timeout).await?))
+                Some((node, replicas.fetch_disk_usage(node, with_sizes, timeout).await?))
             });
         }
         calls.join_all().await.into_iter().flatten().collect()
@@ -193,15 +190,15 @@ impl Cluster {
 
         let compute_plan = move || {
             // An upgraded cluster keeps its placement until a node has joined or an operator has requested balancing.
-            let relieves_full_disks = config.is_enabled && image.balancing().is_awake;
+            let relieves_full_disks = config.is_enabled && image.balancer_state().is_activated;
             let plan = plan(
                 &image,
-                &Situation {
-                    usage: &usage,
-                    dead: &dead_nodes,
+                &BalancerInput {
+                    disk_reports: &usage,
+                    dead_nodes: &dead_nodes,
                     full_percent: config.full_percent,
-                    sheds: relieves_full_disks,
-                    evening: rebalance,
+                    relieves_full_disks,
+                    tolerance: rebalance,
                 },
                 moves_max,
             );
@@ -212,14 +209,14 @@ impl Cluster {
 
     /// Describes the placement of replicas, with the running and planned moves. With `as_if_asked`, these include what a requested rebalance would add, even if none is under way.
     #[env::boxed]
-    #[deprecated = "RN:pub:3034173:overview:balance_overview"]
-    pub async fn overview(&self, as_if_asked: bool) -> Overview {
-        let rebalance = (as_if_asked || self.node.image().balancing().round.is_some())
+    pub async fn balance_overview(&self, as_if_asked: bool) -> BalanceOverview {
+        let rebalance = (as_if_asked || self.node.image().balancer_state().rebalance.is_some())
             .then_some(Tolerance::TIGHT);
         let snapshot = self.make_plan(rebalance, PLANNED_MOVES_MAX).await;
         let is_enabled = self.node.config().balance.is_enabled;
         let describe = move || {
-            snapshot.map(|snapshot| Overview { is_enabled, ..snapshot.to_overview(rebalance) })
+            snapshot
+                .map(|snapshot| BalanceOverview { is_enabled, ..snapshot.to_overview(rebalance) })
         };
         env::blocking(describe).await.ok().flatten().unwrap_or_default()
     }
@@ -227,7 +224,7 @@ impl Cluster {
 
 impl PlanSnapshot {
     /// Turns the plan into an overview for operators: the running and planned moves of replicas, and each node's load before and after them. `rebalance` is set if the plan includes moves that even out the nodes.
-    fn to_overview(&self, rebalance: Option<Tolerance>) -> Overview {
+    fn to_overview(&self, rebalance: Option<Tolerance>) -> BalanceOverview {
         let PlanSnapshot { image, plan, .. } = self;
         let sizes = self.reassigned_replica_sizes();
         let mut nodes = self.node_loads();
@@ -242,7 +239,7 @@ impl PlanSnapshot {
             let from = reassignment.origin.to_vec();
             let to = reassignment.target.to_vec();
             let bytes = running_move.bytes * running_move.added.len() as u64;
-            Some(MoveView {
+            Some(PartitionMove {
                 topic: topic.name.to_string(),
                 partition: running_move.partition,
                 from,
@@ -256,11 +253,11 @@ impl PlanSnapshot {
         let planned = plan
             .moves
             .iter()
-            .filter(|planned_move| planned_move.reason != Reason::Cancel)
+            .filter(|planned_move| planned_move.reason != MoveReason::Cancel)
             .filter_map(|planned_move| {
                 let topic = image.topic_by_id(planned_move.topic)?.name.to_string();
-                let bytes = planned_move.bytes * planned_move.added().count() as u64;
-                Some(MoveView {
+                let bytes = planned_move.bytes * planned_move.adding_replicas().count() as u64;
+                Some(PartitionMove {
                     topic,
                     partition: planned_move.partition,
                     from: planned_move.origin.to_vec(),
@@ -274,7 +271,7 @@ impl PlanSnapshot {
         let mut running = Vec::from_iter(running);
         let mut planned = Vec::from_iter(planned);
         // Each node that a move adds or removes gains or loses one replica.
-        for MoveView { from, to, reason, .. } in running.iter().chain(&planned) {
+        for PartitionMove { from, to, reason, .. } in running.iter().chain(&planned) {
             for node_load in nodes
                 .values_mut()
                 .filter(|node_load| from.contains(&node_load.node) != to.contains(&node_load.node))
@@ -299,10 +296,10 @@ impl PlanSnapshot {
         let planned_count = planned.len();
         running.truncate(LISTED_MOVES_MAX);
         planned.truncate(LISTED_MOVES_MAX);
-        Overview {
+        BalanceOverview {
             is_enabled: true,
-            is_paused: image.balancing().is_paused,
-            is_evening: image.balancing().round.is_some(),
+            is_paused: image.balancer_state().is_paused,
+            is_evening: image.balancer_state().rebalance.is_some(),
             obstacle: self.explain_obstacle(rebalance),
             nodes: nodes.into_values().collect(),
             running,
@@ -331,18 +328,20 @@ impl PlanSnapshot {
         let damaged_leader = image.brokers().map(|broker| broker.id).find(|node| {
             let has_work = !plan.running.is_empty()
                 || !plan.moves.is_empty()
-                || image.brokers().any(|broker| image.service(broker.id) == Service::Leaving);
+                || image
+                    .brokers()
+                    .any(|broker| image.service_state(broker.id) == ServiceState::Leaving);
             let leads = |&(topic, partition_index): &(TopicId, i32)| {
                 image
                     .topic_by_id(topic)
                     .and_then(|topic_image| topic_image.partition(partition_index)?.leader)
                     == Some(*node)
             };
-            has_work && image.damaged(*node).iter().any(leads)
+            has_work && image.damaged_replicas(*node).iter().any(leads)
         });
 
         Some(match plan.blocked {
-            _ if image.balancing().is_paused => "The balancer is paused.".to_owned(),
+            _ if image.balancer_state().is_paused => "The balancer is paused.".to_owned(),
             _ if let Some(node) = awaited_node => {
                 format!("Moves wait for node {node}, which is down.")
             }
@@ -364,7 +363,7 @@ impl PlanSnapshot {
         let mut replica_sizes = BTreeMap::new();
         for (node, usage) in &self.usage {
             for (topic, sizes) in usage
-                .sizes
+                .replica_sizes
                 .iter()
                 .filter_map(|(id, sizes)| Some((self.image.topic_by_id(*id)?, sizes)))
             {
@@ -382,19 +381,25 @@ impl PlanSnapshot {
     }
 
     /// The current load of each node: its replicas, leaders, bytes and fullest disk. `replicas_after` does not include any moves yet.
-    fn node_loads(&self) -> BTreeMap<NodeId, NodeView> {
+    fn node_loads(&self) -> BTreeMap<NodeId, NodeBalance> {
         let initial_load = |broker: &metadata::BrokerImage| {
             let usage = self.usage.get(&broker.id);
-            let load = NodeView {
+            let load = NodeBalance {
                 node: broker.id,
                 is_alive: !broker.fenced,
-                service: self.image.service(broker.id),
+                service: self.image.service_state(broker.id),
                 bytes: usage.map(|usage| {
-                    usage.sizes.iter().flat_map(|(_, sizes)| sizes).map(|(_, bytes)| bytes).sum()
+                    usage
+                        .replica_sizes
+                        .iter()
+                        .flat_map(|(_, sizes)| sizes)
+                        .map(|(_, bytes)| bytes)
+                        .sum()
                 }),
-                disk_percent: usage
-                    .and_then(|usage| usage.disks.iter().map(|disk| disk.percent_with(0)).max()),
-                ..NodeView::default()
+                disk_percent: usage.and_then(|usage| {
+                    usage.disks.iter().map(|disk| disk.used_percent_with(0)).max()
+                }),
+                ..NodeBalance::default()
             };
             (broker.id, load)
         };

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use metadata::balance::Tolerance;
 use metadata::decide::may_leave;
-use metadata::{Image, NodeId, Placing, Reason, Round, Service, Steer};
+use metadata::{
+    Image, MoveReason, NodeId, PlacementCommand, PlacementMode, RebalanceTrigger, ServiceState,
+};
 
 use crate::balance::{PlanSnapshot, UsageDetail};
 use crate::cluster::Cluster;
@@ -57,7 +59,7 @@ struct Balancer {
 /// Runs the balancer, which moves replicas between nodes, until the task is aborted. Every node tracks which others are down. Only the controller of a cluster of several nodes plans moves; any other node sleeps until the metadata changes.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let node = cluster.node.clone();
-    let mut applied = cluster.node.applied.subscribe();
+    let mut applied = cluster.node.applied_version.subscribe();
     let planned_at = node.env.clock.monotonic();
     let mut balancer = Balancer {
         integrity_checks: IntegrityChecks::new(cluster.replicas.clone()),
@@ -74,7 +76,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let start_time = node.env.clock.monotonic();
         balancer.track_down_nodes(&image);
         if image.controller() == Some(node.id) && !node.quorum.is_alone() {
-            if !node.is_cut_off() {
+            if !node.is_cut_off_from_quorum() {
                 Box::pin(balancer.run_pass(&image)).await;
             }
             let duration = node.env.clock.monotonic().saturating_sub(start_time);
@@ -97,23 +99,25 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 
 /// Whether the metadata alone shows that replicas may have to move: a rebalance or a reassignment is under way, a node is leaving or has a bad disk, or a topic's replication factor has changed.
 fn may_need_moves(image: &Image) -> bool {
-    let has_new_replication_factor = |topic: &Arc<metadata::TopicImage>| match topic.placing {
-        Placing::Factor(factor) => {
+    let has_new_replication_factor = |topic: &Arc<metadata::TopicImage>| match topic.placement_mode
+    {
+        PlacementMode::ReplicationFactor(factor) => {
             topic.partitions.iter().any(|partition| partition.replicas.len() != usize::from(factor))
         }
-        Placing::Free | Placing::Pinned => false,
+        PlacementMode::Automatic | PlacementMode::Manual => false,
     };
-    image.balancing().round.is_some()
+    image.balancer_state().rebalance.is_some()
         || image.brokers().any(|broker| {
-            image.service(broker.id) == Service::Leaving || !image.ailing(broker.id).is_empty()
+            image.service_state(broker.id) == ServiceState::Leaving
+                || !image.unwritable_directories(broker.id).is_empty()
         })
         || image
             .topics()
             .any(|topic| !topic.reassignments.is_empty() || has_new_replication_factor(topic))
 }
 
-fn is_rebalancing_move(reason: Reason) -> bool {
-    matches!(reason, Reason::Racks | Reason::Bytes | Reason::Replicas)
+fn is_rebalancing_move(reason: MoveReason) -> bool {
+    matches!(reason, MoveReason::Racks | MoveReason::Bytes | MoveReason::Replicas)
 }
 
 impl Balancer {
@@ -133,8 +137,9 @@ impl Balancer {
     }
 
     /// Submits a decision of the balancer to the controller. Returns whether it was accepted.
-    async fn submit_decision(&self, decision: Steer) -> bool {
-        let outcome = self.cluster.node.note(metadata::Operation::Steer(decision)).await;
+    async fn submit_decision(&self, decision: PlacementCommand) -> bool {
+        let outcome =
+            self.cluster.node.submit_update(metadata::Operation::ManagePlacement(decision)).await;
         let is_accepted = matches!(outcome, Ok(Ok(())));
         if !is_accepted {
             tracing::debug!(?outcome, "the balancer tries again");
@@ -149,7 +154,7 @@ impl Balancer {
         let dead_count = self.cluster.dead_nodes().len();
         let has_new_dead_node = self.dead_count < dead_count;
         self.dead_count = dead_count;
-        let has_finished_checks = self.integrity_checks.has_news();
+        let has_finished_checks = self.integrity_checks.collect_finished();
         if has_finished_checks
             || has_new_dead_node
             || (may_rebalance && plan_age >= LOAD_COMPARISON_INTERVAL)
@@ -162,7 +167,7 @@ impl Balancer {
 
         let full_percent = self.cluster.node.config().balance.full_percent;
         let has_full_disk = |report: replicas::requests::NodeUsage| {
-            report.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
+            report.usage.disks.iter().any(|disk| disk.used_percent_with(0) >= full_percent)
         };
         dead_count > 0
             || may_need_moves(image)
@@ -177,19 +182,23 @@ impl Balancer {
 
     /// One pass of the balancer on the controller: begins or ends a rebalance, makes a plan if one is due, starts its next moves of replicas, and removes the nodes that have finished leaving. Moves that only even out the load wait for a rebalance, which begins once the load has been uneven for a while.
     async fn run_pass(&mut self, image: &Image) {
-        let state = image.balancing();
+        let state = image.balancer_state();
         let is_enabled = self.cluster.node.config().balance.is_enabled;
         // An automatic rebalance ends when the balancer is switched off. One that an operator has requested goes on.
-        if state.round == Some(Round::Due) && !is_enabled {
-            self.submit_decision(Steer::End).await;
+        if state.rebalance == Some(RebalanceTrigger::Automatic) && !is_enabled {
+            self.submit_decision(PlacementCommand::EndRebalance).await;
             return;
         }
-        if self.is_rebalance_due && self.submit_decision(Steer::Begin(Round::Due)).await {
+        if self.is_rebalance_due
+            && self
+                .submit_decision(PlacementCommand::StartRebalance(RebalanceTrigger::Automatic))
+                .await
+        {
             self.is_rebalance_due = false;
         }
 
         // An upgraded cluster keeps its placement until a node has joined or an operator has requested balancing.
-        let may_rebalance = is_enabled && state.is_awake;
+        let may_rebalance = is_enabled && state.is_activated;
         let auto_rebalance =
             if may_rebalance { AutoRebalance::Allowed } else { AutoRebalance::Off };
         if !self.is_plan_due(image, auto_rebalance).await {
@@ -197,7 +206,7 @@ impl Balancer {
         }
 
         // Only a large imbalance starts a rebalance, which then evens out the nodes closely.
-        let tolerance = if state.round.is_some() {
+        let tolerance = if state.rebalance.is_some() {
             Some(Tolerance::TIGHT)
         } else {
             may_rebalance.then_some(Tolerance::LOOSE)
@@ -215,25 +224,26 @@ impl Balancer {
         self.planned_at = self.now();
         self.planned_version = if have_all_responded { image.version() } else { 0 };
 
-        let is_uneven = state.round.is_none()
+        let is_uneven = state.rebalance.is_none()
             && plan.moves.iter().any(|planned_move| is_rebalancing_move(planned_move.reason));
         self.uneven_since = if is_uneven { self.uneven_since.or(Some(self.now())) } else { None };
         self.is_rebalance_due |=
             self.uneven_since.is_some_and(|since| self.now() >= since + IMBALANCE_GRACE_PERIOD);
         plan.moves.retain(|planned_move| {
-            state.round.is_some() || !is_rebalancing_move(planned_move.reason)
+            state.rebalance.is_some() || !is_rebalancing_move(planned_move.reason)
         });
 
         let is_balanced = plan.moves.is_empty()
             && plan.running.is_empty()
             && !plan.waits_for_node
             && !plan.waits_for_replicas;
-        plan.moves.retain(|planned_move| !state.is_paused || planned_move.reason == Reason::Cancel);
+        plan.moves
+            .retain(|planned_move| !state.is_paused || planned_move.reason == MoveReason::Cancel);
         // A move that only drops a replica waits until a remaining one has been read without damage.
         plan.moves.retain(|planned_move| {
-            planned_move.reason == Reason::Cancel
-                || planned_move.added().next().is_some()
-                || self.integrity_checks.has_intact(
+            planned_move.reason == MoveReason::Cancel
+                || planned_move.adding_replicas().next().is_some()
+                || self.integrity_checks.has_verified_replica(
                     planned_move.topic,
                     planned_move.partition,
                     &planned_move.target,
@@ -244,9 +254,9 @@ impl Balancer {
         if let Some(first) = moves.first() {
             let bytes: u64 = moves.iter().map(|planned_move| planned_move.bytes).sum();
             tracing::info!(partitions = moves.len(), bytes, reason = ?first.reason, "the balancer moves replicas");
-            self.submit_decision(Steer::Move(moves)).await;
-        } else if is_balanced && state.round.is_some() && !state.is_paused {
-            self.submit_decision(Steer::End).await;
+            self.submit_decision(PlacementCommand::Move(moves)).await;
+        } else if is_balanced && state.rebalance.is_some() && !state.is_paused {
+            self.submit_decision(PlacementCommand::EndRebalance).await;
         }
 
         self.remove_departed_nodes(&image).await;
@@ -258,14 +268,15 @@ impl Balancer {
         let node = self.cluster.node.clone();
         let controller_defaults = to_controller_defaults(&node.config_at_start, node.id);
         let can_unregister = |broker_id: &NodeId| {
-            !image.balancing().is_paused && may_leave(image, &controller_defaults, *broker_id)
+            !image.balancer_state().is_paused && may_leave(image, &controller_defaults, *broker_id)
         };
         let mut leaving =
             Vec::from_iter(image.brokers().map(|broker| broker.id).filter(can_unregister));
 
         // This node last, because it stops then.
         leaving.sort_by_key(|broker_id| *broker_id == node.id);
-        let is_staying = |broker_id: &NodeId| image.service(*broker_id) != Service::Leaving;
+        let is_staying =
+            |broker_id: &NodeId| image.service_state(*broker_id) != ServiceState::Leaving;
         let staying = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(is_staying));
         for broker_id in leaving {
             let mut has_verified_copies = true;
@@ -275,12 +286,15 @@ impl Balancer {
                     .filter(|(_, partition)| partition.replicas.contains(&broker_id))
                 {
                     // No short circuit, so that the checks of all partitions start now.
-                    has_verified_copies &=
-                        self.integrity_checks.has_intact(topic.id, partition_index, &staying);
+                    has_verified_copies &= self.integrity_checks.has_verified_replica(
+                        topic.id,
+                        partition_index,
+                        &staying,
+                    );
                 }
             }
             if has_verified_copies {
-                self.submit_decision(Steer::Dismiss(broker_id)).await;
+                self.submit_decision(PlacementCommand::RemoveNode(broker_id)).await;
             }
         }
     }

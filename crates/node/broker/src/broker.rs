@@ -17,48 +17,48 @@ use env::{Env, JoinSet};
 use log::LogDir;
 use metadata::{BoxFuture, Change, Endpoint, Image, NodeId, Operation, Quorum, Watch};
 use parking_lot::Mutex;
-use replicas::apply::Applier;
+use replicas::apply::MetadataApplier;
 use replicas::budget::Budget;
 use replicas::cleaner;
 use replicas::error::PartitionError;
-use replicas::indexer::Indexer;
+use replicas::indexer::KeyIndexer;
 use replicas::log_dirs::{ClaimedLogDirs, LogDirs};
-use replicas::moves::Moves;
-use replicas::scrub::{self, Scrub};
+use replicas::moves::LogDirMoves;
+use replicas::scrub::{self, ScrubThreads};
 use replicas::tiers::Tiers;
-use replicas::upkeep::{self, Upkeep};
+use replicas::upkeep::{self, LogMaintenance};
 use replicas::watermarks::WatermarkTasks;
 use replicas::{ColdReads, Node, Replicas, StartError, Topic, TopicRef, flush, full_disk};
-use security::Guard;
+use security::SecurityGuard;
 
 use crate::admin::Administration;
-use crate::admin_dispatcher::Inbox;
+use crate::admin_dispatcher::AdminDispatcher;
 use crate::cluster::Cluster;
 use crate::complete_at_start::StartSnapshot;
 use crate::configs::Settings;
 use crate::membership::Membership;
 use crate::policy::Accounts;
 use crate::recovery::cluster::ClusterRecovery;
-use replicas::registration::{NodeRegistration, announce_until_agreed, register};
+use replicas::registration::{NodeRegistration, announce_settings_until_agreed, register_broker};
 
 /// A running node. Its parts hold handles to each other, and never to it.
 #[derive(Debug)]
 pub struct Broker {
     node: Arc<Node>,
-    guard: Arc<Guard>,
+    guard: Arc<SecurityGuard>,
     replicas: Arc<Replicas>,
     drivers: Arc<Drivers>,
-    applier: Arc<Applier>,
+    applier: Arc<MetadataApplier>,
     watermark_tasks: Arc<WatermarkTasks>,
-    scrub: Scrub,
-    indexer: Indexer,
+    scrub: ScrubThreads,
+    indexer: KeyIndexer,
     settings: Arc<Settings>,
     administration: Arc<Administration>,
     accounts: Accounts,
     cluster: Arc<Cluster>,
     pub(crate) recovery: Arc<ClusterRecovery>,
     membership: Arc<Membership>,
-    admin_dispatcher: Inbox,
+    admin_dispatcher: AdminDispatcher,
     connections: Arc<activity::Connections>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -71,7 +71,7 @@ pub(crate) struct OpenedNode {
     pub(crate) claimed_dirs: ClaimedLogDirs,
     pub(crate) quorum: Quorum,
     pub(crate) recovery: Arc<ClusterRecovery>,
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) guard: Arc<SecurityGuard>,
     pub(crate) bucket: Option<Bucket>,
 }
 
@@ -102,10 +102,10 @@ impl Broker {
         // Subscribe before the registration, so that no metadata change is missed.
         let changes = quorum.watch();
         let registration = tokio::select! {
-            registration = register(&env, &quorum, &config, claimed_dirs, endpoints) => registration,
+            registration = register_broker(&env, &quorum, &config, claimed_dirs, endpoints) => registration,
             halt_error = quorum.halted() => Err(halt_error.into()),
         };
-        let NodeRegistration { log_dirs, epoch, is_doubted: may_be_stale, is_intact, is_alone } =
+        let NodeRegistration { log_dirs, epoch, may_be_stale, is_intact, is_alone } =
             match registration {
                 Ok(registration) => registration,
                 Err(error) => {
@@ -116,11 +116,11 @@ impl Broker {
         start_snapshot.is_intact = is_intact;
 
         // A node that has just joined or caught up learns only now that its cluster is secured.
-        if let Err(error) = guard.check_logins_kept(quorum.image().policy()) {
+        if let Err(error) = guard.check_authentication_kept(quorum.image().policy()) {
             quorum.shutdown().await;
             return Err(error.into());
         }
-        if guard.drops_logins(quorum.image().policy()) {
+        if guard.drops_authentication(quorum.image().policy()) {
             tracing::warn!(
                 "this cluster was secured, and now runs without authentication: its users and ACLs do not count"
             );
@@ -137,22 +137,22 @@ impl Broker {
         ));
         // The replicas must know that their logs may be old before any of them is created.
         if may_be_stale {
-            broker.replicas.replicator.context.doubt_folder();
+            broker.replicas.replicator.context.mark_data_dir_stale();
         }
 
         let image = node.image();
         let applier = broker.applier.clone();
-        applier.take_over_configuration(&image);
+        applier.apply_broker_config(&image);
         broker.guard.set_policy(image.policy());
-        broker.guard.follow_queues(&node.quorum);
+        broker.guard.observe_queues(&node.quorum);
         let open_result = env::blocking(move || {
-            applier.open_all(&image, &stored_image);
+            applier.apply_initial_image(&image, &stored_image);
             applier.moves.resume();
         })
         .await;
         open_result.map_err(|error| StartError::Registration(error.to_string()))?;
 
-        broker.replicas.serve();
+        broker.replicas.register_handlers();
         broker.drivers.serve();
         broker.cluster.register_handlers();
         broker.settings.register_handlers();
@@ -171,22 +171,22 @@ impl Broker {
     /// Builds the parts of a broker and connects them, lowest layer first. Starts no background work. `start_snapshot` says which replicas had all committed records when the node started.
     fn assemble(
         node: Arc<Node>,
-        guard: Arc<Guard>,
+        guard: Arc<SecurityGuard>,
         recovery: Arc<ClusterRecovery>,
         log_dirs: LogDirs,
         bucket: Option<Bucket>,
         start_snapshot: StartSnapshot,
     ) -> Broker {
-        let scrub = Scrub::new(&node.env, log_dirs.dirs());
+        let scrub = ScrubThreads::new(&node.env, log_dirs.dirs());
         let replicas = Arc::new(Replicas::new(node.clone(), log_dirs, bucket));
         let drivers = Arc::new(Drivers::new(replicas.clone()));
-        let applier = Applier {
+        let applier = MetadataApplier {
             node: node.clone(),
             replicas: replicas.clone(),
             observer: drivers.clone(),
-            moves: Arc::new(Moves::new(replicas.clone(), drivers.clone())),
-            upkeep: Arc::default(),
-            flush_changed: Arc::default(),
+            moves: Arc::new(LogDirMoves::new(replicas.clone(), drivers.clone())),
+            maintenance: Arc::default(),
+            flush_interval_changed: Arc::default(),
         };
 
         let settings = Arc::new(Settings { node: node.clone(), guard: guard.clone() });
@@ -214,7 +214,7 @@ impl Broker {
             cluster,
             membership: Arc::new(Membership::new(replicas.clone())),
             recovery,
-            admin_dispatcher: Inbox::default(),
+            admin_dispatcher: AdminDispatcher::default(),
             connections: activity::Connections::new(node.env.clone()),
             tasks: Mutex::new(JoinSet::supervised(&node.env.supervisor)),
             node,
@@ -222,48 +222,55 @@ impl Broker {
             replicas,
             drivers,
             scrub,
-            indexer: Indexer::default(),
+            indexer: KeyIndexer::default(),
         }
     }
 
     /// Starts the broker's background tasks and threads. `changes` is the stream of metadata changes to apply.
     fn spawn_background_work(self: &Arc<Broker>, changes: Watch) {
         let mut tasks = self.tasks.lock();
-        let Applier { node, replicas, observer, upkeep: maintenance_requests, .. } = &*self.applier;
+        let MetadataApplier { node, replicas, observer, maintenance: maintenance_requests, .. } =
+            &*self.applier;
         tasks.spawn(self.clone().follow_metadata(changes));
         tasks.spawn(self.guard.clone().watch_certificates());
         tasks.spawn(self.accounts.clone().maintain_node_keys());
-        tasks.spawn(replicas.clone().report_in_sync());
-        tasks.spawn(self.watermark_tasks.clone().report_disputes());
-        tasks.spawn(self.watermark_tasks.clone().keep_high_watermarks());
+        tasks.spawn(replicas.clone().send_isr_changes());
+        tasks.spawn(self.watermark_tasks.clone().report_diverged_leaders());
+        tasks.spawn(self.watermark_tasks.clone().run_checkpoint_loop());
         tasks.spawn(self.watermark_tasks.clone().report_progress());
-        tasks.spawn(self.watermark_tasks.clone().settle_compacted());
+        tasks.spawn(self.watermark_tasks.clone().report_compacted_offsets());
         tasks.spawn(self.cluster.clone().run_election_loop());
         tasks.spawn(crate::balancer::run(self.cluster.clone()));
-        tasks.spawn(replicas.clone().run_freeing());
-        tasks.spawn(replicas.clone().watch_disks());
-        tasks.spawn(replicas.clone().watch_followers());
+        tasks.spawn(replicas.clone().run_free_requests());
+        tasks.spawn(replicas.clone().report_disk_health());
+        tasks.spawn(replicas.clone().report_stuck_followers());
         tasks.spawn(replicas::repair::run(replicas.clone()));
         tasks.spawn(replicas::late_starts::run(replicas.clone()));
         tasks.spawn(self.cluster.tiers.clone().run());
-        tasks.spawn(announce_until_agreed(node.clone()));
+        tasks.spawn(announce_settings_until_agreed(node.clone()));
         tasks.spawn(self.membership.clone().run_unfence_loop());
-        tasks.spawn(self.applier.moves.clone().move_replicas());
+        tasks.spawn(self.applier.moves.clone().run());
         crate::disk_probes::spawn(&mut tasks, replicas, self.connections.clone());
         self.drivers.spawn(&mut tasks);
 
-        let log_maintenance =
-            Upkeep { node: node.clone(), replicas: replicas.clone(), observer: observer.clone() };
+        let log_maintenance = LogMaintenance {
+            node: node.clone(),
+            replicas: replicas.clone(),
+            observer: observer.clone(),
+        };
         tasks.spawn(upkeep::run(Arc::new(log_maintenance), maintenance_requests.clone()));
-        tasks.spawn(full_disk::watch(
+        tasks.spawn(full_disk::monitor_disk_space(
             replicas.clone(),
             maintenance_requests.clone(),
             observer.clone(),
         ));
-        tasks.spawn(flush::run(Arc::downgrade(replicas), self.applier.flush_changed.clone()));
+        tasks.spawn(flush::run(
+            Arc::downgrade(replicas),
+            self.applier.flush_interval_changed.clone(),
+        ));
 
         let replicas_to_recover = replicas.clone();
-        node.env.supervisor.spawn_blocking(move || replicas_to_recover.recover());
+        node.env.supervisor.spawn_blocking(move || replicas_to_recover.recover_unclean_logs());
         cleaner::start(replicas);
         scrub::start(&self.scrub, replicas);
         self.indexer.start(replicas);
@@ -273,24 +280,24 @@ impl Broker {
     async fn follow_metadata(self: Arc<Broker>, mut changes: Watch) {
         while let Some(Change { image, delta, .. }) = changes.next().await {
             // The start has applied this version already.
-            if image.version() <= *self.node.applied.borrow() {
+            if image.version() <= *self.node.applied_version.borrow() {
                 continue;
             }
 
             self.guard.set_policy(image.policy());
             // Nothing that affects partitions or settings has changed.
             if delta.is_empty() {
-                self.node.applied.send_replace(image.version());
+                self.node.applied_version.send_replace(image.version());
                 continue;
             }
 
             let broker = self.clone();
             let apply_task = env::blocking(move || {
-                broker.applier.apply(&image, &delta);
+                broker.applier.apply_delta(&image, &delta);
                 if !delta.brokers_changed.is_empty() {
                     broker.membership.notify_if_fenced(&image);
                 }
-                broker.node.applied.send_replace(image.version());
+                broker.node.applied_version.send_replace(image.version());
             });
             if let Err(error) = apply_task.await {
                 self.node.env.supervisor.fail(format!("cannot apply a metadata change: {error}"));
@@ -340,8 +347,7 @@ impl Broker {
 
     /// The id of this node.
     #[must_use]
-    #[deprecated = "RN:pub:8493466:node:node_id"]
-    pub fn node(&self) -> NodeId {
+    pub fn node_id(&self) -> NodeId {
         self.node.id
     }
 
@@ -359,14 +365,13 @@ impl Broker {
 
     /// What all parts of this node share: its id, its settings and the metadata.
     #[must_use]
-    #[deprecated = "RN:pub:4831263:member:local_node"]
-    pub fn member(&self) -> &Arc<Node> {
+    pub fn local_node(&self) -> &Arc<Node> {
         &self.node
     }
 
     /// Decides who may do what on this node.
     #[must_use]
-    pub fn guard(&self) -> &Arc<Guard> {
+    pub fn guard(&self) -> &Arc<SecurityGuard> {
         &self.guard
     }
 
@@ -415,7 +420,7 @@ impl Broker {
 
     /// The moves of replicas between log directories.
     #[must_use]
-    pub fn moves(&self) -> &Arc<Moves> {
+    pub fn moves(&self) -> &Arc<LogDirMoves> {
         &self.applier.moves
     }
 
@@ -475,8 +480,7 @@ impl Broker {
 
     /// Passes the administrative requests of the command line to the gateway.
     #[must_use]
-    #[deprecated = "RN:pub:7645241:inbox:admin_dispatcher"]
-    pub fn inbox(&self) -> &Inbox {
+    pub fn admin_dispatcher(&self) -> &AdminDispatcher {
         &self.admin_dispatcher
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use metadata::{NodeId, Operation, Outcome, Refusal, TopicId};
+use metadata::{ControllerError, NodeId, Operation, Outcome, TopicId};
 
 use replicas::error::QuorumUnavailable;
 use replicas::{Node, Replicas};
@@ -11,7 +11,7 @@ use replicas::{Node, Replicas};
 use crate::complete_at_start::{StartReport, StartSnapshot};
 
 /// The result of an election, for each partition.
-pub type ElectionResults = Vec<(TopicId, i32, Result<(), Refusal>)>;
+pub type ElectionResults = Vec<(TopicId, i32, Result<(), ControllerError>)>;
 
 /// Changes the cluster as a whole.
 #[derive(Debug)]

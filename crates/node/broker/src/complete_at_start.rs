@@ -47,7 +47,7 @@ impl StartSnapshot {
         for topic in image.topics() {
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 let is_incomplete = |node: &&NodeId| {
-                    partition.complete().all(|complete_node| complete_node != **node)
+                    partition.isr_and_elr().all(|complete_node| complete_node != **node)
                 };
                 let nodes = partition.replicas.iter().filter(is_incomplete);
                 incomplete.extend(nodes.map(|node| ((topic.id, partition_index), *node)));

@@ -7,23 +7,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use metadata::{
-    ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, Operation, Outcome, Refusal,
+    ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, ControllerError, Operation, Outcome,
 };
 
 use config::{
     BrokerConfig, ConfigError, DescribedConfig, GroupSettings, Scope, Source, TopicConfig,
-    ValueType, default_min_in_sync, is_of_other_release, is_without_effect, keys_not_written_back,
-    lookup, validate_broker_override, validate_group_override, validate_topic_override,
+    ValueType, default_min_in_sync, is_from_other_kafka_release, is_without_effect,
+    keys_not_written_back, lookup, validate_broker_override, validate_group_override,
+    validate_topic_override,
 };
 use replicas::error::QuorumUnavailable;
-use replicas::topics::note_without_effect;
-use replicas::{Intent, Node};
-use security::Guard;
+use replicas::topics::warn_setting_without_effect;
+use replicas::{Node, SubmitMode};
+use security::SecurityGuard;
 use serde::{Deserialize, Serialize};
 
 /// Requests that a node checks a change of its own settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct CheckSettings(AlterRequest);
+struct CheckSettings(AlterConfigRequest);
 
 link::request!(CheckSettings, "node.check_settings", Read, Background => Result<ConfigChange, String>);
 
@@ -32,8 +33,7 @@ const SETTINGS_CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_se
 
 /// A change of one resource's settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6805414:AlterRequest:AlterConfigRequest"]
-pub struct AlterRequest {
+pub struct AlterConfigRequest {
     /// The resource.
     pub resource: ConfigResource,
     /// The change.
@@ -64,8 +64,7 @@ pub enum RequestedEdit {
 
 /// Why settings were not changed.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:4949661:AlterRefusal:AlterConfigError"]
-pub enum AlterRefusal {
+pub enum AlterConfigError {
     /// A setting is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -85,12 +84,10 @@ pub enum AlterRefusal {
     UnknownResource,
     /// The node that the settings belong to has rejected them.
     #[error("{0}")]
-    #[deprecated = "RN:pub:6823435:AtOtherNode:RejectedByNode"]
-    AtOtherNode(String),
+    RejectedByNode(String),
     /// The controller has rejected the change.
     #[error(transparent)]
-    #[deprecated = "RN:pub:8789248:Declined:Rejected"]
-    Declined(#[from] Refusal),
+    Rejected(#[from] ControllerError),
     /// The quorum does not respond.
     #[error(transparent)]
     Unavailable(#[from] QuorumUnavailable),
@@ -101,7 +98,7 @@ pub enum AlterRefusal {
 pub struct Settings {
     pub(crate) node: Arc<Node>,
     /// It knows when the certificates end.
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) guard: Arc<SecurityGuard>,
 }
 
 impl Settings {
@@ -117,9 +114,9 @@ impl Settings {
     #[env::boxed]
     pub async fn alter(
         &self,
-        requests: Vec<AlterRequest>,
-        mode: &Intent,
-    ) -> Vec<Result<(), AlterRefusal>> {
+        requests: Vec<AlterConfigRequest>,
+        mode: &SubmitMode,
+    ) -> Vec<Result<(), AlterConfigError>> {
         let mut alterations = Vec::new();
         let mut results = Vec::new();
         for request in requests {
@@ -156,8 +153,8 @@ impl Settings {
     /// Validates a change of settings, and returns it in its normal form. The settings of another broker are validated by that broker.
     async fn validate_on_owning_node(
         &self,
-        request: &AlterRequest,
-    ) -> Result<ConfigChange, AlterRefusal> {
+        request: &AlterConfigRequest,
+    ) -> Result<ConfigChange, AlterConfigError> {
         match request.resource {
             // Only that node knows the settings that it was started with.
             ConfigResource::Broker(node) if node != self.node.id => {
@@ -165,20 +162,23 @@ impl Settings {
                 let response =
                     self.node.link().call(node, &check_request, SETTINGS_CHECK_TIMEOUT).await;
                 let response = response.map_err(|error| QuorumUnavailable(error.to_string()))?;
-                response.map_err(AlterRefusal::AtOtherNode)
+                response.map_err(AlterConfigError::RejectedByNode)
             }
             _ => self.validate_change(request),
         }
     }
 
     /// Validates a change of a topic's, group's or broker's settings: each value, and then all overrides together as they would be afterwards. Returns the change with every value in its normal form. Logs new topic settings that have no effect here.
-    fn validate_change(&self, request: &AlterRequest) -> Result<ConfigChange, AlterRefusal> {
+    fn validate_change(
+        &self,
+        request: &AlterConfigRequest,
+    ) -> Result<ConfigChange, AlterConfigError> {
         let validate = match &request.resource {
             ConfigResource::Topic(_) => validate_topic_override,
             ConfigResource::ClusterDefault | ConfigResource::Broker(_) => validate_broker_override,
             ConfigResource::Group(_) => validate_group_override,
             ConfigResource::ClientMetrics(_) => {
-                return Err(AlterRefusal::UnknownResource);
+                return Err(AlterConfigError::UnknownResource);
             }
         };
 
@@ -200,7 +200,10 @@ impl Settings {
                 }
                 new_overrides.retain(|key, _| preserved_keys.contains(key));
                 new_overrides.extend(validated_values.clone());
-                ConfigChange::ReplaceExcept { named: validated_values, kept: preserved_keys }
+                ConfigChange::ReplaceExcept {
+                    overrides: validated_values,
+                    retained_keys: preserved_keys,
+                }
             }
             RequestedChange::Incremental(edits) => {
                 let mut validated_edits = Vec::with_capacity(edits.len());
@@ -240,7 +243,7 @@ impl Settings {
             };
             for (key, value) in &new_overrides {
                 if is_without_effect(key, value) && is_new(key, value) {
-                    note_without_effect(topic, key, value);
+                    warn_setting_without_effect(topic, key, value);
                 }
             }
         }
@@ -252,21 +255,25 @@ impl Settings {
         &self,
         resource: &ConfigResource,
         new_overrides: &BTreeMap<String, String>,
-    ) -> Result<(), AlterRefusal> {
+    ) -> Result<(), AlterConfigError> {
         let result = match resource {
             ConfigResource::Topic(_) => TopicConfig::resolve(&self.node.config(), new_overrides)
                 .map(|_| ())
                 .map_err(|error| vec![error]),
             ConfigResource::Group(_) => {
                 let old_overrides = self.node.image().config(resource).cloned().unwrap_or_default();
-                GroupSettings::check(self.node.config().settings(), &old_overrides, new_overrides)?;
+                GroupSettings::validate_change(
+                    self.node.config().settings(),
+                    &old_overrides,
+                    new_overrides,
+                )?;
 
                 // A dead-letter topic that is stored already must not block changes of other settings.
                 let key = "errors.deadletterqueue.topic.name";
                 return match new_overrides.get(key) {
                     Some(topic) if !topic.is_empty() && old_overrides.get(key) != Some(topic) => {
                         replicas::check_dead_letter_topic(&self.node, topic)
-                            .map_err(AlterRefusal::DeadLetterTopic)
+                            .map_err(AlterConfigError::DeadLetterTopic)
                     }
                     _ => Ok(()),
                 };
@@ -295,7 +302,7 @@ impl Settings {
         resource: &ConfigResource,
         key: &str,
         overrides: &BTreeMap<String, String>,
-    ) -> Result<String, AlterRefusal> {
+    ) -> Result<String, AlterConfigError> {
         let (scope, defaults) = match resource {
             ConfigResource::Topic(_) => {
                 (Scope::Topic, self.node.config().describe_topic(&BTreeMap::new()))
@@ -308,7 +315,7 @@ impl Settings {
 
         match lookup(scope, key) {
             Some(definition) if definition.value_type == ValueType::List => {}
-            _ => return Err(AlterRefusal::NotAList { key: key.to_owned() }),
+            _ => return Err(AlterConfigError::NotAList { key: key.to_owned() }),
         }
 
         if let Some(value) = overrides.get(key) {
@@ -325,7 +332,7 @@ impl Settings {
         let image = self.node.image();
         let overrides = image.config(&ConfigResource::Topic(topic.to_owned())).cloned();
         let mut configs = self.node.config().describe_topic(&overrides.unwrap_or_default());
-        let replication_factor = image.topic(topic).map_or(0, |topic| topic.factor(0));
+        let replication_factor = image.topic(topic).map_or(0, |topic| topic.replication_factor(0));
         let min_in_sync = configs.iter_mut().find(|config| config.name == "min.insync.replicas");
         if let Some(config) = min_in_sync.filter(|config| config.source == Source::Default) {
             config.value = Some(default_min_in_sync(replication_factor).to_string());
@@ -346,10 +353,10 @@ impl Settings {
         let mut configs = self.node.config().describe_broker();
         let factor = configs.iter_mut().find(|config| config.name == "default.replication.factor");
         if let Some(config) = factor.filter(|config| config.source == Source::Default) {
-            config.value = Some(self.node.usual_factor().to_string());
+            config.value = Some(self.node.default_replication_factor().to_string());
             config.synonyms.iter_mut().for_each(|synonym| synonym.value.clone_from(&config.value));
         }
-        configs.push(DescribedConfig::release());
+        configs.push(DescribedConfig::walser_version());
         let expires_ms =
             self.guard.certificates().first().map(|certificate| certificate.expires_ms);
         configs.extend(expires_ms.map(DescribedConfig::certificate_expiry));
@@ -358,10 +365,9 @@ impl Settings {
 
     /// Describes the settings that were changed at run time for all brokers.
     #[must_use]
-    #[deprecated = "RN:pub:9978811:describe_every_broker_config:describe_cluster_default_config"]
-    pub fn describe_every_broker_config(&self) -> Vec<DescribedConfig> {
+    pub fn describe_cluster_default_config(&self) -> Vec<DescribedConfig> {
         let overrides = self.node.image().config(&ConfigResource::ClusterDefault).cloned();
-        BrokerConfig::describe_every_broker(&overrides.unwrap_or_default())
+        BrokerConfig::describe_cluster_defaults(&overrides.unwrap_or_default())
     }
 }
 
@@ -377,7 +383,7 @@ pub(crate) fn scope_of(resource: &ConfigResource) -> Scope {
 /// Whether a setting is stored rather than ignored. Topics that are mirrored from another release of Kafka bring settings along that
 /// the release Walser follows does not have.
 fn should_store(resource: &ConfigResource, key: &str, value: Option<&str>) -> bool {
-    !matches!(resource, ConfigResource::Topic(_)) || !is_of_other_release(key, value)
+    !matches!(resource, ConfigResource::Topic(_)) || !is_from_other_kafka_release(key, value)
 }
 
 /// Applies one incremental edit to `overrides`, so that the result can be validated as a whole. `validate` checks the new value, and returns its normal form.
@@ -386,7 +392,7 @@ fn apply_edit(
     key: &str,
     edit: &ConfigEdit,
     validate: fn(&str, &str) -> Result<String, ConfigError>,
-) -> Result<(), AlterRefusal> {
+) -> Result<(), AlterConfigError> {
     let value = match edit {
         ConfigEdit::Set(value) => value.clone(),
         ConfigEdit::Delete => {

@@ -39,7 +39,8 @@ pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: A
         };
         // The probe of a failed directory ends: nothing waits for it, however slowly it responds.
         let log_dir = replicas.log_dirs.dirs().find(|log_dir| log_dir.path() == dir).cloned();
-        let has_failed = move || log_dir.as_ref().is_some_and(|log_dir| log_dir.fenced().is_some());
+        let has_failed =
+            move || log_dir.as_ref().is_some_and(|log_dir| log_dir.fatal_error().is_some());
         tasks.spawn(probe.run_periodically(node.quorum.clone(), has_failed));
     }
     tasks.spawn(disconnect_clients_when_hung(node.clone(), connections));
@@ -119,11 +120,11 @@ async fn disconnect_clients_when_hung(node: Arc<Node>, connections: Arc<Connecti
         }
 
         for connection in connections.all() {
-            _ = connections.close(connection.number);
+            _ = connections.close(connection.id);
         }
         tracing::warn!("a disk of this node hangs, so it has sent its clients to the other nodes");
 
-        while node.is_cut_off() {
+        while node.is_cut_off_from_quorum() {
             sleep(HUNG_DISK_CHECK_INTERVAL).await;
         }
     }

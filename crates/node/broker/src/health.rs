@@ -7,7 +7,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use metadata::{Image, Level, NodeId, PeerStatus, Quorum, QuorumStatus, Reach, Trust};
+use metadata::{
+    DirectoryTrust, Image, Level, NodeId, PeerStatus, Quorum, QuorumStatus, Reachability,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
@@ -20,8 +22,7 @@ const HUNG_DISK_ADVICE: &str =
 
 /// The state of the cluster, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5290335:Condition:ClusterHealth"]
-pub struct Condition {
+pub struct ClusterHealth {
     /// The node; `None` if it has no id yet.
     pub node: Option<i32>,
     /// Whether it still waits for its cluster, and serves no clients.
@@ -35,15 +36,14 @@ pub struct Condition {
     /// The nodes that the cluster counts as down.
     pub down: Vec<i32>,
     /// The nodes that are drained or leaving.
-    pub services: BTreeMap<i32, metadata::Service>,
+    pub services: BTreeMap<i32, metadata::ServiceState>,
     /// What is wrong.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<HealthProblem>,
 }
 
 /// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8510380:Problem:HealthProblem"]
-pub struct Problem {
+pub struct HealthProblem {
     /// The kind of problem.
     pub id: Cow<'static, str>,
     /// Whether records cannot be written or read because of it.
@@ -56,7 +56,7 @@ pub struct Problem {
     pub command: Option<String>,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for HealthProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.summary, self.fix)?;
         self.command.as_ref().map_or(Ok(()), |command| write!(f, " Run: {command}"))
@@ -69,8 +69,8 @@ fn critical_problem(
     summary: String,
     fix: &'static str,
     command: Option<&str>,
-) -> Problem {
-    Problem {
+) -> HealthProblem {
+    HealthProblem {
         id: id.into(),
         is_critical: true,
         summary,
@@ -79,18 +79,17 @@ fn critical_problem(
     }
 }
 
-fn warning_problem(id: &'static str, summary: String, fix: &'static str) -> Problem {
-    Problem { is_critical: false, ..critical_problem(id, summary, fix, None) }
+fn warning_problem(id: &'static str, summary: String, fix: &'static str) -> HealthProblem {
+    HealthProblem { is_critical: false, ..critical_problem(id, summary, fix, None) }
 }
 
 impl Cluster {
     /// Collects what keeps the cluster from working, as this node sees it. Most problems are left out without a majority of the metadata quorum.
     #[must_use]
-    #[deprecated = "RN:pub:8720678:condition:health"]
-    pub fn condition(&self) -> Condition {
+    pub fn health(&self) -> ClusterHealth {
         let image = self.node.image();
         let status = self.node.quorum.status();
-        let mut health = Condition::from_quorum(self.node.id, &self.node.quorum, &status);
+        let mut health = ClusterHealth::from_quorum(self.node.id, &self.node.quorum, &status);
         health.problems.extend(self.slow_node_problems(&image));
         if health.has_majority {
             // Without a majority, the image may be long out of date.
@@ -118,13 +117,12 @@ impl Cluster {
     }
 
     fn has_unhealthy_disk(&self) -> bool {
-        self.replicas.log_dirs.dirs().any(|dir| dir.is_full() || dir.fenced().is_some())
+        self.replicas.log_dirs.dirs().any(|dir| dir.is_full() || dir.fatal_error().is_some())
     }
 
     /// The health problems that only this node knows: those with tiered storage, slow links and reads, and the damaged records that it has found.
     #[must_use]
-    #[deprecated = "RN:pub:8473342:own_problems:local_problems"]
-    pub fn own_problems(&self) -> Vec<Problem> {
+    pub fn local_problems(&self) -> Vec<HealthProblem> {
         let node = self.node.id;
         let mut problems = self.bucket_problems();
         problems.extend(self.slow_link_and_read_problems());
@@ -152,11 +150,10 @@ impl Cluster {
     }
 }
 
-impl Condition {
+impl ClusterHealth {
     /// Whether the node's view of its cluster is current. Otherwise its metadata may be long out of date, and requests wait.
     #[must_use]
-    #[deprecated = "RN:pub:7404562:can_judge:has_current_view"]
-    pub fn can_judge(&self) -> bool {
+    pub fn has_current_view(&self) -> bool {
         self.has_majority && !self.is_waiting && !self.has_hung_disk()
     }
 
@@ -170,12 +167,15 @@ impl Condition {
         self.problems.iter().any(|problem| problem.id == "hung_disk" && problem.is_critical)
     }
     /// The health that follows from the metadata quorum alone: whether there is a majority, and which nodes are silent, down or drained.
-    fn from_quorum(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> Condition {
-        let has_majority = !quorum.is_cut_off();
+    fn from_quorum(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> ClusterHealth {
+        let has_majority = !quorum.has_lost_contact();
         let image = quorum.image();
         let is_silent = |peer: &&PeerStatus| {
             !has_majority
-                && matches!(peer.reach, Reach::Silent | Reach::Refuses(_) | Reach::RunsOldRelease)
+                && matches!(
+                    peer.reachability,
+                    Reachability::Silent | Reachability::Refuses(_) | Reachability::RunsOldRelease
+                )
         };
 
         // The advice for a lost majority includes a recovery, which would do harm if the fault is this node's own.
@@ -183,7 +183,7 @@ impl Condition {
         let mut problems = Vec::from_iter(
             (!has_majority && !has_local_fault).then(|| no_majority_problem(status)),
         );
-        problems.extend(status.stranger.as_ref().map(|address| {
+        problems.extend(status.foreign_caller.as_ref().map(|address| {
             critical_problem(
                 "other_cluster",
                 format!("The node at {address} takes this one for a member, but this node's data directory belongs to another cluster."),
@@ -192,7 +192,7 @@ impl Condition {
             )
         }));
         problems.extend(status.peers.iter().filter_map(old_release_problem));
-        Condition {
+        ClusterHealth {
             node: Some(node.0),
             is_waiting: false,
             has_majority,
@@ -205,18 +205,18 @@ impl Condition {
                 .collect(),
             services: image
                 .brokers()
-                .map(|broker| (broker.id.0, image.service(broker.id)))
-                .filter(|(_, service)| *service != metadata::Service::Serving)
+                .map(|broker| (broker.id.0, image.service_state(broker.id)))
+                .filter(|(_, service)| *service != metadata::ServiceState::Serving)
                 .collect(),
             problems,
         }
     }
 
     /// The health of a node that has opened its metadata, and is not registered yet. It names what the start waits for.
-    pub(crate) fn for_starting_node(node: NodeId, quorum: &Quorum) -> Condition {
-        let mut health = Condition {
+    pub(crate) fn for_starting_node(node: NodeId, quorum: &Quorum) -> ClusterHealth {
+        let mut health = ClusterHealth {
             is_waiting: true,
-            ..Condition::from_quorum(node, quorum, &quorum.status())
+            ..ClusterHealth::from_quorum(node, quorum, &quorum.status())
         };
         if quorum.reports_hung_disk(node) {
             let summary = format!("Node {node} has a hung disk, and cannot finish its start.");
@@ -235,7 +235,7 @@ impl Condition {
 
     /// Adapts the advice for a node whose address has changed: `--join` instead of a recovery. That loses nothing, and the other nodes
     /// have probably moved too.
-    pub(crate) fn with_advice_for_new_address(mut self) -> Condition {
+    pub(crate) fn with_advice_for_new_address(mut self) -> ClusterHealth {
         for problem in self.problems.iter_mut().filter(|problem| problem.id == "no_majority") {
             problem.command = Some("walser start --join HOST:PORT,HOST:PORT,...".to_owned());
         }
@@ -243,7 +243,7 @@ impl Condition {
     }
 
     /// The health of a node with an empty data directory that looks for its cluster. `obstacles` says why each address on its join list has not admitted it.
-    pub(crate) fn for_empty_node(obstacles: &BTreeMap<String, String>) -> Condition {
+    pub(crate) fn for_empty_node(obstacles: &BTreeMap<String, String>) -> ClusterHealth {
         let reasons = obstacles
             .iter()
             .map(|(address, reason)| format!(" {address}: {}.", reason.trim_end_matches('.')));
@@ -256,40 +256,40 @@ impl Condition {
             "Start the nodes on the join list. A new cluster needs all of them, and an existing one a majority of its voters.",
             None,
         );
-        Condition { is_waiting: true, problems: vec![problem], ..Condition::default() }
+        ClusterHealth { is_waiting: true, problems: vec![problem], ..ClusterHealth::default() }
     }
 }
 
 /// The health problem of a node that cannot reach a majority of the metadata quorum, with the reason for each node that does not vote.
-fn no_majority_problem(status: &QuorumStatus) -> Problem {
+fn no_majority_problem(status: &QuorumStatus) -> HealthProblem {
     let mut summary =
         "This node cannot reach a majority of the cluster, and takes no records.".to_owned();
-    for PeerStatus { node, address, reach, .. } in &status.peers {
+    for PeerStatus { node, address, reachability: reach, .. } in &status.peers {
         let peer_name =
             format!(" Node {node} at {}", address.as_deref().unwrap_or("an unknown address"));
         summary += &match reach {
-            Reach::Answers => continue,
-            Reach::CatchesUp => {
+            Reachability::Answers => continue,
+            Reachability::CatchesUp => {
                 format!(
                     "{peer_name} does not vote, because its data directory is empty, old or a copy."
                 )
             }
-            Reach::Refuses(reason) => format!("{peer_name} refuses it: {reason}."),
-            Reach::RunsOldRelease => {
+            Reachability::Refuses(reason) => format!("{peer_name} refuses it: {reason}."),
+            Reachability::RunsOldRelease => {
                 format!(
                     "{peer_name} runs release 1.0.0 or older: stop it, and start it with this release."
                 )
             }
-            Reach::Silent => format!("{peer_name} does not answer."),
+            Reachability::Silent => format!("{peer_name} does not answer."),
         };
     }
 
     summary += match status.trust {
-        Trust::Whole => "",
-        Trust::Copied => {
+        DirectoryTrust::Whole => "",
+        DirectoryTrust::Copied => {
             " This node's data directory is a copy, so it votes only once all other voters have answered."
         }
-        Trust::Lost | Trust::Forked => {
+        DirectoryTrust::Lost | DirectoryTrust::Forked => {
             " This node's data directory is empty or old, so it does not vote until it has caught up."
         }
     };
@@ -302,8 +302,8 @@ fn no_majority_problem(status: &QuorumStatus) -> Problem {
 }
 
 /// A warning if `peer` still runs release 1.0.0 or older, which had to be stopped for the upgrade.
-fn old_release_problem(peer: &PeerStatus) -> Option<Problem> {
-    (peer.reach == Reach::RunsOldRelease).then(|| {
+fn old_release_problem(peer: &PeerStatus) -> Option<HealthProblem> {
+    (peer.reachability == Reachability::RunsOldRelease).then(|| {
         warning_problem(
             "old_release",
             format!(
@@ -338,14 +338,14 @@ impl LeaderlessPartitions {
             let is_member = |node: &NodeId| image.broker(*node).is_some();
             // The next election compares the logs of all replicas, because none is known to have all committed records.
             let awaits_all_replicas =
-                partition.safety.awaits_longest && partition.complete().next().is_none();
+                partition.safety.needs_log_comparison && partition.isr_and_elr().next().is_none();
             // After a crash, the only replica with all committed records has to be compared with a second one.
             let awaits_second_replica =
-                image.lacks_second_replica(partition) && partition.complete().count() == 1;
+                image.lacks_second_replica(partition) && partition.isr_and_elr().count() == 1;
             let candidates: Vec<NodeId> = if awaits_all_replicas || awaits_second_replica {
                 partition.replicas.iter().copied().filter(is_member).collect()
             } else {
-                partition.complete().filter(is_member).collect()
+                partition.isr_and_elr().filter(is_member).collect()
             };
 
             if candidates.is_empty() && !awaits_all_replicas {
@@ -362,12 +362,12 @@ impl LeaderlessPartitions {
 }
 
 /// The health problems of partitions that have no leader, or only one replica with all acknowledged records.
-fn partition_problems(image: &Image) -> Vec<Problem> {
+fn partition_problems(image: &Image) -> Vec<HealthProblem> {
     let LeaderlessPartitions { waiting_count, awaited_nodes, unrecoverable_count } =
         LeaderlessPartitions::from_image(image);
     let partitions = image.topics().flat_map(|topic| &topic.partitions);
     let single_copy_count = partitions
-        .filter(|partition| partition.replicas.len() > 1 && partition.complete().count() == 1)
+        .filter(|partition| partition.replicas.len() > 1 && partition.isr_and_elr().count() == 1)
         .count();
 
     let recover_command = Some("walser topic recover");
@@ -417,8 +417,9 @@ fn partition_problems(image: &Image) -> Vec<Problem> {
 /// A warning for each live node with a full or failed disk.
 ///
 /// `local_node` is set if this node has such a disk. In a cluster of one node, the metadata does not record that.
-fn disk_problems(image: &Image, local_node: Option<NodeId>) -> impl Iterator<Item = Problem> {
-    let has_unhealthy_disk = move |node| !image.ailing(node).is_empty() || local_node == Some(node);
+fn disk_problems(image: &Image, local_node: Option<NodeId>) -> impl Iterator<Item = HealthProblem> {
+    let has_unhealthy_disk =
+        move |node| !image.unwritable_directories(node).is_empty() || local_node == Some(node);
     let nodes =
         image.brokers().filter(move |broker| !broker.fenced && has_unhealthy_disk(broker.id));
     nodes.map(|node| {
@@ -431,9 +432,9 @@ fn disk_problems(image: &Image, local_node: Option<NodeId>) -> impl Iterator<Ite
 }
 
 /// A warning for each node whose clock is far off. Its text depends on whether a majority of the nodes agrees on the time.
-fn clock_problems(status: &QuorumStatus, quorum: &Quorum) -> impl Iterator<Item = Problem> {
-    let is_disputed = quorum.disputes_time();
-    status.clocks_far_off.iter().map(move |(node, ahead_ms)| {
+fn clock_problems(status: &QuorumStatus, quorum: &Quorum) -> impl Iterator<Item = HealthProblem> {
+    let is_disputed = quorum.is_time_disputed();
+    status.clock_skews.iter().map(move |(node, ahead_ms)| {
         let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1_000;
 let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
         if is_disputed {
@@ -453,7 +454,7 @@ let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
 }
 
 /// A warning for each setting that must be equal on all nodes, and that some nodes were started with a different value of.
-fn setting_problems(image: &Image) -> impl Iterator<Item = Problem> {
+fn setting_problems(image: &Image) -> impl Iterator<Item = HealthProblem> {
     image.differing_settings().into_iter().map(|(key, nodes)| {
         let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
         // MQTT values other than numbers may name topics, so they are not shown.
@@ -471,8 +472,8 @@ fn setting_problems(image: &Image) -> impl Iterator<Item = Problem> {
 }
 
 /// A warning while an operator has paused the balancer.
-fn paused_balancer_problem(image: &Image) -> Option<Problem> {
-    image.balancing().is_paused.then(|| Problem {
+fn paused_balancer_problem(image: &Image) -> Option<HealthProblem> {
+    image.balancer_state().is_paused.then(|| HealthProblem {
         command: Some("walser cluster rebalance --resume".to_owned()),
         ..warning_problem(
             "balancer_paused",
@@ -483,7 +484,7 @@ fn paused_balancer_problem(image: &Image) -> Option<Problem> {
 }
 
 /// A warning while the cluster's version is below that of this node.
-fn unfinished_upgrade_problem(image: &Image) -> Option<Problem> {
+fn unfinished_upgrade_problem(image: &Image) -> Option<HealthProblem> {
     (image.level() < Level::NEWEST).then(|| {
         warning_problem(
             "not_upgraded",

@@ -49,8 +49,7 @@ impl IntegrityChecks {
     }
 
     /// Records the results of the replica checks that have finished. Returns whether there were any.
-    #[deprecated = "RN:pub:3176316:has_news:collect_finished"]
-    pub fn has_news(&mut self) -> bool {
+    pub fn collect_finished(&mut self) -> bool {
         let running_before = self.running.len();
         while let Some(Ok((replica, is_intact))) = self.tasks.try_join_next() {
             self.running.remove(&replica);
@@ -62,8 +61,12 @@ impl IntegrityChecks {
     }
 
     /// Whether one of the partition's replicas on the nodes `staying` has been read completely without damage, so that another replica may be removed. If not, starts to check one that is in sync in the background.
-    #[deprecated = "RN:pub:5610187:has_intact:has_verified_replica"]
-    pub fn has_intact(&mut self, topic: TopicId, partition: i32, staying: &[NodeId]) -> bool {
+    pub fn has_verified_replica(
+        &mut self,
+        topic: TopicId,
+        partition: i32,
+        staying: &[NodeId],
+    ) -> bool {
         for node in staying {
             if let Some(is_needed) = self.intact.get_mut(&(topic, partition, *node)) {
                 *is_needed = true;
@@ -87,7 +90,7 @@ impl IntegrityChecks {
             let permits = self.permits.clone();
             self.tasks.spawn(async move {
                 let permit = permits.acquire().await;
-                let is_intact = replicas.is_intact(node, topic, partition).await;
+                let is_intact = replicas.verify_replica_on(node, topic, partition).await;
                 drop(permit);
                 // Delay the next check, while the node repairs its replica.
                 if !is_intact {

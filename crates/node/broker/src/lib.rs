@@ -24,54 +24,56 @@ mod starting;
 mod tokens;
 mod waiting;
 
-pub use admin_dispatcher::{ADMINISTERED, Inbox};
-pub use balance::{BalanceCommand, MoveView, NodeView, Overview};
+pub use admin_dispatcher::{ADMIN_REQUEST_PREFIX, AdminDispatcher};
+pub use balance::{BalanceCommand, BalanceOverview, NodeBalance, PartitionMove};
 pub use broker::Broker;
 pub use cluster::{Cluster, ElectionResults};
-pub use configs::{AlterRefusal, AlterRequest, RequestedChange, RequestedEdit, Settings};
-pub use drivers::transactions::NotInTransaction;
-pub use health::{Condition, Problem};
+pub use configs::{AlterConfigError, AlterConfigRequest, RequestedChange, RequestedEdit, Settings};
+pub use drivers::transactions::VerificationError;
+pub use health::{ClusterHealth, HealthProblem};
 pub use link;
 pub use membership::Membership;
-pub use messages::NodeMessages;
+pub use messages::NodeMessageHandler;
 pub use policy::Accounts;
-pub use recovery::cluster::{ClusterPlan, PartitionRisk, Risk};
-pub use recovery::leader_choice::{PartitionPlan, ReplicaState};
-pub use replicas::Intent;
-pub use replication::Seal;
-pub use starting::Starting;
-pub use tokens::TokenRefusal;
-pub use waiting::WaitingNode;
+pub use recovery::cluster::{ClusterRecoveryPlan, DataLossRisk, PartitionRisk};
+pub use recovery::leader_choice::{PartitionRecoveryPlan, ReplicaState};
+pub use replicas::SubmitMode;
+pub use replication::AppendBlocker;
+pub use starting::PreparedStart;
+pub use tokens::TokenError;
+pub use waiting::NodeInStartup;
 
 // Types of the layers below for front ends, which do not depend on those layers.
-pub use drivers::delay::{Delays, PendingRefusal};
+pub use drivers::delay::{Delays, PendingMessageError};
 pub use drivers::{Drivers, claims, coordinator, groups, queues, transactions};
 pub use log::{
-    AppendError, LogDir, LogError, Marker, ProducedBatch, ProducerEntry, RecordFault, Region,
-    Slice, Wait,
+    AppendError, DiskWait, LogDir, LogError, LogSlice, ProducedBatch, ProducerEntry, Region,
+    RejectedRecord, TransactionMarker,
 };
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{
-    BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, Level, MemberStatus,
-    MetadataRecord, NewReplicas, NodeId, Operation, PartitionAtEpoch, PartitionImage, Placing,
-    QuorumStatus, Reason, Refusal, Security, Service, TopicId, TopicImage, check_topic_name,
+    BrokerImage, ConfigResource, ControllerError, CreatedTopic, Endpoint, Feature, Image, Level,
+    MemberStatus, MetadataRecord, MoveReason, NewReplicas, NodeId, Operation, PartitionAtEpoch,
+    PartitionImage, PlacementMode, QuorumStatus, SecurityProtocol, ServiceState, TopicId,
+    TopicImage, check_topic_name,
 };
 pub use metadata::{internal, mirrors, topology};
-pub use replicas::conditional::NotAppended;
+pub use replicas::conditional::ConditionalAppendError;
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
-pub use replicas::moves::{Move, MoveRefusal};
-pub use replicas::offsets::OffsetRefusal;
-pub use replicas::positions::{LogPosition, Validation};
-pub use replicas::topics::{CreateTopic, GrowTopic, TopicRefusal, is_internal};
+pub use replicas::moves::{LogDirMove, LogDirMoveError};
+pub use replicas::offsets::OffsetError;
+pub use replicas::positions::{LogPosition, PositionValidation};
+pub use replicas::topics::{CreateTopic, GrowTopic, TopicError, is_internal};
 pub use replicas::{
     ColdReads, Node, OfflineLogDir, Replicas, StartError, Topic, TopicRef, TopicTable,
 };
 pub use replicas::{
-    address, append, budget, counting, entries, error, limits, offsets, pauses, read, refusals,
-    schema_gate, search, sources, stored,
+    append, budget, counting, endpoint_address, entries, error, limits, offsets, pauses, read,
+    refusals, schema_gate, search, sources, stored,
 };
 pub use replication::{
-    AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerStream, OPEN_STREAM,
-    Partition, ReplicaPosition, Storage, Traffic, answer_head,
+    AppendedBatches, ClientTraffic, FollowerBatches, FollowerFetchError, FollowerResponse,
+    FollowerStream, OPEN_STREAM, Partition, PartitionAppendError, ReplicaPosition, Storage,
+    encode_response_header,
 };
 pub use {access, activity, bucket, config, security};

@@ -66,7 +66,7 @@ impl Membership {
                     break;
                 };
 
-                if !self.node.is_cut_off() {
+                if !self.node.is_cut_off_from_quorum() {
                     tracing::info!("the cluster counts this node as down; asking to be admitted");
                     let unfence =
                         Operation::UnfenceBroker { node: self.node.id, epoch: broker_epoch };
@@ -80,18 +80,16 @@ impl Membership {
     }
 
     /// Returns when every log directory has failed and other nodes can take over. The node should stop then: as a leader it rejects all writes, and as a follower it holds them up. A node that is alone stays, because its records can still be read.
-    #[deprecated = "RN:pub:4560364:disks_failed:wait_until_disks_failed"]
-    pub async fn disks_failed(&self) {
+    pub async fn wait_until_disks_failed(&self) {
         while self.node.quorum.is_alone()
-            || self.replicas.log_dirs.dirs().any(|dir| dir.fenced().is_none())
+            || self.replicas.log_dirs.dirs().any(|dir| dir.fatal_error().is_none())
         {
             env::clock::sleep(DISK_CHECK_INTERVAL).await;
         }
     }
 
     /// Returns when going on could lose or falsify records, with the reason. The node has to stop.
-    #[deprecated = "RN:pub:7694972:halted:wait_until_halted"]
-    pub async fn halted(&self) -> String {
+    pub async fn wait_until_halted(&self) -> String {
         self.node.quorum.halted().await.to_string()
     }
 
@@ -102,16 +100,15 @@ impl Membership {
     }
 
     /// Returns when an operator has removed this node from a cluster that goes on without it, and the quorum no longer needs its vote or cannot be reached.
-    #[deprecated = "RN:pub:3066711:removed:wait_until_removed"]
-    pub async fn removed(&self) {
-        let mut applied = self.node.applied.subscribe();
+    pub async fn wait_until_removed(&self) {
+        let mut applied = self.node.applied_version.subscribe();
 
         // The sender lives as long as `self`.
         let _ = applied.wait_for(|_| self.is_removed()).await.map(drop);
         loop {
             // The request that removed it may still wait for its response here.
             env::clock::sleep(REMOVAL_LINGER).await;
-            if self.node.is_cut_off()
+            if self.node.is_cut_off_from_quorum()
                 || self.node.quorum_status().voters.iter().all(|voter| voter.node != self.node.id)
             {
                 return;
@@ -121,8 +118,7 @@ impl Membership {
 
     /// Performs a controlled shutdown: hands the partitions that this node leads to other nodes, before it stops. It still serves clients meanwhile. Gives up with a warning after `HAND_OVER_TIMEOUT`.
     #[env::boxed]
-    #[deprecated = "RN:pub:8506864:hand_over:hand_over_leadership"]
-    pub async fn hand_over(&self) {
+    pub async fn hand_over_leadership(&self) {
         self.is_stopping.store(true, Ordering::Release);
         let image = self.node.image();
         if self.node.quorum.is_alone() {
@@ -130,7 +126,7 @@ impl Membership {
         }
         let Some(broker) = image.broker(self.node.id) else { return };
 
-        let hand_over = Operation::HandOver { node: self.node.id, epoch: broker.epoch };
+        let hand_over = Operation::ControlledShutdown { node: self.node.id, epoch: broker.epoch };
         match env::clock::timeout(HAND_OVER_TIMEOUT, self.node.submit(hand_over)).await {
             Some(Ok(_)) => {}
             Some(Err(error)) => tracing::warn!(%error, "other nodes could not take over in time"),

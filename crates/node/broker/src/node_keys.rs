@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use access::Change;
+use access::PolicyChange;
 use metadata::NodeId;
-use security::Guard;
+use security::SecurityGuard;
 use security::limits::RELOAD_EVERY;
 use serde::{Deserialize, Serialize};
 
@@ -20,33 +20,36 @@ link::request!(ReplaceKey, "node.replace_key", IdempotentWrite, Background => ()
 impl Accounts {
     /// Registers the handler for [`ReplaceKey`].
     pub(crate) fn register_handlers(&self) {
-        self.node.link().serve(&self.guard, async |guard: Arc<Guard>, ReplaceKey(id), _| {
-            let _ = env::blocking(move || guard.replace_key(&id)).await;
-        });
+        self.node.link().serve(
+            &self.guard,
+            async |guard: Arc<SecurityGuard>, ReplaceKey(id), _| {
+                let _ = env::blocking(move || guard.replace_key(&id)).await;
+            },
+        );
     }
     /// Periodically records this node's TLS key in the metadata, and on the quorum's leader revokes the keys of nodes that have left. Runs until the future is dropped. Returns at once unless the cluster's own CA certifies the node's key.
     pub(crate) async fn maintain_node_keys(self) {
         while self.guard.has_managed_key() {
             let changes = [self.local_key_update(), self.revocations_of_former_nodes()].concat();
             // The next iteration repeats what has failed.
-            let _ = self.change_policy(&self.guard.own_node(), changes).await;
+            let _ = self.change_policy(&self.guard.local_node_caller(), changes).await;
             env::clock::sleep(RELOAD_EVERY).await;
         }
     }
 
     /// The change that records the id of this node's TLS key in the metadata. Empty if it is there already, or the node is not registered.
-    fn local_key_update(&self) -> Vec<Change> {
+    fn local_key_update(&self) -> Vec<PolicyChange> {
         let image = self.node.image();
         let key_id = self.guard.managed_key_id();
         let is_recorded = image.policy().node_keys().get(&self.node.id.0) == key_id.as_ref();
         if is_recorded || image.broker(self.node.id).is_none() {
             return Vec::new();
         }
-        vec![Change::SetNodeKey(self.node.id.0, key_id)]
+        vec![PolicyChange::SetNodeKey(self.node.id.0, key_id)]
     }
 
     /// The changes that revoke the TLS keys of nodes that have left the cluster, and remove them from the metadata. Empty unless this node leads the quorum.
-    fn revocations_of_former_nodes(&self) -> Vec<Change> {
+    fn revocations_of_former_nodes(&self) -> Vec<PolicyChange> {
         let image = self.node.image();
         let quorum = self.node.quorum_status();
         if quorum.leader != Some(self.node.id) {
@@ -68,9 +71,10 @@ impl Accounts {
             let is_in_use =
                 keys.iter().any(|(other, id)| id == key_id && is_member(NodeId(*other)));
             if was_member && !is_in_use {
-                changes.push(Change::RevokeKey { id: key_id.clone(), subject: String::new() });
+                changes
+                    .push(PolicyChange::RevokeKey { id: key_id.clone(), subject: String::new() });
             }
-            changes.push(Change::SetNodeKey(node, None));
+            changes.push(PolicyChange::SetNodeKey(node, None));
         }
         changes
     }

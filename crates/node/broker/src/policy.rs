@@ -4,9 +4,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use access::scram::Mechanism;
-use access::{AdminPassword, Change, Invalid, Policy, Secret};
+use access::{AdminPassword, Policy, PolicyChange, PolicyError, Secret};
 use metadata::{Operation, Outcome};
-use security::{Caller, Guard};
+use security::{Caller, SecurityGuard};
 
 use replicas::Node;
 use replicas::error::QuorumUnavailable;
@@ -15,7 +15,7 @@ use replicas::error::QuorumUnavailable;
 #[derive(Clone, Debug)]
 pub struct Accounts {
     pub(crate) node: Arc<Node>,
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) guard: Arc<SecurityGuard>,
 }
 
 impl Accounts {
@@ -24,8 +24,8 @@ impl Accounts {
     pub async fn change_policy(
         &self,
         caller: &Caller,
-        changes: Vec<Change>,
-    ) -> Result<Vec<Result<(), Invalid>>, QuorumUnavailable> {
+        changes: Vec<PolicyChange>,
+    ) -> Result<Vec<Result<(), PolicyError>>, QuorumUnavailable> {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
@@ -50,22 +50,26 @@ impl Accounts {
                     Ok(None) | Err(_) => "unknown".to_owned(),
                 };
                 let audit_fields = ["ChangePolicy", &change.to_string(), &audit_result];
-                guard.changed_values(&caller, audit_fields, &revoked_tokens(&old_policy, change));
+                guard.audit_change_with_values(
+                    &caller,
+                    audit_fields,
+                    &revoked_tokens(&old_policy, change),
+                );
             }
             outcome
         });
         let results =
             submit_and_audit.await.map_err(|error| QuorumUnavailable(error.to_string()))??;
-        self.node.catch_up().await;
-        self.node.spread_metadata().await;
+        self.node.wait_until_applied().await;
+        self.node.wait_for_metadata_on_all_nodes().await;
         Ok(results)
     }
 
     /// Builds the metadata operation that makes `changes` to users, ACLs, quotas or tokens. The controller rejects it if the caller's credentials have ended before it arrives, or if it would leave no administrator.
     ///
     /// Revocations are exempt. They take several operations, and an early one may end the caller's own credentials.
-    fn policy_operation(&self, caller: &Caller, changes: Vec<Change>) -> Operation {
-        if changes.iter().all(Change::is_revocation) {
+    fn policy_operation(&self, caller: &Caller, changes: Vec<PolicyChange>) -> Operation {
+        if changes.iter().all(PolicyChange::is_revocation) {
             return Operation::ChangePolicy(changes);
         }
         let login = caller.login().cloned();
@@ -82,8 +86,7 @@ impl Accounts {
 
     /// Makes sure at startup that somebody can log in as a super user. Gives the first super user the password in `admin.password`, if that value is new. Without that setting, the node that founds a cluster in which nobody could log in generates a password, and returns it. Otherwise returns `None`.
     #[env::boxed]
-    #[deprecated = "RN:pub:4663614:ensure_admin:ensure_admin_password"]
-    pub async fn ensure_admin(&self) -> Result<Option<Secret>, QuorumUnavailable> {
+    pub async fn ensure_admin_password(&self) -> Result<Option<Secret>, QuorumUnavailable> {
         let config = self.node.config();
         let policy = self.guard.policy();
         let listeners = &config.security.listeners;
@@ -94,7 +97,7 @@ impl Accounts {
         if !uses_passwords {
             return Ok(None);
         }
-        let Some(admin) = config.security.admin() else {
+        let Some(admin) = config.security.admin_user() else {
             return Ok(None);
         };
 
@@ -110,7 +113,7 @@ impl Accounts {
             && self
                 .guard
                 .administrators()
-                .is_some_and(|administrators| administrators.has_one_with_password(&policy));
+                .is_some_and(|administrators| administrators.has_admin_with_password(&policy));
         let has_other_logins = config.security.super_users.iter().any(is_stored_user)
             || is_replaced
             || listeners.iter().any(|listener| !listener.plain_users.is_empty());
@@ -119,7 +122,8 @@ impl Accounts {
         }
 
         let password = Secret::new(security::random_text(&self.node.env));
-        let changes = Change::password(admin, password.expose_text(), self.node.env.random.id());
+        let changes =
+            PolicyChange::set_password(admin, password.expose_text(), self.node.env.random.id());
         self.change_at_start(changes).await?;
         Ok(Some(password))
     }
@@ -139,7 +143,7 @@ impl Accounts {
         if is_current_password {
             if !is_same_as_last_start {
                 let record =
-                    Change::RecordAdminPassword(self.admin_password_record(admin, password));
+                    PolicyChange::RecordAdminPassword(self.admin_password_record(admin, password));
                 self.change_at_start(vec![record]).await?;
             }
         } else if password_history.is_withdrawn(admin, password.expose()) {
@@ -154,9 +158,13 @@ impl Accounts {
                 "admin.password is ignored, because another node has started with a newer value; give all nodes the same value"
             );
         } else {
-            let mut changes = Change::admin_password(&self.admin_password_record(admin, password));
+            let mut changes =
+                PolicyChange::set_admin_password(&self.admin_password_record(admin, password));
             if image.policy().users().contains_key(admin) {
-                changes.push(Change::EndLogins(admin.to_owned(), self.node.env.random.next_u64()));
+                changes.push(PolicyChange::EndLogins(
+                    admin.to_owned(),
+                    self.node.env.random.next_u64(),
+                ));
             }
             self.change_at_start(changes).await?;
             tracing::info!(user = admin, "applied a new value of admin.password");
@@ -169,7 +177,7 @@ impl Accounts {
     }
 
     /// Makes changes to users that the node's settings call for, and no client. Fails if any of them is invalid.
-    async fn change_at_start(&self, changes: Vec<Change>) -> Result<(), QuorumUnavailable> {
+    async fn change_at_start(&self, changes: Vec<PolicyChange>) -> Result<(), QuorumUnavailable> {
         let caller = self.guard.anonymous(Ipv4Addr::UNSPECIFIED.into());
         let results = self.change_policy(&caller, changes).await?;
         results
@@ -180,9 +188,9 @@ impl Accounts {
 }
 
 /// The delegation tokens that a change would revoke, with their owners, for the audit log.
-fn revoked_tokens(old_policy: &Policy, change: &Change) -> Vec<security::ValueChange> {
+fn revoked_tokens(old_policy: &Policy, change: &PolicyChange) -> Vec<security::ValueChange> {
     if old_policy.tokens().is_empty()
-        || !matches!(change, Change::DeleteUser { .. } | Change::RevokeKey { .. })
+        || !matches!(change, PolicyChange::DeleteUser { .. } | PolicyChange::RevokeKey { .. })
     {
         return Vec::new();
     }

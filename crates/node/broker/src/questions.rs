@@ -11,17 +11,15 @@ use serde::{Deserialize, Serialize};
 pub(crate) const OPERATOR_REQUEST_PREFIX: &[u8] = b"\xff\xffask1";
 
 /// The client id with which a tool gets a response from a node that is still starting.
-#[deprecated = "RN:pub:1057858:CLIENT_ID:OPERATOR_CLIENT_ID"]
-pub const CLIENT_ID: &str = "walser-operator";
+pub const OPERATOR_CLIENT_ID: &str = "walser-operator";
 
 /// A request of an operator's tool, with the type of its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[deprecated = "RN:pub:6538248:Question:OperatorRequest"]
-pub enum Question {
-    /// What is wrong: a [`crate::Condition`].
+pub enum OperatorRequest {
+    /// What is wrong: a [`crate::ClusterHealth`].
     Condition,
-    /// What a recovery of the cluster would do: a [`crate::ClusterPlan`].
+    /// What a recovery of the cluster would do: a [`crate::ClusterRecoveryPlan`].
     PlanCluster,
     /// Recover the cluster. The response is empty.
     RecoverCluster {
@@ -30,12 +28,12 @@ pub enum Question {
         /// The one of them that does it.
         newest: NodeId,
     },
-    /// What a recovery of partitions without a leader would do: a list of [`crate::PartitionPlan`].
+    /// What a recovery of partitions without a leader would do: a list of [`crate::PartitionRecoveryPlan`].
     PlanPartitions {
         /// The topic; `None` for all.
         topic: Option<String>,
     },
-    /// The placement and its moves: a [`crate::Overview`].
+    /// The placement and its moves: a [`crate::BalanceOverview`].
     Overview {
         /// Whether it includes what a rebalance would move.
         as_if_asked: bool,
@@ -44,15 +42,14 @@ pub enum Question {
 
 /// The replica that an operator has chosen as the leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9545010:Choice:LeaderChoice"]
-pub struct Choice {
+pub struct LeaderChoice {
     /// The partition as the plan showed it.
     pub of: PartitionAtEpoch,
     /// The replica; `None` if all are on removed nodes.
     pub leader: Option<NodeId>,
 }
 
-impl Question {
+impl OperatorRequest {
     /// The bytes for an Envelope request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -62,27 +59,25 @@ impl Question {
 }
 
 /// Decodes the response to an [`OperatorRequest`], or the reason why the node has rejected it.
-#[deprecated = "RN:pub:1336533:read_answer:decode_response"]
-pub fn read_answer<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(bytes)
         .map_err(|error| format!("the node's answer cannot be read: {error}"))?
 }
 
-/// Whether a message is a [`Question`].
+/// Whether a message is a [`OperatorRequest`].
 #[must_use]
-#[deprecated = "RN:pub:3864979:is_question:is_operator_request"]
-pub fn is_question(message: &[u8]) -> bool {
+pub fn is_operator_request(message: &[u8]) -> bool {
     message.starts_with(OPERATOR_REQUEST_PREFIX)
 }
 
 /// Whether a message is an operator's request that only reads the cluster's health or the balancer's overview.
 #[must_use]
-#[deprecated = "RN:pub:5855364:changes_nothing:is_read_only_request"]
-pub fn changes_nothing(message: &[u8]) -> bool {
+pub fn is_read_only_request(message: &[u8]) -> bool {
     let read_only_requests = [
-        Question::Condition,
-        Question::Overview { as_if_asked: false },
-        Question::Overview { as_if_asked: true },
+        OperatorRequest::Condition,
+        OperatorRequest::Overview { as_if_asked: false },
+        OperatorRequest::Overview { as_if_asked: true },
     ];
-    is_question(message) && read_only_requests.iter().any(|request| message == request.encode())
+    is_operator_request(message)
+        && read_only_requests.iter().any(|request| message == request.encode())
 }

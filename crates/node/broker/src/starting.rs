@@ -2,30 +2,30 @@
 //!
 //! A node with an empty data directory and a join list looks for its cluster before it writes anything. A node that has other nodes
 //! takes part in the quorum from the moment its metadata is open, because it needs their help to continue. In both cases the caller has
-//! to pass their messages on before the start is complete ([`WaitingNode`]).
+//! to pass their messages on before the start is complete ([`NodeInStartup`]).
 
 use std::sync::Arc;
 
 use bucket::Bucket;
 use env::Env;
-use log::Claim;
+use log::LogDirClaim;
 use metadata::{
-    BoxFuture, ClusterClock, Endpoint, NodeId, Quorum, QuorumConfig, SeekOutcome, Seeker,
+    BoxFuture, ClusterClock, ClusterDiscovery, DiscoveryOutcome, Endpoint, NodeId, Quorum,
+    QuorumConfig,
 };
-use security::Guard;
+use security::SecurityGuard;
 use tokio::sync::watch;
 
 use crate::broker::{Broker, OpenedNode};
 use crate::recovery::cluster::ClusterRecovery;
-use crate::waiting::{StartStage, StartingState, WaitingNode, to_controller_defaults};
+use crate::waiting::{NodeInStartup, StartStage, StartingState, to_controller_defaults};
 use config::BrokerConfig;
 use replicas::log_dirs::{ClaimedLogDirs, METADATA_DIR};
-use replicas::{StartError, address};
+use replicas::{StartError, endpoint_address};
 
 /// A node that is about to start.
-#[deprecated = "RN:pub:3018504:Starting:PreparedStart"]
-pub struct Starting {
-    starting_node: WaitingNode,
+pub struct PreparedStart {
+    starting_node: NodeInStartup,
     endpoints: Vec<Endpoint>,
     clock: Arc<ClusterClock>,
     bucket: Option<Bucket>,
@@ -38,32 +38,30 @@ impl Broker {
         config: BrokerConfig,
         endpoints: Vec<Endpoint>,
     ) -> BoxFuture<'static, Result<Arc<Broker>, StartError>> {
-        Box::pin(async move { Broker::open(env, config, endpoints).await?.finish().await })
+        Box::pin(async move { Broker::prepare_start(env, config, endpoints).await?.finish().await })
     }
 
     /// Prepares a start, so that the caller can respond to other nodes and operators while [`PreparedStart::finish`] waits.
-    #[deprecated = "RN:pub:5747284:open:prepare_start"]
-    pub fn open(
+    pub fn prepare_start(
         env: Env,
         config: BrokerConfig,
         endpoints: Vec<Endpoint>,
-    ) -> BoxFuture<'static, Result<Starting, StartError>> {
+    ) -> BoxFuture<'static, Result<PreparedStart, StartError>> {
         Box::pin(prepare(env, config, endpoints))
     }
 }
 
-impl Starting {
+impl PreparedStart {
     /// A handle that responds to other nodes and operators while [`PreparedStart::finish`] runs.
     #[must_use]
-    #[deprecated = "RN:pub:9584634:waiting:starting_node"]
-    pub fn waiting(&self) -> WaitingNode {
+    pub fn starting_node(&self) -> NodeInStartup {
         self.starting_node.clone()
     }
 
     /// Starts the node: opens its metadata, waits for its cluster, and opens its partitions. Logs what it waits for meanwhile. Dropping the future is like a kill, which the data directory survives at any moment.
     pub fn finish(self) -> BoxFuture<'static, Result<Arc<Broker>, StartError>> {
         Box::pin(async move {
-            let starting_node = self.waiting();
+            let starting_node = self.starting_node();
             let start = async {
                 let opened = self.open_metadata().await?;
 
@@ -88,11 +86,11 @@ impl Starting {
 
     /// The first half of a start: determines the node id, locks the data directory, and opens the metadata quorum. From then on, the node can take part in a recovery of the cluster.
     async fn open_metadata(self) -> Result<OpenedNode, StartError> {
-        let Starting { starting_node, endpoints, clock, bucket } = self;
+        let PreparedStart { starting_node, endpoints, clock, bucket } = self;
         let StartingState { env, config, guard, stage } = &*starting_node.0;
         let inter_broker_endpoint =
             endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
-        let address = inter_broker_endpoint.or(endpoints.first()).map(address);
+        let address = inter_broker_endpoint.or(endpoints.first()).map(endpoint_address);
         let mut quorum_config = QuorumConfig {
             address: address.clone(),
             node_listener: config.node_listener.clone(),
@@ -104,9 +102,9 @@ impl Starting {
 
         let address = address.unwrap_or_default();
         let config = resolve_node_id(&starting_node, &address, &mut quorum_config).await?;
-        let claimed_dirs = ClaimedLogDirs::take(env, &config)?;
+        let claimed_dirs = ClaimedLogDirs::inspect_and_claim(env, &config)?;
         // Writes the node's security files, now that the directory is locked.
-        guard.settle(&address)?;
+        guard.write_security_dir(&address)?;
 
         let node = NodeId(config.node_id);
         quorum_config.cluster_id = Some(claimed_dirs.cluster_id().to_owned());
@@ -116,15 +114,18 @@ impl Starting {
         // Lets the security layer look up the addresses of the other members: those in the quorum, and those on the join list.
         let quorum_handle = quorum.clone();
         let join_list = config.cluster_join.clone();
-        guard.know_members(move || {
+        guard.set_peer_addresses(move || {
             let peer_addresses =
                 quorum_handle.status().peers.into_iter().filter_map(|peer| peer.address);
             peer_addresses.chain(join_list.iter().cloned()).collect()
         });
 
-        let cluster_check = if quorum.is_alone() { Ok(()) } else { guard.check_for_cluster() };
+        let cluster_check =
+            if quorum.is_alone() { Ok(()) } else { guard.check_inter_broker_authentication() };
         // A cluster that was secured must not start without authentication.
-        if let Err(error) = guard.check_logins_kept(quorum.image().policy()).and(cluster_check) {
+        if let Err(error) =
+            guard.check_authentication_kept(quorum.image().policy()).and(cluster_check)
+        {
             quorum.shutdown().await;
             return Err(error.into());
         }
@@ -150,7 +151,7 @@ async fn prepare(
     env: Env,
     config: BrokerConfig,
     endpoints: Vec<Endpoint>,
-) -> Result<Starting, StartError> {
+) -> Result<PreparedStart, StartError> {
     // The bucket gets the plain network, because the node's own network uses the cluster's TLS.
     let bucket = config
         .remote
@@ -162,29 +163,29 @@ async fn prepare(
 
     let clock = Arc::new(ClusterClock::new(env.clock.clone()));
     let env = Env { clock: clock.clone(), ..env };
-    let guard = Guard::open(&env, &config).await?;
+    let guard = SecurityGuard::open(&env, &config).await?;
     if !config.cluster_join.is_empty() {
-        guard.check_for_cluster()?;
+        guard.check_inter_broker_authentication()?;
     }
 
     let state = StartingState {
-        env: guard.env_of_node(),
+        env: guard.inter_broker_env(),
         config,
         guard,
         stage: watch::Sender::new(StartStage::Initial),
     };
-    Ok(Starting { starting_node: WaitingNode(Arc::new(state)), endpoints, clock, bucket })
+    Ok(PreparedStart { starting_node: NodeInStartup(Arc::new(state)), endpoints, clock, bucket })
 }
 
 /// Returns the settings with the node id: the operator's choice, else that of the data directory, else one from the cluster. A node without metadata looks for its cluster first, if it is meant to be one of several. `quorum_config` is updated to join the cluster that it has found, or to found a new one.
 async fn resolve_node_id(
-    starting_node: &WaitingNode,
+    starting_node: &NodeInStartup,
     address: &str,
     quorum_config: &mut QuorumConfig,
 ) -> Result<BrokerConfig, StartError> {
     let StartingState { env, config, stage, .. } = &*starting_node.0;
     // Claiming the log directories reports what is wrong with this one.
-    let Ok(identity) = Claim::look(&*env.disk, &config.metadata_log_dir) else {
+    let Ok(identity) = LogDirClaim::peek_identity(&*env.disk, &config.metadata_log_dir) else {
         return Ok(config.clone());
     };
 
@@ -202,7 +203,7 @@ async fn resolve_node_id(
 
     let requested_id =
         (config.node_id_is_set || identity.is_some()).then_some(NodeId(config.node_id));
-    let seeker = Seeker::new(
+    let seeker = ClusterDiscovery::new(
         env,
         address.to_owned(),
         quorum_config.join.clone(),
@@ -211,13 +212,13 @@ async fn resolve_node_id(
     );
 
     stage.send_replace(StartStage::SeekingCluster(seeker.clone()));
-    let outcome = seeker.seek().await;
+    let outcome = seeker.discover().await;
     // Other nodes connect again, and reach the quorum once it is open.
     stage.send_replace(StartStage::Initial);
     seeker.link().close();
 
     match outcome? {
-        SeekOutcome::Cluster(admission) => {
+        DiscoveryOutcome::Cluster(admission) => {
             if let Some(identity) = identity {
                 identity.check(
                     &config.metadata_log_dir,
@@ -232,7 +233,7 @@ async fn resolve_node_id(
             quorum_config.identity = admission.identity;
             config.cluster_join.clone_from(&quorum_config.join);
         }
-        SeekOutcome::Nothing => {
+        DiscoveryOutcome::NoCluster => {
             tracing::info!("no node on the join list has a cluster, so this one founds it");
             quorum_config.join.clear();
             config.cluster_join.clear();

@@ -2,7 +2,7 @@
 //!
 //! A token logs in without the credential that requested it, so the revocation of a certificate's key has to end tokens too.
 
-use access::{Action, Change, Invalid, Resource, ResourceKind, Secret, Token};
+use access::{Action, DelegationToken, PolicyChange, PolicyError, Resource, ResourceKind, Secret};
 use security::Caller;
 
 use crate::policy::Accounts;
@@ -13,8 +13,7 @@ const REMOVALS_PER_ENTRY_MAX: usize = 500;
 
 /// Why a request about delegation tokens is rejected.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:8086810:TokenRefusal:TokenError"]
-pub enum TokenRefusal {
+pub enum TokenError {
     /// The caller has not logged in, has done so with a token, or its login has ended.
     #[error("tokens need authentication with something other than a token")]
     NotAllowed,
@@ -32,7 +31,7 @@ pub enum TokenRefusal {
     Expired,
     /// The token does not exist, or breaks a limit.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] PolicyError),
     /// The change could not be stored.
     #[error(transparent)]
     Quorum(#[from] QuorumUnavailable),
@@ -47,21 +46,21 @@ impl Accounts {
         owner: String,
         renewers: Vec<String>,
         lifetime_ms: Option<i64>,
-    ) -> Result<(Token, Secret), TokenRefusal> {
-        let authorities = self.guard.authorities_of(caller).ok_or(TokenRefusal::NotAllowed)?;
+    ) -> Result<(DelegationToken, Secret), TokenError> {
+        let authorities = self.guard.trusted_ca_keys_of(caller).ok_or(TokenError::NotAllowed)?;
         let random = security::random_text(&self.node.env);
         // The id records the caller's certificate key and CAs, so that revoking them ends the token.
-        let id = Token::new_id(&random, caller.key_id(), &authorities);
+        let id = DelegationToken::new_id(&random, caller.key_id(), &authorities);
         let secret = self.token_secret(caller, &id)?;
         if !renewers.iter().chain([&owner]).all(|principal| principal.starts_with("User:")) {
-            return Err(TokenRefusal::NotUser);
+            return Err(TokenError::NotUser);
         }
 
         let config = self.node.config();
         let now_ms = self.node.env.clock.wall_ms();
         let lifetime_ms =
             lifetime_ms.unwrap_or(i64::MAX).min(config.security.token_lifetime_ms_max);
-        let token = Token {
+        let token = DelegationToken {
             id,
             owner,
             requester: caller.principal().to_owned(),
@@ -73,9 +72,9 @@ impl Accounts {
 
         let policy = self.guard.policy();
         let expired = policy.tokens().values().filter(|token| token.expires_ms <= now_ms);
-        let removals =
-            expired.map(|token| Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
-        let changes = removals.chain([Change::AddToken(token.clone())]).collect();
+        let removals = expired
+            .map(|token| PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
+        let changes = removals.chain([PolicyChange::AddToken(token.clone())]).collect();
         // Only the last result, that of the new token, matters.
         self.change_policy(caller, changes).await?.pop().transpose()?;
         Ok((token, secret))
@@ -88,33 +87,35 @@ impl Accounts {
         caller: &Caller,
         secret: &[u8],
         period_ms: Option<i64>,
-    ) -> Result<i64, TokenRefusal> {
+    ) -> Result<i64, TokenError> {
         // Only a check: this fails if the caller may not use tokens, or tokens are off.
         self.token_secret(caller, "")?;
         let policy = self.newest_policy().await?;
         let now_ms = self.node.env.clock.wall_ms();
-        let has_secret = |token: &&Token| {
+        let has_secret = |token: &&DelegationToken| {
             self.guard
                 .token_secret(&token.id)
                 .is_some_and(|token_secret| token_secret.matches(secret))
         };
-        let token = policy.tokens().values().find(has_secret).ok_or(Invalid::NotFound)?;
+        let token = policy.tokens().values().find(has_secret).ok_or(PolicyError::NotFound)?;
         if !token.belongs_to(caller.principal()) {
-            return Err(TokenRefusal::NotOwner);
+            return Err(TokenError::NotOwner);
         }
         if period_ms.is_some() && token.expires_ms <= now_ms {
-            return Err(TokenRefusal::Expired);
+            return Err(TokenError::Expired);
         }
 
         let expires_ms = period_ms.map(|ms| now_ms.saturating_add(ms).min(token.expires_ms_max));
-        let change = Change::SetTokenExpiry { id: token.id.clone(), expires_ms };
+        let change = PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms };
         self.change_policy(caller, vec![change]).await?.pop().transpose()?;
         Ok(expires_ms.unwrap_or(now_ms))
     }
 
     /// The valid delegation tokens that a caller may see. The secret is empty unless the token belongs to the caller.
-    #[deprecated = "RN:pub:2478616:tokens:describe_tokens"]
-    pub fn tokens(&self, caller: &Caller) -> Result<Vec<(Token, Secret)>, TokenRefusal> {
+    pub fn describe_tokens(
+        &self,
+        caller: &Caller,
+    ) -> Result<Vec<(DelegationToken, Secret)>, TokenError> {
         // Only a check: this fails if the caller may not use tokens, or tokens are off.
         self.token_secret(caller, "")?;
         let policy = self.guard.policy();
@@ -145,7 +146,7 @@ impl Accounts {
         caller: &Caller,
         key_id: String,
         subject: String,
-    ) -> Result<Result<(), Invalid>, QuorumUnavailable> {
+    ) -> Result<Result<(), PolicyError>, QuorumUnavailable> {
         let mut principals = if subject.is_empty() {
             Vec::new()
         } else {
@@ -159,11 +160,11 @@ impl Accounts {
         }
 
         // A revocation that will be rejected ends no token. The key's own tokens stay for now, so that a retry learns the principal too.
-        let revocation = Change::RevokeKey { id: key_id.clone(), subject };
+        let revocation = PolicyChange::RevokeKey { id: key_id.clone(), subject };
         if policy.check(&revocation).is_ok() {
             self.remove_tokens(caller, Some(principals.as_slice()), Some(key_id.as_str())).await?;
             // A node that uses this key has to replace it first, or the others would reject it.
-            self.node.tell_live_nodes(&crate::node_keys::ReplaceKey(key_id.clone())).await;
+            self.node.broadcast_to_live_nodes(&crate::node_keys::ReplaceKey(key_id.clone())).await;
         }
 
         if let Some(Err(error)) = self.change_policy(caller, vec![revocation]).await?.pop() {
@@ -200,7 +201,8 @@ impl Accounts {
                     principals_to_revoke.iter().any(|principal| token.belongs_to(principal))
                 })
             {
-                removals.push(Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
+                removals
+                    .push(PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
             }
         }
 
@@ -214,10 +216,10 @@ impl Accounts {
     }
 
     /// The secret of the delegation token with this id. Fails if the caller may not use tokens at all, or they are off.
-    fn token_secret(&self, caller: &Caller, id: &str) -> Result<Secret, TokenRefusal> {
+    fn token_secret(&self, caller: &Caller, id: &str) -> Result<Secret, TokenError> {
         if self.guard.is_revoked(caller) || !caller.may_manage_tokens() {
-            return Err(TokenRefusal::NotAllowed);
+            return Err(TokenError::NotAllowed);
         }
-        self.guard.token_secret(id).ok_or(TokenRefusal::Disabled)
+        self.guard.token_secret(id).ok_or(TokenError::Disabled)
     }
 }

@@ -5,25 +5,24 @@ use std::time::Duration;
 
 use config::BrokerConfig;
 use env::Env;
-use metadata::{Defaults, NodeId, Quorum, Seeker};
-use security::Guard;
+use metadata::{ClusterDiscovery, ControllerDefaults, NodeId, Quorum};
+use security::SecurityGuard;
 use tokio::sync::watch;
 
-use crate::health::Condition;
+use crate::health::ClusterHealth;
 
 /// The interval at which a starting node checks whom it waits for, and logs any change.
 const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A node that is still starting, and already responds to other nodes and operators.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:4550049:WaitingNode:NodeInStartup"]
-pub struct WaitingNode(pub(crate) Arc<StartingState>);
+pub struct NodeInStartup(pub(crate) Arc<StartingState>);
 
 #[derive(Debug)]
 pub(crate) struct StartingState {
     pub(crate) env: Env,
     pub(crate) config: BrokerConfig,
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) guard: Arc<SecurityGuard>,
     pub(crate) stage: watch::Sender<StartStage>,
 }
 
@@ -31,18 +30,17 @@ pub(crate) struct StartingState {
 #[derive(Clone, Debug)]
 pub(crate) enum StartStage {
     Initial,
-    SeekingCluster(Arc<Seeker>),
+    SeekingCluster(Arc<ClusterDiscovery>),
     MetadataOpen(NodeId, Quorum),
 }
 
-impl WaitingNode {
+impl NodeInStartup {
     pub(crate) fn stage(&self) -> StartStage {
         self.0.stage.borrow().clone()
     }
 
     /// Returns once the start depends on other nodes, whose messages have to be handled from then on. Never returns for a node that is alone.
-    #[deprecated = "RN:pub:6795088:begun:wait_until_peers_needed"]
-    pub async fn begun(&self) {
+    pub async fn wait_until_peers_needed(&self) {
         let needs_peers = |stage: &StartStage| match stage {
             StartStage::Initial => false,
             StartStage::SeekingCluster(_) => true,
@@ -54,15 +52,18 @@ impl WaitingNode {
 
     /// The health of a node that is still starting, which names whom it waits for.
     #[must_use]
-    #[deprecated = "RN:pub:2455272:condition:health"]
-    pub fn condition(&self) -> Condition {
+    pub fn health(&self) -> ClusterHealth {
         match self.stage() {
-            StartStage::Initial => Condition::for_empty_node(&Default::default()),
-            StartStage::SeekingCluster(seeker) => Condition::for_empty_node(&seeker.obstacles()),
-            StartStage::MetadataOpen(node, quorum) if self.has_changed_address(node, &quorum) => {
-                Condition::for_starting_node(node, &quorum).with_advice_for_new_address()
+            StartStage::Initial => ClusterHealth::for_empty_node(&Default::default()),
+            StartStage::SeekingCluster(seeker) => {
+                ClusterHealth::for_empty_node(&seeker.obstacles())
             }
-            StartStage::MetadataOpen(node, quorum) => Condition::for_starting_node(node, &quorum),
+            StartStage::MetadataOpen(node, quorum) if self.has_changed_address(node, &quorum) => {
+                ClusterHealth::for_starting_node(node, &quorum).with_advice_for_new_address()
+            }
+            StartStage::MetadataOpen(node, quorum) => {
+                ClusterHealth::for_starting_node(node, &quorum)
+            }
         }
     }
 
@@ -83,7 +84,7 @@ impl WaitingNode {
 
     /// Recognizes other nodes.
     #[must_use]
-    pub fn guard(&self) -> &Arc<Guard> {
+    pub fn guard(&self) -> &Arc<SecurityGuard> {
         &self.0.guard
     }
 
@@ -95,11 +96,11 @@ impl WaitingNode {
 
     /// Logs whom the starting node waits for, whenever that changes. Never returns.
     pub(crate) async fn log_wait_reasons(&self) -> std::convert::Infallible {
-        self.begun().await;
+        self.wait_until_peers_needed().await;
         let mut logged_problems = Vec::new();
         loop {
             env::clock::sleep(WAIT_LOG_INTERVAL).await;
-            let problems = self.condition().problems;
+            let problems = self.health().problems;
             for problem in problems.iter().filter(|problem| !logged_problems.contains(*problem)) {
                 tracing::warn!("{problem}");
             }
@@ -109,13 +110,13 @@ impl WaitingNode {
 }
 
 /// The defaults for topics from this node's start settings, which it uses for its decisions as the controller.
-pub(crate) fn to_controller_defaults(config: &BrokerConfig, node: NodeId) -> Defaults {
+pub(crate) fn to_controller_defaults(config: &BrokerConfig, node: NodeId) -> ControllerDefaults {
     let topic_defaults = &config.topic_defaults;
     let min_in_sync = topic_defaults.min_insync_replicas.and_then(|min| usize::try_from(min).ok());
-    Defaults {
+    ControllerDefaults {
         node,
         min_in_sync,
         allows_unclean: topic_defaults.unclean_leader_election_enable,
-        keeps_placement: !config.balance.is_enabled,
+        is_balancing_disabled: !config.balance.is_enabled,
     }
 }

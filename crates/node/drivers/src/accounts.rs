@@ -15,9 +15,9 @@ impl Accounts for NodeAccounts {
     }
 
     /// Whether the ACLs let a principal publish to or read at least one MQTT topic.
-    fn has_rights(&self, principal: &str) -> bool {
+    fn has_permissions(&self, principal: &str) -> bool {
         let config = self.0.config();
-        security::Decision::may_use_names(
+        security::AccessDecision::may_use_any_mqtt_topic(
             &config.security,
             &config.mqtt,
             self.policy().acls(),

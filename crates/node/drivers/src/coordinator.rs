@@ -16,21 +16,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::Env;
-use log::{Marker, Origin, Verification};
+use log::{AppendOrigin, TransactionMarker, VerificationGuard};
 use metadata::{Image, Quorum};
 use parking_lot::{Mutex, RwLock};
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
-use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
+use replication::{AckError, AppendedBatches, Partition, PartitionAppendError};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 pub use coordinators::accounts::Accounts;
-pub use coordinators::{CoordinatorRecord, Token, partition_for};
+pub use coordinators::{CoordinatorRecord, RequestToken, partition_for};
 
 use self::batches::LargeRecord;
-pub use self::machine::{Machine, Step, Unavailable};
+pub use self::machine::{Machine, ShardError, Step};
 pub use crate::accounts::NodeAccounts;
-pub use crate::elections::fresh_recovery;
-use replicas::append::acknowledged;
+pub use crate::elections::unhandled_unclean_election;
+use replicas::append::wait_for_acks;
 
 /// How long timers wait while their partition cannot take records.
 const NO_CAPACITY_PAUSE: Duration = Duration::from_millis(200);
@@ -61,8 +61,7 @@ pub struct DueTask<T> {
     pub epoch: LeaderEpoch,
     /// The task begins once everything below this offset of the partition is acknowledged. If that never happens, the shard that
     /// replays the partition next issues the task again.
-    #[deprecated = "RN:pub:2367198:after:after_offset"]
-    pub after: Offset,
+    pub after_offset: Offset,
     /// What has to be done.
     pub task: T,
 }
@@ -81,7 +80,7 @@ struct ShardState<M: Machine> {
     /// `None` while the partition is replayed.
     machine: Option<M>,
     /// The requests that the machine will reply to later, such as a JoinGroup during a rebalance.
-    parked_requests: HashMap<Token, oneshot::Sender<PendingReply<M::Reply>>>,
+    parked_requests: HashMap<RequestToken, oneshot::Sender<PendingReply<M::Reply>>>,
     next_token: u64,
     /// The log rejected records of the machine, so the shard has to be replayed.
     needs_reload: bool,
@@ -165,8 +164,7 @@ impl<M: Machine> Coordinator<M> {
     }
 
     /// The shards that the metadata on this node still gives to this broker.
-    #[deprecated = "RN:pub:9782407:led_shards:leader_shards"]
-    pub fn led_shards(&self) -> Vec<Arc<Shard<M>>> {
+    pub fn leader_shards(&self) -> Vec<Arc<Shard<M>>> {
         let image = self.quorum.image();
         self.shards
             .read()
@@ -180,50 +178,50 @@ impl<M: Machine> Coordinator<M> {
     ///
     /// `verification` proves that the partition belongs to the producer's transaction, which the first records of a transaction need.
     #[env::boxed]
-    #[deprecated = "RN:pub:1085917:ask:submit"]
-    pub async fn ask(
+    pub async fn submit(
         &self,
         shard: &Arc<Shard<M>>,
         request: M::Request,
-        verification: Option<Verification>,
+        verification: Option<VerificationGuard>,
     ) -> M::Reply {
-        if self.quorum.is_cut_off() {
+        if self.quorum.has_lost_contact() {
             // Without contact to the quorum, this broker may have been replaced unawares.
-            return M::refuse(&request, Unavailable::NotCoordinator);
+            return M::reject_request(&request, ShardError::NotCoordinator);
         }
 
         // Rejects early what the log would reject, because the whole shard has to be replayed after a failed append.
         if M::may_write(&request)
-            && (shard.partition.lacks_replicas() || !M::has_room(&shard.partition, Some(&request)))
+            && (shard.partition.is_under_min_isr()
+                || !M::has_capacity(&shard.partition, Some(&request)))
         {
-            return M::refuse(&request, Unavailable::NotAvailable);
+            return M::reject_request(&request, ShardError::NotAvailable);
         }
 
         // If this broker's metadata may be outdated, the reply may have to be an error. The machine consumes the request, so this builds that error in advance.
-        let error_if_replaced =
-            (!self.is_current(shard)).then(|| M::refuse(&request, Unavailable::NotCoordinator));
+        let error_if_replaced = (!self.is_confirmed_leader(shard))
+            .then(|| M::reject_request(&request, ShardError::NotCoordinator));
 
         let has_records;
         let request_state = {
             let mut state = shard.state.lock();
             // Checked under the lock, because the machine cannot take back what the log rejects.
-            if let Some((producer, epoch)) = M::transaction(&request)
+            if let Some((producer, epoch)) = M::transaction_of(&request)
                 && shard.partition.check_transaction(producer, epoch, verification).is_err()
             {
-                return M::refuse(&request, Unavailable::NotAvailable);
+                return M::reject_request(&request, ShardError::NotAvailable);
             }
 
-            let token = Token(state.next_token);
+            let token = RequestToken(state.next_token);
             state.next_token += 1;
             let has_resigned = state.has_resigned;
             let Some(machine) = state.machine.as_mut() else {
                 let error =
-                    if has_resigned { Unavailable::NotCoordinator } else { Unavailable::Loading };
-                return M::refuse(&request, error);
+                    if has_resigned { ShardError::NotCoordinator } else { ShardError::Loading };
+                return M::reject_request(&request, error);
             };
 
             let (now, wall_time) = self.read_clocks_for(machine);
-            let step = machine.take(now, wall_time, token, request);
+            let step = machine.handle_request(now, wall_time, token, request);
             has_records = !step.records.is_empty();
             self.apply_step(shard, &mut state, step, Some(token), verification)
         };
@@ -241,21 +239,20 @@ impl<M: Machine> Coordinator<M> {
         // A write needs no such check, because a coordinator that was replaced cannot commit it.
         if let Some(error_reply) = error_if_replaced
             && !is_write
-            && !self.confirm(shard).await
+            && !self.confirm_leadership(shard).await
         {
             return error_reply;
         }
 
         match self.await_commit(shard, required_offset).await {
             Ok(()) => reply,
-            Err(error) => M::replace(reply, error),
+            Err(error) => M::fail_reply(reply, error),
         }
     }
 
     /// Whether this broker still leads the shard's partition. If the node has heard of newer metadata, waits for that first. A node without contact to the quorum hears of nothing, so the caller has to check that too.
-    #[deprecated = "RN:pub:5825569:confirm:confirm_leadership"]
-    pub async fn confirm(&self, shard: &Shard<M>) -> bool {
-        self.is_current(shard)
+    pub async fn confirm_leadership(&self, shard: &Shard<M>) -> bool {
+        self.is_confirmed_leader(shard)
             || env::clock::timeout(self.commit_timeout, self.quorum.announced_image())
                 .await
                 .is_some_and(|image| !shard.is_superseded_in(&image))
@@ -263,27 +260,25 @@ impl<M: Machine> Coordinator<M> {
 
     /// Whether the node has all metadata that it has heard of, and still leads the shard's partition according to it.
     #[must_use]
-    #[deprecated = "RN:pub:9177777:is_current:is_confirmed_leader"]
-    pub fn is_current(&self, shard: &Shard<M>) -> bool {
+    pub fn is_confirmed_leader(&self, shard: &Shard<M>) -> bool {
         self.quorum.current_image().is_some_and(|image| !shard.is_superseded_in(&image))
     }
 
     /// Waits until all records of the shard's partition below `offset` are acknowledged by its replicas. Fails after the commit timeout, or if this broker may no longer be the coordinator.
-    async fn await_commit(&self, shard: &Shard<M>, offset: Offset) -> Result<(), Unavailable> {
-        let acknowledgement = acknowledged(&shard.partition, offset, shard.epoch);
+    async fn await_commit(&self, shard: &Shard<M>, offset: Offset) -> Result<(), ShardError> {
+        let acknowledgement = wait_for_acks(&shard.partition, offset, shard.epoch);
         match env::clock::timeout(self.commit_timeout, acknowledgement).await {
             // Another node may coordinate the shard by now, and know newer state. Checked last, because this
             // process may have been frozen meanwhile.
-            Some(Ok(())) if self.quorum.is_cut_off() => Err(Unavailable::NotCoordinator),
+            Some(Ok(())) if self.quorum.has_lost_contact() => Err(ShardError::NotCoordinator),
             Some(Ok(())) => Ok(()),
-            Some(Err(Unacknowledged::NotLeader)) => Err(Unavailable::NotCoordinator),
-            Some(Err(_)) | None => Err(Unavailable::NotAvailable),
+            Some(Err(AckError::NotLeader)) => Err(ShardError::NotCoordinator),
+            Some(Err(_)) | None => Err(ShardError::NotAvailable),
         }
     }
 
     /// Changes a shard's state machine without a client's request, and appends the resulting records. `change` also gets the monotonic and the wall time. Does nothing while the shard is loading.
-    #[deprecated = "RN:pub:3521125:change:update_machine"]
-    pub fn change(
+    pub fn update_machine(
         &self,
         shard: &Arc<Shard<M>>,
         change: impl FnOnce(&mut M, Duration, Timestamp) -> Step<M>,
@@ -300,15 +295,15 @@ impl<M: Machine> Coordinator<M> {
     pub(crate) fn write_marker(
         &self,
         shard: &Shard<M>,
-        marker: &Marker,
-    ) -> Option<Result<Appended, AppendRefusal>> {
+        marker: &TransactionMarker,
+    ) -> Option<Result<AppendedBatches, PartitionAppendError>> {
         let mut state = shard.state.lock();
         // The machine has to learn the outcome, so nothing is appended without one.
         state.machine.as_ref()?;
         let appended = shard.partition.append_marker(marker);
         if let (Ok(appended), Some(machine)) = (&appended, state.machine.as_mut()) {
             machine.end_transaction(marker.producer_id, marker.committed);
-            state.end_offset = state.end_offset.max(appended.acknowledged_at);
+            state.end_offset = state.end_offset.max(appended.end_offset);
         }
         Some(appended)
     }
@@ -321,12 +316,12 @@ impl<M: Machine> Coordinator<M> {
         shard: &Arc<Shard<M>>,
         state: &mut ShardState<M>,
         mut step: Step<M>,
-        request_token: Option<Token>,
-        verification: Option<Verification>,
+        request_token: Option<RequestToken>,
+        verification: Option<VerificationGuard>,
     ) -> RequestState<M::Reply> {
         // Replies and tasks have to wait until the high watermark reaches this offset.
         let required_offset = if step.records.is_empty() {
-            if step.barrier { state.end_offset } else { Offset::ZERO }
+            if step.awaits_earlier_appends { state.end_offset } else { Offset::ZERO }
         } else {
             match self.append_records(shard, &step.records, step.transaction, verification) {
                 Ok(end) => {
@@ -351,7 +346,7 @@ impl<M: Machine> Coordinator<M> {
             let epoch = shard.epoch;
             let shard = shard.partition.id().index;
             // Fails if the broker is stopping.
-            let _ = self.tasks.send(DueTask { shard, epoch, after: required_offset, task });
+            let _ = self.tasks.send(DueTask { shard, epoch, after_offset: required_offset, task });
         }
 
         let request_reply = request_token.and_then(|request_token| {
@@ -383,22 +378,24 @@ impl<M: Machine> Coordinator<M> {
         shard: &Shard<M>,
         records: &[CoordinatorRecord],
         transaction: Option<(ProducerId, ProducerEpoch)>,
-        verification: Option<Verification>,
+        verification: Option<VerificationGuard>,
     ) -> Result<Offset, String> {
         let (_, wall_time) = self.read_clocks();
         // Records that are all tombstones are accepted on a full disk as well.
         let only_tombstones = records.iter().all(|record| record.value.is_none());
         let origin = match verification {
-            Some(verification) if transaction.is_some() => Origin::TransactionOffsets(verification),
-            _ if only_tombstones => Origin::Internal,
-            _ => Origin::Coordinator,
+            Some(verification) if transaction.is_some() => {
+                AppendOrigin::TransactionOffsets(verification)
+            }
+            _ if only_tombstones => AppendOrigin::Internal,
+            _ => AppendOrigin::Coordinator,
         };
 
         let mut end = Offset::ZERO;
         let large_record =
-            if M::HAS_FULL_RECORDS { LargeRecord::BeginsBatch } else { LargeRecord::JoinsBatch };
+            if M::HAS_LARGE_RECORDS { LargeRecord::BeginsBatch } else { LargeRecord::JoinsBatch };
         // Every prefix of the records can be replayed, so a large change may take several batches.
-        for records in batches::split_into_batches(records, large_record, M::belong_together) {
+        for records in batches::split_into_batches(records, large_record, M::must_share_batch) {
             let mut batch = BatchBuilder::new(Codec::None);
             if let Some((producer, epoch)) = transaction {
                 // Sequence number 0, as in Kafka. The log does not check the sequence numbers of coordinators.
@@ -411,7 +408,7 @@ impl<M: Machine> Coordinator<M> {
 
             let batch = batch.build().map_err(|error| error.to_string())?;
             let appended = shard.partition.append(&batch, origin, shard.partition.min_in_sync());
-            end = appended.map_err(|error| error.to_string())?.acknowledged_at;
+            end = appended.map_err(|error| error.to_string())?.end_offset;
         }
         Ok(end)
     }
@@ -420,18 +417,17 @@ impl<M: Machine> Coordinator<M> {
     fn handle_failed_append(&self, state: &mut ShardState<M>, step: &mut Step<M>) {
         step.tasks.clear();
         let replies = std::mem::take(&mut step.replies).into_iter();
-        let into_error = |(token, reply)| (token, M::replace(reply, Unavailable::NotAvailable));
+        let into_error = |(token, reply)| (token, M::fail_reply(reply, ShardError::NotAvailable));
         step.replies.extend(replies.map(into_error));
         state.needs_reload = true;
         self.timer_wakeup.notify_one();
         if let Some(mut machine) = state.machine.take() {
-            step.replies.extend(machine.end(Unavailable::NotAvailable));
+            step.replies.extend(machine.shut_down(ShardError::NotAvailable));
         }
     }
 
     /// Runs the timers of all shards' state machines, and reloads the shards whose append has failed, as long as the broker runs.
-    #[deprecated = "RN:pub:3806509:keep_time:run_timer_loop"]
-    pub async fn keep_time(self: Arc<Self>) {
+    pub async fn run_timer_loop(self: Arc<Self>) {
         loop {
             self.reload_failed_shards();
             let deadline = {
@@ -460,7 +456,7 @@ impl<M: Machine> Coordinator<M> {
 
             let (now, _) = self.read_clocks();
             match state.machine.as_mut() {
-                Some(_) if !M::has_room(&shard.partition, None) => {
+                Some(_) if !M::has_capacity(&shard.partition, None) => {
                     state.deadline = Some(now + NO_CAPACITY_PAUSE);
                 }
                 Some(machine) => {
@@ -476,7 +472,7 @@ impl<M: Machine> Coordinator<M> {
 
     /// Returns the monotonic and the wall time, after telling the machine how uncertain the wall time is.
     fn read_clocks_for(&self, machine: &mut M) -> (Duration, Timestamp) {
-        machine.doubt_time(self.quorum.time_doubt_ms());
+        machine.set_clock_uncertainty(self.quorum.time_uncertainty_ms());
         self.read_clocks()
     }
 
@@ -498,14 +494,12 @@ impl<M: Machine> Shard<M> {
 
     /// The index of its partition.
     #[must_use]
-    #[deprecated = "RN:pub:4338732:number:partition_index"]
-    pub fn number(&self) -> i32 {
+    pub fn partition_index(&self) -> i32 {
         self.partition.id().index
     }
 
     /// Calls `read` with the state machine, unless the shard is loading.
-    #[deprecated = "RN:pub:6611787:look:with_machine"]
-    pub fn look(&self, read: impl FnOnce(&M)) {
+    pub fn with_machine(&self, read: impl FnOnce(&M)) {
         if let Some(machine) = &self.state.lock().machine {
             read(machine);
         }
@@ -532,7 +526,11 @@ impl<M: Machine> Shard<M> {
 
 impl<M: Machine> ShardState<M> {
     /// Sends each reply to the request that waits for it, with the high watermark that has to be reached before the client gets it.
-    fn send_parked_replies(&mut self, replies: Vec<(Token, M::Reply)>, required_offset: Offset) {
+    fn send_parked_replies(
+        &mut self,
+        replies: Vec<(RequestToken, M::Reply)>,
+        required_offset: Offset,
+    ) {
         for (token, reply) in replies {
             if let Some(sender) = self.parked_requests.remove(&token) {
                 // Fails if the connection was closed.

@@ -11,6 +11,6 @@ mod scan;
 mod schedule;
 mod workers;
 
-pub use self::error::PendingRefusal;
+pub use self::error::PendingMessageError;
 pub use self::schedule::DelayedBacklog;
 pub use self::workers::Delays;

@@ -16,11 +16,11 @@ use replication::Partition;
 use crate::claims::ClaimsReport;
 use crate::coordinator::{Coordinator, Machine};
 use crate::delay::Delays;
-use crate::drops::Drops;
+use crate::drops::DropCounters;
 use crate::elections::last_truncation_epoch;
 use crate::groups::Groups;
 use crate::queues::{Leases, Queues};
-use crate::register::Register;
+use crate::register::ClaimCollector;
 use crate::transactions::Transactions;
 
 /// The parts of a node that run groups, transactions, queues and delayed delivery over its partitions. Each holds handles only to those before it.
@@ -32,7 +32,7 @@ pub struct Drivers {
     /// Transactions.
     pub transactions: Arc<Transactions>,
     /// The counts of waiting messages that were dropped.
-    pub drops: Arc<Drops>,
+    pub drops: Arc<DropCounters>,
     /// Delayed records and half records.
     pub delays: Arc<Delays>,
     /// Queues.
@@ -40,8 +40,7 @@ pub struct Drivers {
     /// Queues that deliver single records under leases.
     pub leases: Arc<Leases>,
     /// Collects what the readers of this node's partitions need, and deletes the rest.
-    #[deprecated = "RN:pub:2948964:register:claim_collector"]
-    pub register: Arc<Register>,
+    pub claim_collector: Arc<ClaimCollector>,
     /// The coordinator of each internal topic.
     coordinators: RwLock<Vec<Arc<dyn AnyCoordinator>>>,
 }
@@ -57,16 +56,16 @@ trait AnyCoordinator: Any + Send + Sync {
 
 impl<M: Machine> AnyCoordinator for Coordinator<M> {
     fn runs_on(&self, topic: &Topic) -> bool {
-        *topic.name == *M::TOPIC && (topic.internal || !M::MAY_BE_ORDINARY)
+        *topic.name == *M::TOPIC && (topic.internal || !M::MAY_BE_USER_TOPIC)
     }
 
     fn follow_topic(self: Arc<Self>, topic: &Topic) {
         let count = u32::try_from(topic.partition_count()).unwrap_or(u32::MAX);
-        self.follow_leadership(&topic.partitions(), count);
+        self.follow_leadership(&topic.local_partitions(), count);
     }
 
     fn report_claims(&self, report: &mut ClaimsReport) {
-        for shard in self.shards().iter().filter(|shard| self.is_current(shard)) {
+        for shard in self.shards().iter().filter(|shard| self.is_confirmed_leader(shard)) {
             shard.report_claims(report);
         }
     }
@@ -86,7 +85,7 @@ impl Drivers {
     pub fn new(replicas: Arc<Replicas>) -> Drivers {
         let groups = Arc::new(Groups::new(replicas.clone()));
         let transactions = Arc::new(Transactions::new(replicas.clone(), groups.clone()));
-        let drops = Arc::new(Drops::default());
+        let drops = Arc::new(DropCounters::default());
         let delays = Arc::new(Delays::new(replicas.clone(), drops.clone()));
         let queues = Arc::new(Queues::new(replicas.clone(), groups.clone(), delays.clone()));
         let leases = Arc::new(Leases::new(queues.clone()));
@@ -96,7 +95,7 @@ impl Drivers {
             queues.coordinator.clone(),
         ]);
         let claim_collector =
-            Arc::new(Register::new(replicas.clone(), delays.clone(), queues.clone()));
+            Arc::new(ClaimCollector::new(replicas.clone(), delays.clone(), queues.clone()));
         Drivers {
             replicas,
             groups,
@@ -105,14 +104,13 @@ impl Drivers {
             delays,
             queues,
             leases,
-            register: claim_collector,
+            claim_collector,
             coordinators,
         }
     }
 
-    /// Adds a protocol's coordinator, which from now on follows the leadership of its internal topic. The caller runs [`Coordinator::keep_time`].
-    #[deprecated = "RN:pub:9552676:register:register_coordinator"]
-    pub fn register<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
+    /// Adds a protocol's coordinator, which from now on follows the leadership of its internal topic. The caller runs [`Coordinator::run_timer_loop`].
+    pub fn register_coordinator<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
         // Holding the lock keeps a newer change of leadership from being applied before this one.
         let mut coordinators = self.coordinators.write();
         coordinators.push(coordinator.clone());
@@ -124,13 +122,12 @@ impl Drivers {
     }
 
     /// Calls `read` with each loaded state machine of type `M`, unless another node has taken over its partition.
-    #[deprecated = "RN:pub:9518707:look:for_each_machine"]
-    pub fn look<M: Machine>(&self, mut read: impl FnMut(&M)) {
+    pub fn for_each_machine<M: Machine>(&self, mut read: impl FnMut(&M)) {
         let shards_of_type = |coordinator: &Arc<dyn AnyCoordinator>| {
-            (&**coordinator as &dyn Any).downcast_ref().map(Coordinator::<M>::led_shards)
+            (&**coordinator as &dyn Any).downcast_ref().map(Coordinator::<M>::leader_shards)
         };
         let shards = self.coordinators.read().iter().find_map(shards_of_type);
-        shards.iter().flatten().for_each(|shard| shard.look(&mut read));
+        shards.iter().flatten().for_each(|shard| shard.with_machine(&mut read));
     }
 
     fn coordinator_of(&self, topic: &Topic) -> Option<Arc<dyn AnyCoordinator>> {
@@ -140,7 +137,7 @@ impl Drivers {
     /// Adds to `report` the offsets that readers have not finished (their claims), from all coordinators of this node.
     pub(crate) fn report_claims(&self, report: &mut ClaimsReport) {
         // A node without contact to the quorum may have lost its shards without hearing of it.
-        if !self.replicas.node.is_cut_off() {
+        if !self.replicas.node.is_cut_off_from_quorum() {
             let coordinators = self.coordinators.read().clone();
             coordinators.iter().for_each(|coordinator| coordinator.report_claims(report));
         }
@@ -148,19 +145,18 @@ impl Drivers {
 
     /// The last leader epoch in which a partition may have lost the end of its log; zero if there was none.
     #[must_use]
-    #[deprecated = "RN:pub:9672334:last_recovery:last_truncation_epoch"]
-    pub fn last_recovery(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
+    pub fn last_truncation_epoch(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
         last_truncation_epoch(&self.replicas.node.image(), topic, partition)
     }
 
     /// Starts the timers and the background tasks of groups, transactions, queues, leases and retention by claims.
     pub fn spawn(&self, tasks: &mut JoinSet<()>) {
-        tasks.spawn(self.groups.coordinator.clone().keep_time());
-        tasks.spawn(self.transactions.coordinator.clone().keep_time());
+        tasks.spawn(self.groups.coordinator.clone().run_timer_loop());
+        tasks.spawn(self.transactions.coordinator.clone().run_timer_loop());
         tasks.spawn(self.transactions.clone().run_marker_writer());
         tasks.spawn(self.transactions.clone().abort_hanging_transactions());
         tasks.spawn(self.queues.clone().run());
-        tasks.spawn(self.register.clone().run());
+        tasks.spawn(self.claim_collector.clone().run());
         let leases = self.leases.clone();
         tasks.spawn(async move { leases.expire_subscriptions().await });
     }
@@ -168,17 +164,17 @@ impl Drivers {
 
 impl Observer for Drivers {
     /// Passes a change of leadership in a topic to its coordinator if it is internal, and otherwise to delayed delivery.
-    fn follow(&self, topic: &Topic) {
+    fn on_topic_changed(&self, topic: &Topic) {
         match self.coordinator_of(topic) {
             Some(coordinator) => coordinator.follow_topic(topic),
             // The coordinator of this internal topic is not registered yet.
-            None if topic.internal && InternalTopic::named(&topic.name).is_some() => {}
+            None if topic.internal && InternalTopic::from_name(&topic.name).is_some() => {}
             None => self.delays.follow_leadership(topic),
         }
     }
 
     /// Handles the deletion of a topic. For an internal one, its coordinator resigns. For any other, its committed offsets are deleted, and its undelivered messages are reported as dropped.
-    fn forget(&self, topic: &Topic) {
+    fn on_topic_deleted(&self, topic: &Topic) {
         if let Some(coordinator) = self.coordinator_of(topic) {
             coordinator.resign();
         } else {
@@ -186,14 +182,14 @@ impl Observer for Drivers {
             self.queues.record_deleted_topic(topic);
             self.delays.report_deleted_topic(topic);
             self.drops.forget_topic(topic.id);
-            self.register.forget_topic(topic.id);
+            self.claim_collector.forget_topic(topic.id);
         }
         // Last, because the count of the delayed records above needs their workers.
         self.delays.stop_outdated_workers();
     }
 
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError> {
-        self.register.retention_limit(partition, log)
+        self.claim_collector.retention_limit(partition, log)
     }
 
     fn upload_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError> {

@@ -16,8 +16,7 @@ use tokio::sync::Notify;
 
 /// The kind of consumer that the dropped messages were waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2511435:Reader:ConsumerKind"]
-pub enum Reader {
+pub enum ConsumerKind {
     /// A queue of AMQP or STOMP.
     Queue,
     /// A shared subscription of MQTT.
@@ -45,8 +44,7 @@ const REASON_LABELS: [&str; 6] =
 
 /// Counts the messages that this node has dropped before their consumers had them, and tracks the deletions that cause such drops.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:1566823:Drops:DropCounters"]
-pub struct Drops {
+pub struct DropCounters {
     totals: [[AtomicU64; REASON_LABELS.len()]; 4],
     /// For each partition, the offset below which clients have deleted records through this node.
     requested_log_starts: Mutex<BTreeMap<(TopicId, i32), Offset>>,
@@ -55,11 +53,11 @@ pub struct Drops {
     has_trimmed_partitions: Notify,
 }
 
-impl Drops {
+impl DropCounters {
     /// The counts of dropped messages for one kind of consumer, for metrics. Returns the label and the total of each reason that can apply to that kind.
-    pub fn totals(&self, consumer_kind: Reader) -> impl Iterator<Item = (&'static str, u64)> {
+    pub fn totals(&self, consumer_kind: ConsumerKind) -> impl Iterator<Item = (&'static str, u64)> {
         let reasons: &[DropReason] = match consumer_kind {
-            Reader::Group => &[
+            ConsumerKind::Group => &[
                 DropReason::Retention,
                 DropReason::DeleteRecords,
                 DropReason::Compaction,
@@ -67,14 +65,14 @@ impl Drops {
                 DropReason::Recovery,
                 DropReason::DeliveryLimit,
             ],
-            Reader::Queue | Reader::Share => &[
+            ConsumerKind::Queue | ConsumerKind::Share => &[
                 DropReason::Retention,
                 DropReason::DeleteRecords,
                 DropReason::Compaction,
                 DropReason::TopicDeleted,
                 DropReason::Recovery,
             ],
-            Reader::Timer => &[DropReason::TopicDeleted],
+            ConsumerKind::Timer => &[DropReason::TopicDeleted],
         };
         reasons.iter().map(move |&reason| {
             let total = &self.totals[consumer_kind as usize][reason as usize];
@@ -82,15 +80,15 @@ impl Drops {
         })
     }
 
-    pub(crate) fn add(&self, consumer_kind: Reader, reason: DropReason, messages: i64) {
+    pub(crate) fn add(&self, consumer_kind: ConsumerKind, reason: DropReason, messages: i64) {
         let total = &self.totals[consumer_kind as usize][reason as usize];
         total.fetch_add(messages.try_into().unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Records that messages of a partition were dropped before their consumers had them: in the metrics, in the list of recent drops for operators, and in the log. `group` is used only for [`Reader::Group`].
+    /// Records that messages of a partition were dropped before their consumers had them: in the metrics, in the list of recent drops for operators, and in the log. `group` is used only for [`ConsumerKind::Group`].
     pub(crate) fn report(
         &self,
-        consumer_kind: Reader,
+        consumer_kind: ConsumerKind,
         group: &str,
         topic: &str,
         partition: i32,
@@ -104,10 +102,10 @@ impl Drops {
 
         let reason = REASON_LABELS[reason as usize];
         let detail = format!("partition {partition}, before its readers had them");
-        let details = DropDetails { topic: Some(topic), place: None, detail: &detail };
-        activity::drops::note("", reason, message_count.unsigned_abs(), details);
+        let details = DropDetails { topic: Some(topic), partition_offset: None, detail: &detail };
+        activity::drops::record("", reason, message_count.unsigned_abs(), details);
 
-        let group = (consumer_kind == Reader::Group).then_some(group);
+        let group = (consumer_kind == ConsumerKind::Group).then_some(group);
         tracing::warn!(
             topic,
             partition,
@@ -168,13 +166,13 @@ fn partition_key(partition: &Partition) -> (TopicId, i32) {
 mod tests {
     use super::*;
 
-    fn counted(drops: &Drops, reader: Reader) -> Vec<(&'static str, u64)> {
+    fn counted(drops: &DropCounters, reader: ConsumerKind) -> Vec<(&'static str, u64)> {
         drops.totals(reader).filter(|(_, total)| *total > 0).collect()
     }
 
     #[test]
     fn each_reason_is_counted_under_its_own_label() {
-        let drops = Drops::default();
+        let drops = DropCounters::default();
         let reasons = [
             (DropReason::Retention, "retention"),
             (DropReason::DeleteRecords, "delete_records"),
@@ -185,18 +183,18 @@ mod tests {
         ];
 
         for (reason, label) in reasons {
-            drops.add(Reader::Group, reason, 2);
-            assert_eq!(counted(&drops, Reader::Group).last(), Some(&(label, 2)));
+            drops.add(ConsumerKind::Group, reason, 2);
+            assert_eq!(counted(&drops, ConsumerKind::Group).last(), Some(&(label, 2)));
         }
-        assert_eq!(counted(&drops, Reader::Queue), []);
+        assert_eq!(counted(&drops, ConsumerKind::Queue), []);
     }
 
     #[test]
     fn a_negative_count_takes_nothing_back() {
-        let drops = Drops::default();
-        drops.add(Reader::Timer, DropReason::TopicDeleted, 3);
-        drops.add(Reader::Timer, DropReason::TopicDeleted, -1);
+        let drops = DropCounters::default();
+        drops.add(ConsumerKind::Timer, DropReason::TopicDeleted, 3);
+        drops.add(ConsumerKind::Timer, DropReason::TopicDeleted, -1);
 
-        assert_eq!(counted(&drops, Reader::Timer), [("topic_deleted", 3)]);
+        assert_eq!(counted(&drops, ConsumerKind::Timer), [("topic_deleted", 3)]);
     }
 }

@@ -8,19 +8,19 @@ use replicas::{Replicas, TopicRef};
 /// The epoch that began with the last unclean election of a partition; zero if it had none.
 pub(crate) fn unclean_election_epoch(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
     let metadata = image.topic_by_id(topic).and_then(|topic| topic.partition(partition));
-    metadata.map_or(LeaderEpoch::ZERO, |partition| partition.safety.forced_epoch())
+    metadata.map_or(LeaderEpoch::ZERO, |partition| partition.safety.unclean_epoch())
 }
 
 /// The last epoch in which a partition may have lost the end of its log; zero if there was none.
 pub(crate) fn last_truncation_epoch(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
     let metadata = image.topic_by_id(topic).and_then(|topic| topic.partition(partition));
-    metadata.map_or(LeaderEpoch::ZERO, |partition| partition.safety.last_loss())
+    metadata.map_or(LeaderEpoch::ZERO, |partition| partition.safety.last_loss_epoch())
 }
 
 /// The epoch of the last unclean election of the partition that stores the queues of a group; zero if it had none.
 pub(crate) fn share_state_election_epoch(image: &Image, group: &str) -> LeaderEpoch {
     let state_partition = coordinator_partition(image, SHARE_STATE_TOPIC, group);
-    state_partition.map_or(LeaderEpoch::ZERO, |partition| partition.safety.forced_epoch())
+    state_partition.map_or(LeaderEpoch::ZERO, |partition| partition.safety.unclean_epoch())
 }
 
 /// The metadata of the partition of an internal topic that holds a group's state. `None` if the topic does not exist yet.
@@ -35,8 +35,7 @@ pub(crate) fn coordinator_partition<'a>(
 }
 
 /// The epoch that began with the partition's last unclean election, if nothing was appended since. A coordinator then has yet to deal with the records that may be lost. Blocks on the disk.
-#[deprecated = "RN:pub:685568:fresh_recovery:unhandled_unclean_election"]
-pub fn fresh_recovery(
+pub fn unhandled_unclean_election(
     replicas: &Replicas,
     topic: &str,
     partition_index: i32,
@@ -47,6 +46,6 @@ pub fn fresh_recovery(
         return None;
     }
 
-    let log = topic.partition(partition_index).ok()?.log().ok()?;
-    (log.epoch_of(log.log_end() - 1) < Some(election_epoch)).then_some(election_epoch)
+    let log = topic.leader_partition(partition_index).ok()?.log().ok()?;
+    (log.epoch_for_offset(log.log_end() - 1) < Some(election_epoch)).then_some(election_epoch)
 }

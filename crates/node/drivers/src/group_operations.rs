@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use access::RETRY_PREFIX;
 use coordinators::limits::TOPIC_CREATION_INTERVAL;
-use coordinators::managed::{Heartbeat, HeartbeatReply, InternalTopic, Refused, Status, Topology};
+use coordinators::managed::{
+    DetailedGroupError, Heartbeat, HeartbeatReply, InternalTopic, Status, Topology,
+};
 use coordinators::{GroupError, GroupReply, GroupRequest};
 use metadata::{
-    ConfigAlteration, ConfigChange, ConfigResource, Operation, Refusal, check_topic_name,
+    ConfigAlteration, ConfigChange, ConfigResource, ControllerError, Operation, check_topic_name,
 };
 
 use crate::drivers::Drivers;
-use replicas::topics::{CreateTopic, TopicRefusal, is_internal};
+use replicas::topics::{CreateTopic, TopicError, is_internal};
 
 impl Drivers {
     /// Handles a heartbeat in a group whose assignment the broker computes (a consumer, share or streams group). Creates the internal topics that a streams group lacks, and reports a failure to do so in the reply's status.
@@ -19,7 +21,7 @@ impl Drivers {
     pub async fn group_heartbeat(
         &self,
         heartbeat: Box<Heartbeat>,
-    ) -> Result<HeartbeatReply, Refused> {
+    ) -> Result<HeartbeatReply, DetailedGroupError> {
         heartbeat.streams.topology.as_ref().map_or(Ok(()), check_topic_names)?;
         let mut reply = match self.groups.request(GroupRequest::ManagedHeartbeat(heartbeat)).await {
             GroupReply::ManagedHeartbeat(outcome) => outcome?,
@@ -51,10 +53,10 @@ impl Drivers {
             ..CreateTopic::default()
         });
 
-        let creation = self.replicas.create_topics(topics.collect(), &replicas::Intent::Apply);
+        let creation = self.replicas.create_topics(topics.collect(), &replicas::SubmitMode::Apply);
         let outcomes = env::clock::timeout(TOPIC_CREATION_INTERVAL, creation).await?;
         missing.iter().zip(outcomes).find_map(|(topic, outcome)| match outcome {
-            Ok(_) | Err(TopicRefusal::Declined(Refusal::TopicExists { .. })) => None,
+            Ok(_) | Err(TopicError::Rejected(ControllerError::TopicExists { .. })) => None,
             Err(error) => {
                 Some(format!("cannot create topic {}: {:.1000}", topic.name, error.to_string()))
             }
@@ -98,11 +100,11 @@ impl Drivers {
 }
 
 /// Rejects a streams topology that names an invalid or a reserved topic.
-fn check_topic_names(topology: &Topology) -> Result<(), Refused> {
+fn check_topic_names(topology: &Topology) -> Result<(), DetailedGroupError> {
     match topology.topic_names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
         Some(name) => {
             let message = format!("the topic name `{name:.300}` is not valid, or is reserved");
-            Err(GroupError::StreamsInvalidTopology.because(message))
+            Err(GroupError::StreamsInvalidTopology.with_message(message))
         }
         None => Ok(()),
     }

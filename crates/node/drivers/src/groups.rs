@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::BrokerConfig;
-use log::{Marker, Verification};
+use log::{TransactionMarker, VerificationGuard};
 use records::{ProducerEpoch, ProducerId, Timestamp};
 use replicas::Replicas;
-use replication::{AppendRefusal, Appended, Partition};
+use replication::{AppendedBatches, Partition, PartitionAppendError};
 use tokio::sync::mpsc;
 
 pub use replicas::topics::OFFSETS_TOPIC;
 
 use self::cluster::GroupCluster;
 use self::recovered::FetchScope;
-use crate::coordinator::{Coordinator, Machine, Step, Unavailable};
+use crate::coordinator::{Coordinator, Machine, ShardError, Step};
 
 /// All groups that this broker coordinates.
 #[derive(Debug)]
@@ -73,11 +73,11 @@ impl Groups {
     pub(crate) async fn request_in_transaction(
         &self,
         request: GroupRequest,
-        verification: Option<Verification>,
+        verification: Option<VerificationGuard>,
     ) -> GroupReply {
         match request.group_id().and_then(|group| self.coordinator.shard_of(group)) {
-            Some(shard) => self.coordinator.ask(&shard, request, verification).await,
-            None => request.refuse(GroupError::NotCoordinator),
+            Some(shard) => self.coordinator.submit(&shard, request, verification).await,
+            None => request.error_reply(GroupError::NotCoordinator),
         }
     }
 
@@ -111,7 +111,7 @@ impl Groups {
         timeout: Option<Duration>,
     ) -> (Vec<ListedGroup>, Option<GroupError>) {
         let list_shard = |shard: Arc<_>| async move {
-            let listing = self.coordinator.ask(&shard, GroupRequest::List(filter.clone()), None);
+            let listing = self.coordinator.submit(&shard, GroupRequest::List(filter.clone()), None);
             let timeout_reply = GroupReply::List(Err(GroupError::CoordinatorNotAvailable));
             match timeout {
                 Some(timeout) => {
@@ -149,16 +149,17 @@ impl Groups {
     pub(crate) fn write_marker(
         &self,
         partition: i32,
-        marker: &Marker,
-    ) -> Option<Result<Appended, AppendRefusal>> {
+        marker: &TransactionMarker,
+    ) -> Option<Result<AppendedBatches, PartitionAppendError>> {
         self.coordinator.write_marker(&*self.coordinator.shard(partition)?, marker)
     }
 
     /// Deletes the offsets of a deleted topic in all groups.
     pub(crate) fn forget_topic(&self, name: &str, id: [u8; 16]) {
         for shard in self.coordinator.shards() {
-            self.coordinator
-                .change(&shard, |machine, _, _| machine.topics_deleted(&[(name, Some(id))]).into());
+            self.coordinator.update_machine(&shard, |machine, _, _| {
+                machine.remove_deleted_topics(&[(name, Some(id))]).into()
+            });
         }
     }
 }
@@ -172,11 +173,11 @@ impl Machine for GroupShard {
 
     /// Reports, for each requested partition, the offsets that consumer groups have not read (their claim): all from the committed offset on.
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
-        for (topic, index) in report.wanted() {
+        for (topic, index) in report.requested_partitions() {
             let Some(safety) = topic.partition(index).map(|partition| &partition.safety) else {
                 continue;
             };
-            for (committed, commit_epoch) in self.unread(&topic.name, index) {
+            for (committed, commit_epoch) in self.consumer_positions(&topic.name, index) {
                 let truncated_epoch = commit_epoch_if_truncated(safety, commit_epoch);
                 let unread = [committed..records::Offset::MAX];
                 report.add(
@@ -191,7 +192,7 @@ impl Machine for GroupShard {
 
     fn create(config: Self::Config) -> GroupShard {
         let (config, cluster) = config;
-        GroupShard::new(config).in_cluster(cluster)
+        GroupShard::new(config).with_cluster(cluster)
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, producer: Option<ProducerId>) {
@@ -202,19 +203,19 @@ impl Machine for GroupShard {
         GroupShard::end_transaction(self, producer, is_committed);
     }
 
-    fn begin(&mut self, now: Duration) {
-        self.loaded(now);
+    fn finish_replay(&mut self, now: Duration) {
+        self.finish_loading(now);
     }
 
-    fn doubt_time(&mut self, ms: i64) {
-        GroupShard::doubt_time(self, ms);
+    fn set_clock_uncertainty(&mut self, ms: i64) {
+        GroupShard::set_clock_uncertainty(self, ms);
     }
 
-    fn take(
+    fn handle_request(
         &mut self,
         now: Duration,
         wall_time: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: GroupRequest,
     ) -> Step<GroupShard> {
         self.handle(now, wall_time, token, request).into()
@@ -228,11 +229,11 @@ impl Machine for GroupShard {
         self.tick(now, wall_time).into()
     }
 
-    fn end(&mut self, cause: Unavailable) -> Vec<(Token, GroupReply)> {
+    fn shut_down(&mut self, cause: ShardError) -> Vec<(RequestToken, GroupReply)> {
         self.close(to_group_error(cause))
     }
 
-    fn transaction(request: &GroupRequest) -> Option<(ProducerId, ProducerEpoch)> {
+    fn transaction_of(request: &GroupRequest) -> Option<(ProducerId, ProducerEpoch)> {
         match request {
             GroupRequest::CommitOffsets(commit) => commit.transaction,
             _ => None,
@@ -243,27 +244,27 @@ impl Machine for GroupShard {
         request.may_write()
     }
 
-    fn refuse(request: &GroupRequest, cause: Unavailable) -> GroupReply {
-        request.refuse(to_group_error(cause))
+    fn reject_request(request: &GroupRequest, cause: ShardError) -> GroupReply {
+        request.error_reply(to_group_error(cause))
     }
 
-    fn replace(reply: GroupReply, cause: Unavailable) -> GroupReply {
-        reply.replaced_by(to_group_error(cause))
+    fn fail_reply(reply: GroupReply, cause: ShardError) -> GroupReply {
+        reply.into_error(to_group_error(cause))
     }
 }
 
 impl From<Effects> for Step<GroupShard> {
     fn from(effects: Effects) -> Step<GroupShard> {
-        let Effects { records, transaction, replies, barrier } = effects;
-        Step { records, transaction, replies, barrier, tasks: Vec::new() }
+        let Effects { records, transaction, replies, awaits_earlier_appends: barrier } = effects;
+        Step { records, transaction, replies, awaits_earlier_appends: barrier, tasks: Vec::new() }
     }
 }
 
-fn to_group_error(error: Unavailable) -> GroupError {
+fn to_group_error(error: ShardError) -> GroupError {
     match error {
-        Unavailable::NotCoordinator => GroupError::NotCoordinator,
-        Unavailable::Loading => GroupError::CoordinatorLoadInProgress,
-        Unavailable::NotAvailable => GroupError::CoordinatorNotAvailable,
+        ShardError::NotCoordinator => GroupError::NotCoordinator,
+        ShardError::Loading => GroupError::CoordinatorLoadInProgress,
+        ShardError::NotAvailable => GroupError::CoordinatorNotAvailable,
     }
 }
 
@@ -294,13 +295,13 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
 
 /// The leader epoch in which an offset was committed, if its partition has lost records since, so that the offset may be invalid. `safety` has the partition's history of unclean elections.
 fn commit_epoch_if_truncated(
-    safety: &metadata::Safety,
+    safety: &metadata::ElectionState,
     commit_epoch: records::LeaderEpoch,
 ) -> Option<records::LeaderEpoch> {
     // An earlier release (4a70d7a) stored no epoch with a commit. Such a commit is older than the partition's first loss.
     let epoch = match commit_epoch {
-        records::LeaderEpoch::NONE => safety.undated_epoch()?,
+        records::LeaderEpoch::NONE => safety.assumed_offset_epoch()?,
         stored_epoch => stored_epoch,
     };
-    (safety.last_loss() > epoch).then_some(epoch)
+    (safety.last_loss_epoch() > epoch).then_some(epoch)
 }

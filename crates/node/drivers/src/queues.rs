@@ -1,6 +1,6 @@
 //! Queues: the state machines of `coordinators::queue`, driven at the leaders of partitions and over the partitions of `__share_group_state`. A queue is one group's view of one partition, which Kafka calls a share partition.
 //!
-//! A front end keeps a [`Consumer`] for each of its clients. A queue is opened when the first consumer asks for
+//! A front end keeps a [`QueueConsumer`] for each of its clients. A queue is opened when the first consumer asks for
 //! it, and closed when nobody needs it. One task for each group stores progress, runs timers and writes dead
 //! letters, so a request that is cancelled leaves nothing half done.
 //!
@@ -31,17 +31,20 @@ mod table;
 
 // Front ends use the types of the state machine.
 pub use self::amqp_queues::progress_names;
-pub use self::consumer::{Consumer, SettleError, TooManyQueues};
+pub use self::consumer::{QueueConsumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;
-pub use self::fetch::{Acquired, Demand, Fetched};
-pub use self::leases::{ANSWER_BYTES, Disposal, Leased, Leases, Selector, Subscription};
-pub use self::stats::Census;
+pub use self::fetch::{AcquiredBatches, FetchLimits, FetchResults};
+pub use self::leases::{
+    LEASE_RESPONSE_BYTES, LeaseSubscription, LeaseUpdate, LeasedRecord, Leases, RecordSelector,
+};
 pub(crate) use self::stats::CountQueues;
+pub use self::stats::QueueStats;
 pub use self::table::Queues;
-pub use crate::drops::{Drops, Reader};
+pub use crate::drops::{ConsumerKind, DropCounters};
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};
 pub use coordinators::queue::{
-    Allowance, Delivery, Extension, Holder, Lease, Line, NotHeld, OpenRecordState, Queue,
-    QueueExcerpt, Settlement, Verdict, anchored, keyed,
+    AcknowledgeType, AcknowledgedRange, ConsumerId, Delivery, FetchBudget, InFlightSnapshot,
+    InFlightState, Lease, LeaseExtension, NotAcquired, OrderingKeyHash, SharePartition, anchored,
+    keyed,
 };
 pub use replicas::topics::SHARE_STATE_TOPIC;

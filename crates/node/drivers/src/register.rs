@@ -14,7 +14,7 @@ use metadata::topology::Queue;
 use metadata::{ConfigResource, Image, TopicId, TopicImage};
 use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset, Timestamp};
-use replicas::offsets::{OffsetRefusal, delete_records};
+use replicas::offsets::{OffsetError, delete_records};
 use replicas::{Replicas, TopicRef};
 use replication::Partition;
 use tokio::sync::Notify;
@@ -37,8 +37,7 @@ type ReportedShards = BTreeSet<(String, i32)>;
 
 /// Finds out which offsets the readers of this node's partitions still need, and deletes the others. The locks are held for a look-up.
 #[derive(Debug)]
-#[deprecated = "RN:pub:5802896:Register:ClaimCollector"]
-pub struct Register {
+pub struct ClaimCollector {
     replicas: Arc<Replicas>,
     delays: Arc<Delays>,
     queues: Arc<Queues>,
@@ -102,14 +101,14 @@ struct TrimOutcome {
     is_held_back: bool,
 }
 
-impl Register {
+impl ClaimCollector {
     /// Creates a collector of claims (the offsets that readers still need) that has reviewed no partition yet.
     pub(crate) fn new(
         replicas: Arc<Replicas>,
         delays: Arc<Delays>,
         queues: Arc<Queues>,
-    ) -> Register {
-        Register {
+    ) -> ClaimCollector {
+        ClaimCollector {
             replicas,
             delays,
             queues,
@@ -120,8 +119,7 @@ impl Register {
     }
 
     /// Deletes in the background what the readers of a partition have finished.
-    #[deprecated = "RN:pub:3658399:review:schedule_review"]
-    pub fn review(&self, partition: &Partition) {
+    pub fn schedule_review(&self, partition: &Partition) {
         self.schedule_review_after(partition_key(partition), Duration::ZERO);
     }
 
@@ -149,18 +147,20 @@ impl Register {
         if policy.honors_claims() {
             let first_needed =
                 last_review.map_or(Offset::ZERO, |last_review| last_review.first_needed);
-            limit = limit.min(first_needed.max(partition.start_beside(log.log_start())));
+            limit = limit.min(first_needed.max(partition.log_start_given_local(log.log_start())));
         }
 
-        let (expired_end, _) = log.expired(partition.high_watermark())?;
+        let (expired_end, _) = log.preview_retention(partition.high_watermark())?;
         // The retention in tiered storage obeys this limit too.
         let is_tiered = log.config().tiering.is_some();
         // The topic of an AMQP queue has no retention of its own, so only a review deletes from it.
         let needs_first_review =
             policy.is_queue_storage && last_review.is_none() && log.log_start() < log.log_end();
-        if needs_first_review || expired_end > limit || (is_tiered && log.active_segment() > limit)
+        if needs_first_review
+            || expired_end > limit
+            || (is_tiered && log.active_base_offset() > limit)
         {
-            self.review(partition);
+            self.schedule_review(partition);
         }
         if policy.amqp_queue_id.is_some() && expired_end.min(limit) > log.log_start() {
             // Retention is about to delete, so the AMQP queue has to count what it loses.
@@ -177,10 +177,10 @@ impl Register {
         let (claims, reported_shards) = self.collect_claims(partitions.collect()).await;
         // No AMQP queue counts, and the claims of all others count in full.
         let bounds = ClaimBounds {
-            queue_levels: Vec::new(),
+            amqp_queue_names: Vec::new(),
             groups_from: Offset::ZERO,
             sessions_from: Offset::ZERO,
-            scan_from: Offset::ZERO,
+            retained_scan_from: Offset::ZERO,
         };
         let first_needed = claims.into_iter().filter_map(|((_, index), claims)| {
             Some((index, needs::needed_offsets(&claims, &bounds).first()?.start))
@@ -203,7 +203,7 @@ impl Register {
     }
 
     /// Reviews the partitions that are due, in batches, until the task is aborted. A review deletes the records that no reader needs any more. It has no timer while nothing is scheduled.
-    pub(crate) async fn run(self: Arc<Register>) {
+    pub(crate) async fn run(self: Arc<ClaimCollector>) {
         loop {
             let next_due = self.scheduled_reviews.lock().values().min().copied();
             match next_due {
@@ -226,7 +226,7 @@ impl Register {
     }
 
     /// Reviews some partitions: asks all nodes which offsets their readers still need (their claims), and deletes the rest. Schedules another review for a partition whose records are held back, or if a coordinator that matters to it has not responded.
-    async fn review_partitions(self: &Arc<Register>, candidates: Vec<ReviewedPartition>) {
+    async fn review_partitions(self: &Arc<ClaimCollector>, candidates: Vec<ReviewedPartition>) {
         let with_claims = candidates.iter().filter(|candidate| candidate.policy.honors_claims());
         let (mut claims, reported_shards) = self
             .collect_claims(
@@ -271,7 +271,7 @@ impl Register {
         let nodes = Vec::from_iter(nodes.map(|broker| broker.id));
         let config = node.config();
         let mqtt_topics =
-            config.mqtt.rules().filter_map(|mapping| Some(image.topic(&mapping.topic)?.id));
+            config.mqtt.mapping_rules().filter_map(|mapping| Some(image.topic(&mapping.topic)?.id));
         let request = FindClaims { partitions, mqtt_topics: mqtt_topics.collect() };
         let calls =
             nodes.into_iter().map(|other| node.link().call(other, &request, CLAIMS_TIMEOUT));
@@ -293,14 +293,14 @@ impl Register {
     ///
     /// Returns when to review the partition again, if something holds records back.
     async fn delete_unneeded(
-        self: &Arc<Register>,
+        self: &Arc<ClaimCollector>,
         candidate: ReviewedPartition,
         claims: Claims,
     ) -> Option<Duration> {
         let partition = candidate.partition.clone();
         let policy = candidate.policy;
         let previous_review = self.last_review(&partition, policy);
-        if self.replicas.holds_trims() {
+        if self.replicas.are_deletions_blocked() {
             // A backup is being finished.
             return Some(SHORT_RETRY_DELAY);
         }
@@ -325,7 +325,10 @@ impl Register {
             );
             let is_allowed = self.replicas.node.may_apply_retention(&partition);
             is_done &= is_allowed
-                && self.replicas.free_everywhere(&partition, policy.epoch, &needed, limit).await;
+                && self
+                    .replicas
+                    .free_records_on_replicas(&partition, policy.epoch, &needed, limit)
+                    .await;
             if limit < gaps_end {
                 return Some(SHORT_RETRY_DELAY);
             }
@@ -352,14 +355,14 @@ impl Register {
         &self,
         candidate: &ReviewedPartition,
         mut claims: Claims,
-    ) -> Result<TrimOutcome, OffsetRefusal> {
+    ) -> Result<TrimOutcome, OffsetError> {
         let ReviewedPartition { partition, policy, high_watermark } = candidate;
         let log = partition.log()?;
         let queue = self.amqp_queue_of(partition).filter(|_| !policy.has_explicit_retention);
         let bounds = self.claim_bounds(candidate, queue.as_deref(), &log)?;
 
         // An open queue is ahead of its stored progress, which cannot be written on a full disk.
-        for level_name in &bounds.queue_levels {
+        for level_name in &bounds.amqp_queue_names {
             if let Some(unfinished) = self.queues.unfinished_offsets(level_name, partition) {
                 claims.insert(Claimant::Queue(level_name.clone()), unfinished);
             }
@@ -381,7 +384,7 @@ impl Register {
         let tail_start = needed.last().map_or(expired_below, |range| range.start);
 
         // The AMQP queue asks for a review when it progresses, and other readers do not. So only those make the partition count as held back.
-        claims.retain(|claimant, _| matches!(claimant, Claimant::Queue(name) if bounds.queue_levels.contains(name)));
+        claims.retain(|claimant, _| matches!(claimant, Claimant::Queue(name) if bounds.amqp_queue_names.contains(name)));
         let needed_by_amqp_queue = &needs::needed_offsets(&claims, &bounds) | &unexpired;
         let is_held_back = needed != needed_by_amqp_queue;
 
@@ -407,11 +410,11 @@ impl Register {
             self.replicas.apply_retention(partition, &log, || Ok(start))?;
         }
         // Consumers read the uploaded part of the log from the disk while that has it, so it has to stay complete there.
-        if let Some(remote) = partition.remote().filter(|remote| remote.end > 0) {
+        if let Some(remote) = partition.remote_log().filter(|remote| remote.end > 0) {
             needed.insert(Offset::ZERO..Offset(remote.end));
         }
 
-        let sealed = log.log_start()..tail_start.min(log.active_segment());
+        let sealed = log.log_start()..tail_start.min(log.active_base_offset());
         let has_gaps =
             start < tail_start && !sealed.is_empty() && needed.gaps(&sealed).next().is_some();
         Ok(TrimOutcome { needed, gaps_end: has_gaps.then_some(sealed.end), is_held_back })
@@ -431,7 +434,7 @@ impl Register {
             let cutoff = Timestamp(partition.now().0.saturating_sub_unsigned(age_ms).max(0));
             // Tiered storage has records that are young enough, so nothing is given up.
             let has_young_uploads =
-                partition.remote().is_some_and(|remote| remote.max_timestamp >= cutoff.0);
+                partition.remote_log().is_some_and(|remote| remote.max_timestamp >= cutoff.0);
             let first = log
                 .offset_for_time(cutoff, *high_watermark)?
                 .map_or(*high_watermark, |record| record.offset);
@@ -439,22 +442,23 @@ impl Register {
         };
 
         let mut bounds = ClaimBounds {
-            queue_levels: queue.into_iter().flat_map(progress_names).collect(),
+            amqp_queue_names: queue.into_iter().flat_map(progress_names).collect(),
             groups_from: Offset::MAX,
             sessions_from: Offset::MAX,
-            scan_from: Offset::ZERO,
+            retained_scan_from: Offset::ZERO,
         };
         // On any other topic than that of an AMQP queue, the retention itself is what groups get.
         if policy.is_queue_storage {
             let defaults = &config.topic_defaults.log;
-            let by_size =
-                defaults.retention_bytes.map_or(Offset::ZERO, |bytes| log.start_of_last(bytes));
+            let by_size = defaults
+                .retention_bytes
+                .map_or(Offset::ZERO, |bytes| log.start_offset_retaining(bytes));
             bounds.groups_from = first_younger_than(defaults.retention_ms)?.max(by_size);
         }
         // MQTT cannot store its progress on a full disk, so it gets no more than groups.
         if policy.is_disk_full {
             bounds.sessions_from = bounds.groups_from;
-            bounds.scan_from = bounds.groups_from;
+            bounds.retained_scan_from = bounds.groups_from;
         } else if policy.has_mqtt && !policy.has_explicit_retention {
             bounds.sessions_from = first_younger_than(Some(config.mqtt.queued_ms_max))?;
         }
@@ -468,7 +472,8 @@ impl Register {
     }
 
     fn leader_partition(&self, (topic, index): PartitionKey) -> Option<Arc<Partition>> {
-        let partition = self.replicas.topic(TopicRef::Id(topic)).ok()?.partition(index).ok()?;
+        let partition =
+            self.replicas.topic(TopicRef::Id(topic)).ok()?.leader_partition(index).ok()?;
         partition.is_leader().then_some(partition)
     }
 
@@ -487,7 +492,7 @@ impl Register {
         image
             .topology()
             .queue_of(partition.id().topic_id)
-            .filter(|queue| !queue.rules.is_stream())
+            .filter(|queue| !queue.arguments.is_stream())
             .cloned()
     }
 
@@ -505,7 +510,7 @@ impl Register {
             amqp_queue_id: queue.as_ref().map(|queue| queue.id),
             is_queue_storage: queue.is_some_and(|queue| queue.owns_topic) && !has_retention,
             has_mqtt: image.topic(SESSIONS_TOPIC).is_some()
-                && node.config().mqtt.rules().any(|mapping| mapping.topic == *topic),
+                && node.config().mqtt.mapping_rules().any(|mapping| mapping.topic == *topic),
             has_explicit_retention: has_retention && has_retention_override(&image, topic),
             is_disk_full: partition.storage().dir.is_full(),
         }
@@ -515,8 +520,8 @@ impl Register {
 /// The offset up to which retention would delete if nobody needed anything.
 fn expired_end(partition: &Partition, log: &Log, limit: Offset) -> Result<Offset, LogError> {
     let newest_uploaded =
-        partition.remote().map_or(Timestamp::NONE, |remote| Timestamp(remote.max_timestamp));
-    log.expired_in_all_tiers(limit, newest_uploaded)
+        partition.remote_log().map_or(Timestamp::NONE, |remote| Timestamp(remote.max_timestamp));
+    log.total_retention_end(limit, newest_uploaded)
 }
 
 /// Whether the topic overrides `retention.ms` or `retention.bytes` with a limit.

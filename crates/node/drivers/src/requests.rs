@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use link::{Effect, Request};
-use log::Marker;
+use log::TransactionMarker;
 use metadata::TopicId;
 use records::delivery::{QueueState, StateOperation, StateOutcome};
 use records::{Offset, ProducerId};
@@ -120,7 +120,7 @@ link::request!(FindTransactionPartitions, "transactions.open_at_coordinator", Re
 /// Asks a leader to write the marker that ends a transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct WriteMarkers {
-    pub(crate) marker: Marker,
+    pub(crate) marker: TransactionMarker,
     pub(crate) partitions: Vec<TopicPartition>,
 }
 

@@ -12,7 +12,7 @@ use crate::requests::{
     AccessQueueState, CountStoredBacklogs, FindOpenTransactions, FindTransactionPartitions,
     InvalidateQueues, LogRanges, UsedBeforeRecovery, WriteMarkers,
 };
-use crate::transactions::{JoinTransaction, MarkerFault, Transactions};
+use crate::transactions::{JoinTransaction, MarkerError, Transactions};
 
 impl Drivers {
     /// Registers the handlers for the requests that nodes send each other about queues, transactions, groups, and claims (the offsets that readers still need). This node's own requests take the same way.
@@ -44,7 +44,7 @@ impl Drivers {
     fn serve_queues(&self) {
         let link = self.replicas.node.link();
         link.serve(&self.replicas, |replicas, request: CountMessages, _| {
-            replicas.count_led(request)
+            replicas.handle_count_messages(request)
         });
         link.serve(&self.queues, async |queues: Arc<Queues>, request: InvalidateQueues, _| {
             queues.invalidate_queues(&request);
@@ -56,7 +56,7 @@ impl Drivers {
             queues.stored_backlogs(request.topic, &request.log_ranges)
         });
         link.serve(&self.queues, async |queues: Arc<Queues>, request: AccessQueueState, _| {
-            queues.queue_state_here(&request.group, request.operation, &request.queues).await
+            queues.call_local_coordinator(&request.group, request.operation, &request.queues).await
         });
         link.serve(&self.queues, async |queues: Arc<Queues>, LogRanges(partitions), _| {
             partitions.iter().map(|partition| queues.leader_log_range(partition)).collect()
@@ -81,7 +81,7 @@ impl Drivers {
         });
         link.serve(driver, async |driver: Arc<Transactions>, request: WriteMarkers, _| {
             let outcomes = driver.write_markers(&request.marker, &request.partitions).await;
-            let needs_no_retry = |outcome: &Result<(), MarkerFault>| match outcome {
+            let needs_no_retry = |outcome: &Result<(), MarkerError>| match outcome {
                 Ok(()) => true,
                 Err(error) => error.is_outdated(),
             };

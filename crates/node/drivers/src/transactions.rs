@@ -14,10 +14,10 @@ mod unclean_elections;
 
 // Front ends use the requests and replies of the state machine.
 pub(crate) use self::admission::JoinTransaction;
-pub use self::admission::{NotInTransaction, Participant};
+pub use self::admission::{TransactionalProducer, VerificationError};
 pub use self::driver::Transactions;
-pub use self::gateways::GATEWAY_VERSION;
-pub use self::markers::MarkerFault;
+pub use self::gateways::GATEWAY_TRANSACTION_VERSION;
+pub use self::markers::MarkerError;
 pub use coordinators::transactions::*;
-pub use replicas::append::Admission;
+pub use replicas::append::TransactionVerification;
 pub use replicas::topics::TRANSACTION_STATE_TOPIC;

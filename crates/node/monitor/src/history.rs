@@ -22,18 +22,15 @@ const LAG_VALUES_MAX: u32 = 500_000;
 const LEADER_CHANGES_MAX: usize = 200;
 
 /// Pairs of a time in milliseconds and a value, oldest first.
-#[deprecated = "RN:pub:1308447:Series:TimeSeries"]
-pub type Series = Vec<(i64, f64)>;
+pub type TimeSeries = Vec<(i64, f64)>;
 
 /// A change of a leader, as this node saw it.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:5575636:Election:LeaderChange"]
-pub struct Election {
+pub struct LeaderChange {
     /// When this node noticed it.
     pub time_ms: i64,
     /// The topic and partition. `None` stands for the metadata quorum.
-    #[deprecated = "RN:pub:4018019:place:topic_partition"]
-    pub place: Option<(Arc<str>, i32)>,
+    pub topic_partition: Option<(Arc<str>, i32)>,
     /// The old leader.
     pub from: Option<NodeId>,
     /// The new leader.
@@ -52,19 +49,18 @@ struct HistoryPoint {
 
 /// The recent statistics and leader changes that a node retains for charts.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:6062002:History:StatsHistory"]
-pub struct History {
+pub struct StatsHistory {
     points: VecDeque<HistoryPoint>,
     /// The last value of each group belongs to the last point. NaN marks an unknown value.
     lags: HashMap<Arc<str>, VecDeque<f64>>,
-    leader_changes: VecDeque<Election>,
+    leader_changes: VecDeque<LeaderChange>,
 }
 
-impl History {
+impl StatsHistory {
     /// Adds a point to the charts from `survey`, a snapshot of the cluster's statistics: the write rate, the size, and the lag of each group. Does nothing if the last point is recent. Drops what is older than an hour.
     pub fn record(&mut self, survey: &Survey) {
         let group_count = u32::try_from(survey.groups.len()).unwrap_or(u32::MAX);
-        let age = |point: &HistoryPoint| survey.taken.saturating_sub(point.taken_at);
+        let age = |point: &HistoryPoint| survey.taken_at.saturating_sub(point.taken_at);
         let last_point = self.points.back();
         // With many groups, the points are further apart, which bounds the memory.
         if last_point.is_some_and(|point| {
@@ -79,7 +75,7 @@ impl History {
         });
         let totals = [records_per_second, survey.total.bytes as f64, survey.lag() as f64];
         self.points.push_back(HistoryPoint {
-            taken_at: survey.taken,
+            taken_at: survey.taken_at,
             time_ms: survey.time_ms,
             records_written,
             totals,
@@ -92,7 +88,7 @@ impl History {
         self.lags.retain(|name, values| {
             let lag = survey.group(name).map(|group| group.lag as f64);
             // If a node did not respond, the lag may be incomplete, and the history gets a gap.
-            values.push_back(if survey.missing.is_empty() {
+            values.push_back(if survey.missing_nodes.is_empty() {
                 lag.unwrap_or(f64::NAN)
             } else {
                 f64::NAN
@@ -100,13 +96,13 @@ impl History {
             values.drain(..values.len().saturating_sub(self.points.len()));
             // Forget a group that is gone, unless it may be absent only because its coordinator did not respond.
             lag.is_some()
-                || (!survey.missing.is_empty() && values.iter().any(|value| !value.is_nan()))
+                || (!survey.missing_nodes.is_empty() && values.iter().any(|value| !value.is_nan()))
         });
     }
 
     /// The time series of the whole cluster: records per second, bytes and lag, in this order.
     #[must_use]
-    pub fn totals(&self) -> [Series; 3] {
+    pub fn totals(&self) -> [TimeSeries; 3] {
         std::array::from_fn(|index| {
             self.points.iter().map(|point| (point.time_ms, point.totals[index])).collect()
         })
@@ -114,19 +110,18 @@ impl History {
 
     /// The time series of a group's lag, without the times at which it was unknown.
     #[must_use]
-    pub fn lag(&self, group: &str) -> Series {
-        let Some(values) = self.lags.get(group) else { return Series::new() };
+    pub fn lag(&self, group: &str) -> TimeSeries {
+        let Some(values) = self.lags.get(group) else { return TimeSeries::new() };
         let times =
             self.points.iter().skip(self.points.len() - values.len()).map(|point| point.time_ms);
         times.zip(values.iter().copied()).filter(|(_, lag)| !lag.is_nan()).collect()
     }
 
     /// Records each change of a partition's leader, and of the controller, between two versions of the metadata. Only the newest `LEADER_CHANGES_MAX` are retained.
-    #[deprecated = "RN:pub:3580417:compare:record_leader_changes"]
-    pub fn compare(&mut self, old: &Image, new: &Image, time_ms: i64) {
+    pub fn record_leader_changes(&mut self, old: &Image, new: &Image, time_ms: i64) {
         let mut record_change = |topic_partition, from, to| {
             self.leader_changes.truncate(LEADER_CHANGES_MAX - 1);
-            self.leader_changes.push_front(Election { time_ms, place: topic_partition, from, to });
+            self.leader_changes.push_front(LeaderChange { time_ms, topic_partition, from, to });
         };
         for topic in new.topics() {
             // Two versions of the metadata share the `Arc` of a topic that has not changed.
@@ -153,8 +148,7 @@ impl History {
     }
 
     /// The last changes of leaders, newest first.
-    #[deprecated = "RN:pub:5012574:elections:leader_changes"]
-    pub fn elections(&self) -> impl Iterator<Item = &Election> {
+    pub fn leader_changes(&self) -> impl Iterator<Item = &LeaderChange> {
         self.leader_changes.iter()
     }
 }
@@ -162,14 +156,14 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Group;
+    use crate::report::GroupStats;
 
     fn survey(second: u32, groups: &[&str], missing: &[i32]) -> Survey {
         let mut survey = Survey::default();
-        survey.taken = Duration::from_secs(second.into());
+        survey.taken_at = Duration::from_secs(second.into());
         survey.time_ms = second.into();
-        survey.missing = missing.to_vec();
-        survey.groups.extend(groups.iter().map(|&name| Group {
+        survey.missing_nodes = missing.to_vec();
+        survey.groups.extend(groups.iter().map(|&name| GroupStats {
             name: name.into(),
             kind: String::new(),
             state: String::new(),
@@ -184,7 +178,7 @@ mod tests {
 
     #[test]
     fn lag_outlives_a_missing_node_but_not_its_group() {
-        let mut history = History::default();
+        let mut history = StatsHistory::default();
         history.record(&survey(0, &[], &[]));
         history.record(&survey(10, &["a", "b"], &[]));
         history.record(&survey(11, &["a", "b"], &[]));

@@ -1,7 +1,7 @@
 //! Statistics about a node and its cluster, for metrics and for the console.
 //!
-//! [`requests`] counts what the front ends do. A [`Report`] has the offsets, groups and disks of one node, and a
-//! [`Survey`] joins the reports of all nodes. [`History`] remembers a few values of earlier surveys.
+//! [`requests`] counts what the front ends do. A [`NodeReport`] has the offsets, groups and disks of one node, and a
+//! [`Survey`] joins the reports of all nodes. [`StatsHistory`] remembers a few values of earlier surveys.
 //! [`metrics`] has the registry of everything that is exported.
 //!
 //! Invariants: nothing here reads records or changes the broker. Reports are made on request, so a partition
@@ -14,6 +14,8 @@ mod report;
 pub mod requests;
 mod survey;
 
-pub use history::{Election, History, Series};
-pub use report::{Disk, Extent, GetReport, Group, Position, Report, groups};
-pub use survey::{NodeFigures, ReplicaCounts, Survey, TopicFigures};
+pub use history::{LeaderChange, StatsHistory, TimeSeries};
+pub use report::{
+    DiskStats, GetReport, GroupPosition, GroupStats, NodeReport, PartitionOffsets, collect_groups,
+};
+pub use survey::{NodeStats, PartitionCounts, Survey, TopicStats};

@@ -18,22 +18,25 @@ use prometheus_client::registry::Registry;
 
 use self::all::all_metrics;
 
-pub use self::all::names;
+pub use self::all::metric_and_alert_names;
 pub use self::generated::{alert_rules, dashboard};
-pub use self::row::{Metric, Samples, Scrape, View, counter, gauge};
+pub use self::row::{Metric, Samples, Scrape, ScrapeView, counter, gauge};
 
 impl Collector for Scrape {
     /// Writes the samples of every metric that belongs to this scrape's view, which selects how detailed the series are and which names they have.
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let metrics = match self.view {
-            View::Exporter => exporter::METRICS.iter().collect(),
+            ScrapeView::Exporter => exporter::METRICS.iter().collect(),
             _ => all_metrics(&self.protocol_metrics),
         };
         // Each view includes the metrics of the smaller ones.
         for metric in metrics.into_iter().filter(|metric| metric.min_view <= self.view) {
             // The view for Strimzi's dashboards has only the metrics that have a name there.
-            let name =
-                if self.view == View::Strimzi { metric.strimzi_name } else { Some(metric.name) };
+            let name = if self.view == ScrapeView::Strimzi {
+                metric.strimzi_name
+            } else {
+                Some(metric.name)
+            };
             let Some(name) = name else { continue };
             let encoder = encoder.encode_descriptor(name, metric.help, None, metric.kind)?;
             let mut samples = Samples { encoder, kind: metric.kind, result: Ok(()) };

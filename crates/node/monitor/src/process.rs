@@ -51,8 +51,7 @@ fn memory_limit_files(cgroups: &str) -> Vec<String> {
 
 /// The number of cores that this process may use.
 #[must_use]
-#[deprecated = "RN:pub:3027470:processors:available_cores"]
-pub fn processors() -> Option<usize> {
+pub fn available_cores() -> Option<usize> {
     std::thread::available_parallelism().ok().map(usize::from)
 }
 

@@ -16,14 +16,14 @@ use serde::{Deserialize, Serialize};
 pub struct GetReport;
 link::request!(GetReport, "monitor.report", Read, Background => Option<EncodedReport>);
 
-/// A [`Report`] in postcard. A large one takes too long to decode on a thread that serves clients.
+/// A [`NodeReport`] in postcard. A large one takes too long to decode on a thread that serves clients.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct EncodedReport(bytes::Bytes);
 
 impl EncodedReport {
     /// Decodes the report.
     #[must_use]
-    pub fn decode(&self) -> Option<Report> {
+    pub fn decode(&self) -> Option<NodeReport> {
         postcard::from_bytes(&self.0).ok()
     }
 }
@@ -36,18 +36,16 @@ const ALL_GROUPS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The statistics of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8031126:Report:NodeReport"]
-pub struct Report {
-    pub(crate) topics: Vec<(TopicId, Vec<(i32, Extent)>)>,
-    pub(crate) groups: Vec<Group>,
+pub struct NodeReport {
+    pub(crate) topics: Vec<(TopicId, Vec<(i32, PartitionOffsets)>)>,
+    pub(crate) groups: Vec<GroupStats>,
     pub(crate) has_incomplete_groups: bool,
-    pub(crate) disks: Vec<Disk>,
+    pub(crate) disks: Vec<DiskStats>,
 }
 
 /// The offsets and the size of a partition at its leader.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5189530:Extent:PartitionOffsets"]
-pub struct Extent {
+pub struct PartitionOffsets {
     /// The log start offset.
     pub start: i64,
     /// The high watermark.
@@ -55,14 +53,12 @@ pub struct Extent {
     /// The size of the segments.
     pub bytes: u64,
     /// Whether some offsets may be no messages, but transaction markers, or aborted or delayed records.
-    #[deprecated = "RN:pub:9147574:has_bookkeeping:may_have_non_message_offsets"]
-    pub has_bookkeeping: bool,
+    pub may_have_non_message_offsets: bool,
 }
 
 /// A group of any kind.
 #[derive(Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6378281:Group:GroupStats"]
-pub struct Group {
+pub struct GroupStats {
     /// Its id.
     pub name: Arc<str>,
     /// `classic`, `consumer`, `share` or `streams`.
@@ -74,7 +70,7 @@ pub struct Group {
     /// The node that coordinates it.
     pub coordinator: i32,
     /// Its positions in each topic.
-    pub topics: Vec<(Arc<str>, Vec<Position>)>,
+    pub topics: Vec<(Arc<str>, Vec<GroupPosition>)>,
     /// The sum of the known lags. The survey fills it in.
     pub lag: i64,
     /// What its members subscribe to. A report leaves it out.
@@ -84,8 +80,7 @@ pub struct Group {
 
 /// The position of a group in a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:884570:Position:GroupPosition"]
-pub struct Position {
+pub struct GroupPosition {
     /// The partition.
     pub partition: i32,
     /// The committed offset, or the start of a queue.
@@ -96,8 +91,7 @@ pub struct Position {
 
 /// A log directory.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:7636837:Disk:DiskStats"]
-pub struct Disk {
+pub struct DiskStats {
     /// Its path.
     pub path: String,
     /// The size of its file system.
@@ -112,7 +106,7 @@ pub struct Disk {
     pub error: Option<String>,
 }
 
-impl Extent {
+impl PartitionOffsets {
     /// The lag of a consumer at `offset`. Deleted records do not count.
     #[must_use]
     pub fn lag(&self, offset: i64) -> i64 {
@@ -120,37 +114,35 @@ impl Extent {
     }
 }
 
-impl Report {
+impl NodeReport {
     /// Collects the statistics of this node: its disks, the partitions that it leads and the groups that it coordinates. `None` if the process is ending.
     #[env::boxed]
-    #[deprecated = "RN:pub:6572040:of:collect"]
-    pub async fn of(broker: &Arc<Broker>) -> Option<Report> {
+    pub async fn collect(broker: &Arc<Broker>) -> Option<NodeReport> {
         let broker_handle = broker.clone();
         let mut report =
             env::blocking(move || collect_storage_report(&broker_handle)).await.ok()?;
         (report.groups, report.has_incomplete_groups) =
-            groups(broker.member(), broker.drivers(), false).await;
+            collect_groups(broker.local_node(), broker.drivers(), false).await;
         Some(report)
     }
 
     /// Handles [`GetReport`]: collects this node's report, and encodes it.
-    #[deprecated = "RN:pub:459504:encoded:collect_encoded"]
-    pub async fn encoded(broker: Arc<Broker>) -> Option<EncodedReport> {
-        let report = Report::of(&broker).await?;
+    pub async fn collect_encoded(broker: Arc<Broker>) -> Option<EncodedReport> {
+        let report = NodeReport::collect(&broker).await?;
         Some(EncodedReport(postcard::to_stdvec(&report).ok()?.into()))
     }
 }
 
 /// Collects the space of this node's log directories, and the offsets and sizes of the partitions that it leads. The report has no groups yet.
-fn collect_storage_report(broker: &Broker) -> Report {
+fn collect_storage_report(broker: &Broker) -> NodeReport {
     let online_dirs = broker.log_dirs().online();
-    let mut report = Report {
+    let mut report = NodeReport {
         disks: online_dirs.iter().map(|storage| disk_stats(&storage.dir)).collect(),
-        ..Report::default()
+        ..NodeReport::default()
     };
     for topic in broker.topics() {
         let mut leader_partitions = Vec::new();
-        for replica in topic.partitions() {
+        for replica in topic.local_partitions() {
             let bytes = replica.known_size_bytes();
             if let Some(dir_index) =
                 online_dirs.iter().position(|storage| Arc::ptr_eq(storage, replica.storage()))
@@ -162,11 +154,12 @@ fn collect_storage_report(broker: &Broker) -> Report {
                 let end = replica.high_watermark().0;
                 leader_partitions.push((
                     replica.id().index,
-                    Extent {
+                    PartitionOffsets {
                         start,
                         end: end.max(start),
                         bytes,
-                        has_bookkeeping: broker::counting::has_bookkeeping(&replica),
+                        may_have_non_message_offsets:
+                            broker::counting::may_have_non_message_offsets(&replica),
                     },
                 ));
             }
@@ -176,34 +169,37 @@ fn collect_storage_report(broker: &Broker) -> Report {
         }
     }
 
-    report.disks.extend(broker.log_dirs().offline().iter().map(|dir| Disk {
+    report.disks.extend(broker.log_dirs().offline().iter().map(|dir| DiskStats {
         path: dir.path.display().to_string(),
         error: Some(dir.reason.clone()),
-        ..Disk::default()
+        ..DiskStats::default()
     }));
     report
 }
 
 /// The space and the state of a log directory. `used_bytes` starts at 0, and the caller adds its replicas.
-fn disk_stats(dir: &LogDir) -> Disk {
+fn disk_stats(dir: &LogDir) -> DiskStats {
     let space = dir.space().ok();
-    Disk {
+    DiskStats {
         path: dir.path().display().to_string(),
         total_bytes: space.as_ref().map(|space| space.total),
         free_bytes: space.map(|space| space.available),
         used_bytes: 0,
         is_full: dir.is_full(),
-        error: dir.fenced().map(ToString::to_string),
+        error: dir.fatal_error().map(ToString::to_string),
     }
 }
 
 /// Collects the groups that this node coordinates, with their positions. Also returns whether some groups or their offsets are missing because a coordinator was too slow or has failed. Only share groups have their lag filled in; that of the others needs the leaders' offsets. `has_interests` adds what the members subscribe to.
 #[env::boxed]
-#[deprecated = "RN:pub:7585449:groups:collect_groups"]
-pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec<Group>, bool) {
+pub async fn collect_groups(
+    node: &Node,
+    drivers: &Drivers,
+    has_interests: bool,
+) -> (Vec<GroupStats>, bool) {
     let image = node.image();
     let deadline = Deadline::after(ALL_GROUPS_TIMEOUT);
-    let filter = ListFilter { has_interests, ..ListFilter::default() };
+    let filter = ListFilter { includes_subscriptions: has_interests, ..ListFilter::default() };
     let (listed_groups, list_error) =
         drivers.groups.list_available(&filter, Some(ALL_GROUPS_TIMEOUT / 2)).await;
     let mut is_incomplete = list_error.is_some();
@@ -216,7 +212,7 @@ pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec
         let topics =
             timeout(offsets_timeout, group_positions(drivers, &image, &group)).await.flatten();
         is_incomplete |= topics.is_none();
-        groups.push(Group {
+        groups.push(GroupStats {
             name: group.group_id,
             kind: group.group_type.to_ascii_lowercase(),
             // The consumers of RocketMQ 5 do not change the state of their share group.
@@ -230,7 +226,7 @@ pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec
             coordinator: node.id.0,
             topics: topics.unwrap_or_default(),
             lag: 0,
-            interests: group.interests,
+            interests: group.subscriptions,
         });
         // Yields now and then, so that many groups do not starve the other tasks.
         tokio::task::consume_budget().await;
@@ -238,7 +234,7 @@ pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec
     (groups, is_incomplete)
 }
 
-type PositionsByTopic = Vec<(Arc<str>, Vec<Position>)>;
+type PositionsByTopic = Vec<(Arc<str>, Vec<GroupPosition>)>;
 
 /// A group's committed offsets by topic, or for a share group the start offsets of its partitions. `None` if its coordinator fails.
 async fn group_positions(
@@ -265,7 +261,7 @@ async fn group_positions(
 
     let topics = topics.iter().map(|topic| {
         let positions = topic.partitions.iter().filter_map(|partition| {
-            Some(Position {
+            Some(GroupPosition {
                 partition: partition.partition,
                 offset: partition.offset.as_ref()?.offset.0,
                 lag: None,
@@ -288,7 +284,7 @@ async fn share_group_positions(
         let (first_queue, _) = queues.first()?;
         let topic = image.topic_by_id(TopicId(uuid::Uuid::from_bytes(first_queue.id.topic)))?;
         let positions = queues.iter().filter_map(|(queue, lag)| {
-            Some(Position { partition: queue.id.partition, offset: queue.start?.0, lag: *lag })
+            Some(GroupPosition { partition: queue.id.partition, offset: queue.start?.0, lag: *lag })
         });
         Some((topic.name.clone(), positions.collect()))
     });

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use env::timings::{Stopwatch, Timings, Totals};
+use env::timings::{Stopwatch, TimingTotals, Timings};
 use parking_lot::Mutex;
 use wire::{ApiKey, ErrorCode};
 
@@ -24,8 +24,7 @@ pub(crate) static KAFKA_ERROR_COUNTS: Mutex<BTreeMap<(ApiKey, &str), u64>> =
 pub(crate) static HTTP_STATUS_COUNTS: Mutex<BTreeMap<u16, u64>> = Mutex::new(BTreeMap::new());
 
 /// The number of open Kafka connections.
-#[deprecated = "RN:pub:3400621:CONNECTIONS:KAFKA_CONNECTIONS"]
-pub static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+pub static KAFKA_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static SHARD: &'static [Timings; API_SLOTS] = &TIMINGS[NEXT_SHARD.fetch_add(1, Relaxed) % SHARD_COUNT];
@@ -34,8 +33,7 @@ thread_local! {
 /// Counts a Kafka request. If it is timed, the caller keeps the stopwatch until the response is ready.
 #[inline]
 #[must_use]
-#[deprecated = "RN:pub:945077:begin:count_request"]
-pub fn begin(api: ApiKey) -> Option<Stopwatch<'static>> {
+pub fn count_request(api: ApiKey) -> Option<Stopwatch<'static>> {
     SHARD.with(|shard| *shard).get(api_slot(api))?.begin()
 }
 
@@ -46,15 +44,14 @@ pub fn count_error(api: ApiKey, code: i16) {
 }
 
 /// Counts an HTTP response.
-#[deprecated = "RN:pub:6810624:count_http:count_http_response"]
-pub fn count_http(status: u16) {
+pub fn count_http_response(status: u16) {
     *HTTP_STATUS_COUNTS.lock().entry(status).or_default() += 1;
 }
 
 /// The request count and durations of each Kafka API that was used.
-pub(crate) fn totals_by_api() -> impl Iterator<Item = (ApiKey, Totals)> {
+pub(crate) fn totals_by_api() -> impl Iterator<Item = (ApiKey, TimingTotals)> {
     let totals_of = |&api: &ApiKey| {
-        (api, Totals::of(TIMINGS.iter().filter_map(|shard| shard.get(api_slot(api)))))
+        (api, TimingTotals::sum(TIMINGS.iter().filter_map(|shard| shard.get(api_slot(api)))))
     };
     ApiKey::ALL.iter().map(totals_of).filter(|(_, totals)| totals.count > 0)
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use broker::{Broker, Image, NodeId, PartitionImage, TopicId, TopicImage, TopicRef};
 
-use broker::counting::Cursor;
+use broker::counting::ConsumerPosition;
 use records::Offset;
 
-use crate::report::{Disk, Extent, Group, Report};
+use crate::report::{DiskStats, GroupStats, NodeReport, PartitionOffsets};
 
 /// The shortest time over which a rate is computed. A shorter one would make the rates erratic.
 const RATE_WINDOW_MIN: Duration = Duration::from_secs(2);
@@ -19,36 +19,31 @@ const RATE_WINDOW_MIN: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct Survey {
     /// When the reports were requested, on the monotonic clock.
-    #[deprecated = "RN:pub:6550:taken:taken_at"]
-    pub taken: Duration,
+    pub taken_at: Duration,
     /// When it was complete, on the wall clock.
     pub time_ms: i64,
     /// The metadata at that time.
     pub image: Arc<Image>,
     /// All groups, sorted by name.
-    pub groups: Vec<Group>,
+    pub groups: Vec<GroupStats>,
     /// All nodes.
-    pub nodes: BTreeMap<NodeId, NodeFigures>,
+    pub nodes: BTreeMap<NodeId, NodeStats>,
     /// Live nodes whose statistics are missing or incomplete.
-    #[deprecated = "RN:pub:3786633:missing:missing_nodes"]
-    pub missing: Vec<i32>,
+    pub missing_nodes: Vec<i32>,
     /// The states of all partitions.
-    #[deprecated = "RN:pub:1449197:counts:partition_counts"]
-    pub counts: ReplicaCounts,
+    pub partition_counts: PartitionCounts,
     /// The sum over all topics that are not internal. It lists no partitions.
-    pub total: TopicFigures,
+    pub total: TopicStats,
     /// The number of replicas and committed offsets, which tells what a survey costs.
-    #[deprecated = "RN:pub:7012496:size:item_count"]
-    pub size: usize,
-    topics: HashMap<TopicId, TopicFigures>,
+    pub item_count: usize,
+    topics: HashMap<TopicId, TopicStats>,
     /// When the rates were last computed.
     rates_computed_at: Duration,
 }
 
 /// The statistics of a topic, without its followers.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:5279785:TopicFigures:TopicStats"]
-pub struct TopicFigures {
+pub struct TopicStats {
     /// The number of offsets between start and end.
     pub records: i64,
     /// The size of the segments.
@@ -56,32 +51,28 @@ pub struct TopicFigures {
     /// How fast the end offsets grow.
     pub records_per_second: f64,
     /// In a dead-letter topic, the records that are neither redriven nor discarded.
-    #[deprecated = "RN:pub:3295918:open_letters:open_dead_letters"]
-    pub open_letters: Option<i64>,
+    pub open_dead_letters: Option<i64>,
     /// How much the end offsets have grown since the first survey.
     pub(crate) records_written: i64,
     /// `records_written` when the rate was last computed.
     records_written_at_last_rate: i64,
-    partitions: Vec<Option<Extent>>,
+    partitions: Vec<Option<PartitionOffsets>>,
 }
 
 /// The statistics of a node.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:5944580:NodeFigures:NodeStats"]
-pub struct NodeFigures {
+pub struct NodeStats {
     /// The states of the partitions that it leads.
-    #[deprecated = "RN:pub:5240722:led:leader_partitions"]
-    pub led: ReplicaCounts,
+    pub leader_partitions: PartitionCounts,
     /// The number of its replicas.
     pub replicas: usize,
     /// Its log directories, if it has responded.
-    pub disks: Vec<Disk>,
+    pub disks: Vec<DiskStats>,
 }
 
 /// Partitions, counted by their state.
 #[derive(Clone, Copy, Debug, Default)]
-#[deprecated = "RN:pub:6241272:ReplicaCounts:PartitionCounts"]
-pub struct ReplicaCounts {
+pub struct PartitionCounts {
     /// All of them.
     pub partitions: usize,
     /// Without a leader.
@@ -96,7 +87,7 @@ pub struct ReplicaCounts {
     pub not_preferred: usize,
 }
 
-impl ReplicaCounts {
+impl PartitionCounts {
     /// Counts one partition, under each state that it is in. One without a leader counts only as offline.
     fn add(&mut self, partition: &PartitionImage, replication_factor: usize, min_in_sync: usize) {
         self.partitions += 1;
@@ -111,21 +102,15 @@ impl ReplicaCounts {
     }
 }
 
-impl TopicFigures {
+impl TopicStats {
     /// The offsets and the size that the leader has reported for a partition.
     #[must_use]
-    #[deprecated = "RN:pub:5015246:extent:partition_offsets"]
-    pub fn extent(&self, partition: i32) -> Option<Extent> {
+    pub fn partition_offsets(&self, partition: i32) -> Option<PartitionOffsets> {
         *self.partitions.get(usize::try_from(partition).ok()?)?
     }
 
     /// Continues a topic's count of written records from the `previous` statistics, adding `growth` of its end offsets. Recomputes the write rate over `window`. Without a window, which means that too little time has passed, the rate stays as it was.
-    fn update_write_rate(
-        &mut self,
-        previous: &TopicFigures,
-        growth: i64,
-        window: Option<Duration>,
-    ) {
+    fn update_write_rate(&mut self, previous: &TopicStats, growth: i64, window: Option<Duration>) {
         self.records_written = previous.records_written + growth;
         (self.records_per_second, self.records_written_at_last_rate) = match window {
             Some(window) => (
@@ -141,22 +126,21 @@ impl TopicFigures {
 impl Survey {
     /// Builds a snapshot of the cluster's statistics from the reports of the live nodes, which were requested at `taken_at`. A report is `None` if its node has not responded. The write rates are computed against the `previous` snapshot.
     #[must_use]
-    #[deprecated = "RN:pub:3487167:join:from_reports"]
-    pub fn join(
+    pub fn from_reports(
         broker: &Broker,
         taken_at: Duration,
-        reports: Vec<(NodeId, Option<Report>)>,
+        reports: Vec<(NodeId, Option<NodeReport>)>,
         previous: &Survey,
     ) -> Survey {
         let image = broker.image();
         let time_ms = broker.env().clock.wall_ms();
-        let nodes = image.brokers().map(|node| (node.id, NodeFigures::default())).collect();
+        let nodes = image.brokers().map(|node| (node.id, NodeStats::default())).collect();
         let mut survey =
-            Survey { taken: taken_at, time_ms, image: image.clone(), nodes, ..Survey::default() };
+            Survey { taken_at, time_ms, image: image.clone(), nodes, ..Survey::default() };
 
         for (node, report) in reports {
             if report.as_ref().is_none_or(|report| report.has_incomplete_groups) {
-                survey.missing.push(node.0);
+                survey.missing_nodes.push(node.0);
             }
             survey.add_report(node, report.unwrap_or_default());
         }
@@ -176,12 +160,14 @@ impl Survey {
                 continue;
             };
             for position in positions {
-                let offsets =
-                    self.topics.get(&topic).and_then(|stats| stats.extent(position.partition));
+                let offsets = self
+                    .topics
+                    .get(&topic)
+                    .and_then(|stats| stats.partition_offsets(position.partition));
                 if let Some(lag @ 1..) = &mut position.lag
-                    && offsets.is_some_and(|offsets| offsets.has_bookkeeping)
+                    && offsets.is_some_and(|offsets| offsets.may_have_non_message_offsets)
                 {
-                    consumer_positions.push(Cursor {
+                    consumer_positions.push(ConsumerPosition {
                         topic,
                         partition: position.partition,
                         offset: Offset(position.offset),
@@ -191,7 +177,7 @@ impl Survey {
             }
         }
 
-        for (lag, count) in lags.into_iter().zip(replicas.lags(&consumer_positions).await) {
+        for (lag, count) in lags.into_iter().zip(replicas.fetch_lags(&consumer_positions).await) {
             // The count can only lower a lag: a share group has finished some of the later messages, and the log may have grown.
             *lag = count.map_or(*lag, |count| count.messages.min(*lag));
         }
@@ -206,15 +192,17 @@ impl Survey {
     }
 
     /// Marks a topic as a dead-letter topic, so that [`Survey::count_open_dead_letters`] includes it.
-    #[deprecated = "RN:pub:6749503:mark_letters:mark_dead_letter_topic"]
-    pub fn mark_letters(&mut self, id: TopicId) {
-        self.topics.entry(id).or_default().open_letters = Some(0);
+    pub fn mark_dead_letter_topic(&mut self, id: TopicId) {
+        self.topics.entry(id).or_default().open_dead_letters = Some(0);
     }
 
     /// Counts the dead letters that are neither redriven nor discarded, for each dead-letter topic and in total. `count_open` counts them among the offsets of one partition.
-    #[deprecated = "RN:pub:6053070:count_open_letters:count_open_dead_letters"]
-    pub fn count_open_letters(&mut self, count_open: impl Fn(TopicId, i32, Range<i64>) -> i64) {
-        for (id, stats) in self.topics.iter_mut().filter(|(_, stats)| stats.open_letters.is_some())
+    pub fn count_open_dead_letters(
+        &mut self,
+        count_open: impl Fn(TopicId, i32, Range<i64>) -> i64,
+    ) {
+        for (id, stats) in
+            self.topics.iter_mut().filter(|(_, stats)| stats.open_dead_letters.is_some())
         {
             let partitions = (0..)
                 .zip(&stats.partitions)
@@ -224,19 +212,19 @@ impl Survey {
                     count_open(*id, partition_index, offsets.start..offsets.end)
                 })
                 .sum();
-            stats.open_letters = Some(count);
-            *self.total.open_letters.get_or_insert(0) += count;
+            stats.open_dead_letters = Some(count);
+            *self.total.open_dead_letters.get_or_insert(0) += count;
         }
     }
 
     /// The statistics of a topic. They are zero if the topic is newer than this snapshot.
     #[must_use]
-    pub fn topic(&self, id: TopicId) -> &TopicFigures {
-        static EMPTY: TopicFigures = TopicFigures {
+    pub fn topic(&self, id: TopicId) -> &TopicStats {
+        static EMPTY: TopicStats = TopicStats {
             records: 0,
             bytes: 0,
             records_per_second: 0.0,
-            open_letters: None,
+            open_dead_letters: None,
             records_written: 0,
             records_written_at_last_rate: 0,
             partitions: Vec::new(),
@@ -246,7 +234,7 @@ impl Survey {
 
     /// A group by its name.
     #[must_use]
-    pub fn group(&self, name: &str) -> Option<&Group> {
+    pub fn group(&self, name: &str) -> Option<&GroupStats> {
         self.groups.get(self.groups.binary_search_by(|group| (*group.name).cmp(name)).ok()?)
     }
 
@@ -257,7 +245,7 @@ impl Survey {
     }
 
     /// Merges one node's disks, groups and partition offsets into the cluster's statistics.
-    fn add_report(&mut self, node: NodeId, report: Report) {
+    fn add_report(&mut self, node: NodeId, report: NodeReport) {
         self.nodes.entry(node).or_default().disks = report.disks;
         self.groups.extend(report.groups);
         for (id, leader_partitions) in report.topics {
@@ -283,19 +271,19 @@ impl Survey {
         let config =
             broker.topic(TopicRef::Id(topic.id)).ok().map(|local_topic| local_topic.config());
         if config.as_ref().is_some_and(|config| config.dead_letter_enabled) {
-            self.topics.entry(topic.id).or_default().open_letters = Some(0);
+            self.topics.entry(topic.id).or_default().open_dead_letters = Some(0);
         }
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
-            let replication_factor = topic.factor(partition_index);
+            let replication_factor = topic.replication_factor(partition_index);
             let min_in_sync =
                 config.as_ref().map_or(1, |config| config.min_in_sync(replication_factor));
-            self.counts.add(partition, replication_factor, min_in_sync);
-            self.size += partition.replicas.len();
+            self.partition_counts.add(partition, replication_factor, min_in_sync);
+            self.item_count += partition.replicas.len();
             for &node in partition.replicas.iter() {
                 let node_stats = self.nodes.entry(node).or_default();
                 node_stats.replicas += 1;
                 if partition.leader == Some(node) {
-                    node_stats.led.add(partition, replication_factor, min_in_sync);
+                    node_stats.leader_partitions.add(partition, replication_factor, min_in_sync);
                 }
             }
         }
@@ -303,10 +291,10 @@ impl Survey {
 
     /// Sums up records and bytes for each topic and for the cluster, whose total leaves out internal topics. Computes the write rates from the growth of the end offsets since the `previous` snapshot.
     fn compute_totals(&mut self, previous: &Survey) {
-        let window = Some(self.taken.saturating_sub(previous.rates_computed_at))
+        let window = Some(self.taken_at.saturating_sub(previous.rates_computed_at))
             .filter(|elapsed| *elapsed >= RATE_WINDOW_MIN);
         self.rates_computed_at =
-            if window.is_some() { self.taken } else { previous.rates_computed_at };
+            if window.is_some() { self.taken_at } else { previous.rates_computed_at };
         let mut total_growth = 0;
         for (id, stats) in &mut self.topics {
             let previous_stats = previous.topic(*id);
@@ -318,7 +306,7 @@ impl Survey {
                 stats.records += offsets.end - offsets.start;
                 stats.bytes += offsets.bytes;
                 let old_end = previous_stats
-                    .extent(partition_index)
+                    .partition_offsets(partition_index)
                     .map(|offsets| offsets.end)
                     .or(is_new_topic.then_some(0));
                 growth += old_end.map_or(0, |previous_end| (offsets.end - previous_end).max(0));
@@ -344,9 +332,10 @@ impl Survey {
                     .image
                     .topic(topic)
                     .and_then(|topic_image| self.topics.get(&topic_image.id));
-                self.size += positions.len();
+                self.item_count += positions.len();
                 for position in positions {
-                    let offsets = topic_stats.and_then(|stats| stats.extent(position.partition));
+                    let offsets =
+                        topic_stats.and_then(|stats| stats.partition_offsets(position.partition));
                     position.lag =
                         position.lag.or(offsets.map(|offsets| offsets.lag(position.offset)));
                     group.lag += position.lag.unwrap_or(0);

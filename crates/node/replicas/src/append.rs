@@ -5,16 +5,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 pub use log::Durability;
-use log::{AppendError, Intake, Origin, RecordFault, Verification};
-use records::stamps::Claimant;
+use log::{AppendError, AppendOptions, AppendOrigin, RejectedRecord, VerificationGuard};
+use records::stamps::ProducerIdentity;
 use records::{LeaderEpoch, Offset};
-use replication::{AppendRefusal, Partition, WaiterKey, Waiters};
-pub use replication::{Appended, Unacknowledged};
-use security::{Author, Caller, Destination, Guard};
+pub use replication::{AckError, AppendedBatches};
+use replication::{Partition, PartitionAppendError, WaiterKey, Waiters};
+use security::{Caller, Destination, RecordAuthor, SecurityGuard};
 
 /// The transaction coordinator's permission for the first records of a transaction in a partition. `None` if the transaction is already open there.
-#[deprecated = "RN:pub:8384809:Admission:TransactionVerification"]
-pub type Admission = Option<Verification>;
+pub type TransactionVerification = Option<VerificationGuard>;
 
 /// Which acknowledgement a producer wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,27 +28,29 @@ pub enum Acks {
 
 /// Who sends a batch, as far as its stamps (record headers that the broker vouches for) depend on that. The default checks and adds nothing.
 #[derive(Clone, Copy, Debug, Default)]
-#[deprecated = "RN:pub:2750065:Sender:BatchSender"]
-pub struct Sender<'a> {
+pub struct BatchSender<'a> {
     /// The user whom the stamps must name truthfully. `None` if the sender may write any stamp.
-    pub claimant: Option<Claimant<'a>>,
+    pub claimant: Option<ProducerIdentity<'a>>,
     /// The author to record in delayed records. `None` if no deny ACL can apply to the sender.
-    pub author: Option<Author<'a>>,
+    pub author: Option<RecordAuthor<'a>>,
 }
 
-impl<'a> Sender<'a> {
+impl<'a> BatchSender<'a> {
     /// Describes a client that produces to a topic directly. Nothing is checked for another node, or while authorization is off.
     #[must_use]
-    #[deprecated = "RN:pub:2439230:of:from_caller"]
-    pub fn of(guard: &Guard, caller: &'a Caller) -> Sender<'a> {
+    pub fn from_caller(guard: &SecurityGuard, caller: &'a Caller) -> BatchSender<'a> {
         if guard.is_open() || caller.is_node() {
-            return Sender::default();
+            return BatchSender::default();
         }
 
-        let claimant = Claimant { user: caller.name(), owner: None };
-        Sender {
+        let claimant = ProducerIdentity { user: caller.name(), owner_hash: None };
+        BatchSender {
             claimant: (!guard.may_write_stamps(caller)).then_some(claimant),
-            author: Some(Author::new(caller.who(), caller.user_id(), Destination::Topic)),
+            author: Some(RecordAuthor::new(
+                caller.principal_and_address(),
+                caller.user_id(),
+                Destination::Topic,
+            )),
         }
     }
 }
@@ -59,28 +60,27 @@ pub fn append(
     partition: &Arc<Partition>,
     batches: &[u8],
     acks: Acks,
-    verification: Admission,
-) -> Result<Appended, AppendRefusal> {
-    append_from(Sender::default(), partition, batches, acks, verification)
+    verification: TransactionVerification,
+) -> Result<AppendedBatches, PartitionAppendError> {
+    append_from_sender(BatchSender::default(), partition, batches, acks, verification)
 }
 
 /// Appends a client's batches to the leader's log. On a topic with delayed delivery, first rewrites the delayed records so that consumers do not see them yet. Does not wait for the disk.
 ///
 /// `verification` is the transaction coordinator's permission, which is needed if the batch begins a transaction in the partition.
-#[deprecated = "RN:pub:8033389:append_from:append_from_sender"]
-pub fn append_from(
-    sender: Sender<'_>,
+pub fn append_from_sender(
+    sender: BatchSender<'_>,
     partition: &Arc<Partition>,
     batches: &[u8],
     acks: Acks,
-    verification: Admission,
-) -> Result<Appended, AppendRefusal> {
+    verification: TransactionVerification,
+) -> Result<AppendedBatches, PartitionAppendError> {
     let min_in_sync = match acks {
         Acks::None | Acks::Leader => 0,
         Acks::All => partition.min_in_sync(),
     };
-    let origin = verification.map_or(Origin::Client, Origin::Transaction);
-    let count_traffic = |appended: &Appended| partition.count_in(&appended.info);
+    let origin = verification.map_or(AppendOrigin::Client, AppendOrigin::Transaction);
+    let count_traffic = |appended: &AppendedBatches| partition.count_produced(&appended.info);
 
     let rewritten = if partition.delays_delivery() {
         hide_delayed_records(partition, batches, sender.author)?
@@ -90,7 +90,8 @@ pub fn append_from(
     let batches_to_store = rewritten.as_deref().unwrap_or(batches);
     // The bytes that the broker has added do not count against `max.message.bytes`.
     let added_bytes = batches_to_store.len().saturating_sub(batches.len());
-    let append_options = Intake { claimant: sender.claimant, added_bytes, expected_end: None };
+    let append_options =
+        AppendOptions { claimant: sender.claimant, added_bytes, expected_end: None };
     partition
         .append_from_client(batches_to_store, origin, append_options, min_in_sync)
         .inspect(count_traffic)
@@ -101,24 +102,28 @@ pub fn append_from(
 fn hide_delayed_records(
     partition: &Partition,
     batch: &[u8],
-    author: Option<Author<'_>>,
+    author: Option<RecordAuthor<'_>>,
 ) -> Result<Option<Vec<u8>>, AppendError> {
     let config = partition.config();
     let size = batch.len();
     let max = config.max_message_bytes;
     // Check the size first, so that an oversized batch is not decompressed.
-    if size - log::copy_allowance(batch, &config).min(size)
+    if size - log::copied_record_allowance(batch, &config).min(size)
         > usize::try_from(max).unwrap_or(usize::MAX)
     {
         return Err(AppendError::BatchTooLarge { size, max });
     }
 
-    let author = author.as_ref().map(Author::encode);
+    let author = author.as_ref().map(RecordAuthor::encode);
     let author = author.as_ref().map(String::as_bytes);
-    let rewritten =
-        coordinators::delay::hold(batch, partition.now(), config.decompressed_bytes_max, author);
+    let rewritten = coordinators::delay::hide_delayed_records(
+        batch,
+        partition.now(),
+        config.decompressed_bytes_max,
+        author,
+    );
     rewritten.map_err(|(index, error)| {
-        let records = vec![RecordFault { index, message: error.to_string() }];
+        let records = vec![RejectedRecord { index, message: error.to_string() }];
         AppendError::InvalidRecord { message: error.to_string(), records }
     })
 }
@@ -133,23 +138,21 @@ pub enum AckTimeoutCause {
 }
 
 /// Waits until all in-sync replicas have the records below `offset`, which were appended in leader epoch `epoch`.
-#[deprecated = "RN:pub:9385213:acknowledged:wait_for_acks"]
-pub async fn acknowledged(
+pub async fn wait_for_acks(
     partition: &Arc<Partition>,
     offset: Offset,
     epoch: LeaderEpoch,
-) -> Result<(), Unacknowledged> {
-    let mut ack_wait = Acknowledgement::of(partition.clone(), offset, epoch, Acks::All);
+) -> Result<(), AckError> {
+    let mut ack_wait = AckWait::new(partition.clone(), offset, epoch, Acks::All);
     poll_fn(|context| ack_wait.poll(context)).await
 }
 
 /// Whether records were acknowledged or have failed; `None` if that is not decided yet.
-type AckOutcome = Option<Result<(), Unacknowledged>>;
+type AckOutcome = Option<Result<(), AckError>>;
 
 /// A wait until all records below an offset are acknowledged. Deregisters from the partition when dropped.
 #[derive(Debug)]
-#[deprecated = "RN:pub:6115799:Acknowledgement:AckWait"]
-pub struct Acknowledgement {
+pub struct AckWait {
     partition: Arc<Partition>,
     offset: Offset,
     /// The wait ends when another epoch begins: the records may have been replaced by others then.
@@ -160,21 +163,20 @@ pub struct Acknowledgement {
     waiter_key: Option<WaiterKey>,
 }
 
-impl Acknowledgement {
+impl AckWait {
     /// Creates a wait until the records below `offset` are stored as `acks` demands. It registers with the partition when it is first polled.
     #[must_use]
-    #[deprecated = "RN:pub:7486108:of:new"]
-    pub fn of(
+    pub fn new(
         partition: Arc<Partition>,
         offset: Offset,
         epoch: LeaderEpoch,
         acks: Acks,
-    ) -> Acknowledgement {
+    ) -> AckWait {
         // With one replica, acks=1 and acks=all mean the same, and waiting for the high watermark wakes fewer tasks.
         // During a reassignment, the leader's copy is not enough, because the reassignment may drop it.
         let is_leader_enough =
-            acks != Acks::All && partition.replica_count() > 1 && !partition.is_moving();
-        Acknowledgement { partition, offset, epoch, is_leader_enough, waiter_key: None }
+            acks != Acks::All && partition.replica_count() > 1 && !partition.is_reassigning();
+        AckWait { partition, offset, epoch, is_leader_enough, waiter_key: None }
     }
 
     /// Whether followers have to store the records as well.
@@ -185,15 +187,13 @@ impl Acknowledgement {
 
     /// Whether this node has stored the records, as the topic's durability asks.
     #[must_use]
-    #[deprecated = "RN:pub:8217501:is_stored_here:is_stored_locally"]
-    pub fn is_stored_here(&self) -> bool {
-        self.partition.own_end() >= self.offset
+    pub fn is_stored_locally(&self) -> bool {
+        self.partition.stored_end() >= self.offset
     }
 
     /// The reason to report to the producer when the wait for its acknowledgement times out.
     #[must_use]
-    #[deprecated = "RN:pub:1865803:too_late:timeout_cause"]
-    pub fn too_late(&self) -> AckTimeoutCause {
+    pub fn timeout_cause(&self) -> AckTimeoutCause {
         let in_sync = self.partition.in_sync_count();
         let min_in_sync = self.partition.min_in_sync();
         if in_sync < min_in_sync {
@@ -204,7 +204,7 @@ impl Acknowledgement {
     }
 
     /// Returns whether the records were acknowledged or have failed. While that is undecided, registers the task to be woken.
-    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Unacknowledged>> {
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), AckError>> {
         if let Some(outcome) = self.outcome() {
             if outcome.is_ok() {
                 // The partition removed the entry when it moved the high watermark.
@@ -224,19 +224,23 @@ impl Acknowledgement {
 
     fn outcome(&self) -> AckOutcome {
         if self.is_leader_enough {
-            self.partition.outcome_here(self.offset, self.epoch)
+            self.partition.leader_ack_outcome(self.offset, self.epoch)
         } else {
-            self.partition.outcome(self.offset, self.epoch)
+            self.partition.ack_outcome(self.offset, self.epoch)
         }
     }
 
-    /// The list that wakes the task when [`Acknowledgement::outcome`] may have changed.
+    /// The list that wakes the task when [`AckWait::outcome`] may have changed.
     fn waiters(&self) -> &Waiters {
-        if self.is_leader_enough { self.partition.own_waiters() } else { self.partition.waiters() }
+        if self.is_leader_enough {
+            self.partition.leader_ack_waiters()
+        } else {
+            self.partition.waiters()
+        }
     }
 }
 
-impl Drop for Acknowledgement {
+impl Drop for AckWait {
     fn drop(&mut self) {
         if let Some(key) = self.waiter_key {
             self.waiters().deregister(key);

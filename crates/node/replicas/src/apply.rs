@@ -12,19 +12,18 @@ use log::LogConfig;
 use metadata::{ConfigResource, Delta, Image, PartitionImage, TopicId, TopicImage};
 use replication::{Partition, PartitionId, Peer};
 
-use crate::moves::Moves;
+use crate::moves::LogDirMoves;
 use crate::node::Node;
 use crate::observer::Observer;
 use crate::replicas::Replicas;
 use crate::topic_table::{ReplicaLocation, Topic, TopicRef};
-use crate::upkeep::UpkeepRequests;
+use crate::upkeep::MaintenanceRequests;
 use config::TopicConfig;
 use tokio::sync::Notify;
 
 /// Makes the partitions of this node match the metadata.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1497733:Applier:MetadataApplier"]
-pub struct Applier {
+pub struct MetadataApplier {
     /// The node.
     pub node: Arc<Node>,
     /// Its partitions.
@@ -32,19 +31,16 @@ pub struct Applier {
     /// What runs on top of them.
     pub observer: Arc<dyn Observer>,
     /// Their moves between directories.
-    pub moves: Arc<Moves>,
+    pub moves: Arc<LogDirMoves>,
     /// Requests a retention check before its interval has passed.
-    #[deprecated = "RN:pub:887729:upkeep:maintenance"]
-    pub upkeep: Arc<UpkeepRequests>,
+    pub maintenance: Arc<MaintenanceRequests>,
     /// Notified when the `flush.ms` of a topic may have changed.
-    #[deprecated = "RN:pub:2606385:flush_changed:flush_interval_changed"]
-    pub flush_changed: Arc<Notify>,
+    pub flush_interval_changed: Arc<Notify>,
 }
 
-impl Applier {
+impl MetadataApplier {
     /// Applies the whole metadata at startup: creates every partition of which this node has a replica according to `image`, and deletes leftover files. `stored_image` is the metadata that the node had on disk when it started.
-    #[deprecated = "RN:pub:1592950:open_all:apply_initial_image"]
-    pub fn open_all(&self, image: &Image, stored_image: &Image) {
+    pub fn apply_initial_image(&self, image: &Image, stored_image: &Image) {
         self.remove_deleted_topics(image, stored_image);
         self.update_replication_peers(image);
         for topic in image.topics() {
@@ -53,7 +49,7 @@ impl Applier {
 
         for dir in self.replicas.log_dirs.dirs() {
             let topic_exists = |id| self.replicas.topics.topic(TopicRef::Id(TopicId(id))).is_some();
-            let orphan_dirs = dir.forget_missing(topic_exists);
+            let orphan_dirs = dir.find_orphaned_dirs(topic_exists);
             if let Some(first) = orphan_dirs.first() {
                 tracing::warn!(
                     directories = orphan_dirs.len(), first = %first.display(),
@@ -67,7 +63,7 @@ impl Applier {
         self.delete_replaced_files(image);
         // A killed process may have left files of deleted topics.
         self.replicas.purge_deleted_files();
-        self.node.applied.send_replace(image.version());
+        self.node.applied_version.send_replace(image.version());
     }
 
     /// Deletes the files of topics that were deleted while this node was down. Either the current metadata `image` lists the topic as deleted, or `stored_image`, from before the restart, had it and `image` does not. That a topic is merely unknown proves nothing.
@@ -89,8 +85,7 @@ impl Applier {
     }
 
     /// Applies one metadata change to this node's topics, partitions and settings. `image` is the metadata after `delta`. It blocks, and changes must come in order.
-    #[deprecated = "RN:pub:2072092:apply:apply_delta"]
-    pub fn apply(&self, image: &Image, delta: &Delta) {
+    pub fn apply_delta(&self, image: &Image, delta: &Delta) {
         let mut pending_switch = self.moves.pending_switch.lock();
         for topic in &delta.topics_removed {
             // A replica that was moving between log directories has a second copy, which has to go too.
@@ -137,7 +132,7 @@ impl Applier {
 
         // Topics inherit their defaults from the broker's settings, so all of them may be affected.
         if delta.configs_changed.iter().any(is_broker_config) {
-            self.take_over_configuration(image);
+            self.apply_broker_config(image);
             for topic in self.replicas.topics.topics() {
                 self.apply_topic_config(image, &topic);
             }
@@ -153,15 +148,16 @@ impl Applier {
     }
 
     /// Merges the dynamic broker settings in the metadata into this node's configuration, and passes the result to the parts that cache settings.
-    #[deprecated = "RN:pub:6711745:take_over_configuration:apply_broker_config"]
-    pub fn take_over_configuration(&self, image: &Image) {
-        let (config, errors) = self.node.config_at_start.in_cluster(image);
+    pub fn apply_broker_config(&self, image: &Image) {
+        let (config, errors) = self.node.config_at_start.with_cluster_configs(image);
         for log_dir in self.replicas.log_dirs.dirs() {
             log_dir.set_reserve(config.log_dir_reserve_bytes);
-            log_dir.budget().set_percent_min(config.log_background_percent_min);
+            log_dir.disk_budget().set_min_time_percent(config.log_background_percent_min);
         }
 
-        self.replicas.replicator.set_rates(config.balance.send_rate, config.balance.receive_rate);
+        self.replicas
+            .replicator
+            .set_throttle_rates(config.balance.send_rate, config.balance.receive_rate);
         self.node.quorum.set_latency_limits(config.slow_nodes.limits);
         self.replicas.topics.enable_schema_check_for_broker(&config);
         self.node.config.store(Arc::new(config));
@@ -179,9 +175,9 @@ impl Applier {
             Arc::new(Topic::new(topic.id, topic.name.clone(), topic.internal, config, partitions));
         self.replicas.topics.insert(local_topic.clone());
         if crate::flush::flush_interval(&local_topic.config()).is_some() {
-            self.flush_changed.notify_one();
+            self.flush_interval_changed.notify_one();
         }
-        self.observer.follow(&local_topic);
+        self.observer.on_topic_changed(&local_topic);
     }
 
     /// Creates this node's replicas of the partitions that were added to a topic.
@@ -191,17 +187,17 @@ impl Applier {
         let added = self.open_partitions(topic_image, &topic.config(), partitions.len());
         partitions.extend(added);
         topic.set_locations(partitions);
-        self.observer.follow(&topic);
+        self.observer.on_topic_changed(&topic);
     }
 
     /// Removes a deleted topic from the topic table, takes its partitions out of service, and deletes their files.
     fn remove_topic(&self, topic_image: &TopicImage) {
         let Some(topic) = self.replicas.topics.remove(topic_image.id) else { return };
-        let partitions = topic.partitions();
+        let partitions = topic.local_partitions();
         for partition in &partitions {
-            partition.retire();
+            partition.stop_replica();
         }
-        self.observer.forget(&topic);
+        self.observer.on_topic_deleted(&topic);
 
         for storage in self.replicas.log_dirs.online() {
             let partitions_in_dir =
@@ -211,7 +207,8 @@ impl Applier {
             if partition_indexes.is_empty() {
                 continue;
             }
-            if let Err(error) = storage.dir.delete_all(&topic.name, topic.id.0, &partition_indexes)
+            if let Err(error) =
+                storage.dir.delete_partitions(&topic.name, topic.id.0, &partition_indexes)
             {
                 tracing::error!(
                     topic = %topic.name, %error, "cannot delete the files of a deleted topic"
@@ -219,7 +216,7 @@ impl Applier {
             }
         }
 
-        self.replicas.cleaners.forget(&topic.name);
+        self.replicas.cleaners.forget_topic(&topic.name);
         // From here on, only readers still hold the partitions. They can finish reading.
         drop((partitions, topic));
         self.replicas.purge_deleted_files();
@@ -230,10 +227,10 @@ impl Applier {
         let Some(topic_image) = image.topic_by_id(topic.id) else { return };
         let config = self.topic_config(image, &topic.name);
         self.replicas.topics.enable_schema_check_for_topic(&config);
-        topic.set_config(config, |index| topic_image.factor(index));
+        topic.set_config(config, |index| topic_image.replication_factor(index));
 
         let config = topic.config();
-        for replica in topic.partitions() {
+        for replica in topic.local_partitions() {
             replica.set_throttled(self.replication_throttle(
                 topic_image,
                 replica.id().index,
@@ -241,10 +238,10 @@ impl Applier {
             ));
         }
 
-        self.observer.follow(topic);
-        self.flush_changed.notify_one();
+        self.observer.on_topic_changed(topic);
+        self.flush_interval_changed.notify_one();
         if topic.needs_maintenance() {
-            self.upkeep.ask_for_topics();
+            self.maintenance.request_for_changed_topics();
         }
     }
 
@@ -253,7 +250,7 @@ impl Applier {
         let config = self.node.config();
         let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
         let mut effective = match overrides {
-            Some(overrides) => TopicConfig::in_force(&config, overrides),
+            Some(overrides) => TopicConfig::effective(&config, overrides),
             None => config.topic_defaults.clone(),
         };
         effective.log.offsets_reused_at = image.offsets_reused_ms(name).map(records::Timestamp);
@@ -313,10 +310,10 @@ impl Applier {
             partition_image,
             context,
         );
-        partition.set_min_in_sync(config.min_in_sync(topic.factor(index)));
-        partition.set_moving(topic.reassignments.contains_key(&index));
+        partition.set_min_in_sync(config.min_in_sync(topic.replication_factor(index)));
+        partition.set_reassigning(topic.reassignments.contains_key(&index));
         partition.set_throttled(self.replication_throttle(topic, index, config));
-        partition.set_unclean_allowed(config.unclean_leader_election_enable);
+        partition.set_unclean_election_allowed(config.unclean_leader_election_enable);
         ReplicaLocation::Local(partition)
     }
 
@@ -331,14 +328,14 @@ impl Applier {
                     .iter()
                     .find(|endpoint| endpoint.name == *inter_broker_listener);
                 let endpoint = inter_broker_endpoint.or(broker.endpoints.first())?;
-                let address = crate::node::address(endpoint);
+                let address = crate::node::endpoint_address(endpoint);
                 Some((
                     broker.id,
                     Peer {
                         address,
                         epoch: broker.epoch,
                         alive: !broker.fenced,
-                        is_demoted: image.is_kept_out_of_sync(broker.id),
+                        is_demoted: image.is_excluded_from_isr(broker.id),
                     },
                 ))
             });

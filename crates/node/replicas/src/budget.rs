@@ -40,12 +40,12 @@ mod pool;
 mod reservation;
 mod users;
 
-pub use self::deliveries::{Deliveries, DeliveryReservation, FREE_BYTES};
-pub use self::input::{Demand, Intake, READ_BYTES, UNCOUNTED_BYTES};
-pub use self::peer::{Awaited, Stalled};
-pub use self::pool::{Budget, Tally};
-pub use self::reservation::Grant;
-pub use self::users::{Payer, Pressure};
+pub use self::deliveries::{Deliveries, DeliveryReservation, SMALL_DELIVERY_BYTES_MAX};
+pub use self::input::{InputAccount, InputUsage, SOCKET_READ_BYTES_MAX, UNCOUNTED_INPUT_BYTES};
+pub use self::peer::{AwaitedFromPeer, PeerStalled};
+pub use self::pool::{Budget, ResponseAccount};
+pub use self::reservation::RequestReservation;
+pub use self::users::{MemoryWaitStats, QuotaOwner};
 
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use log::{Candidate, CleanerOutcome, CompactionConfig};
+use log::{CleanerCandidate, CleanerOutcome, CompactionConfig};
 use replication::Storage;
 
 use crate::cleaner_state::CleanerState;
@@ -44,26 +44,26 @@ pub fn start(replicas: &Arc<Replicas>) {
 
 /// The loop of a log cleaner thread: compacts one log after the other, and backs off when none is due. Ends when the node stops.
 fn run_cleaner_thread(state: &CleanerState, replicas: &Weak<Replicas>) {
-    env::thread::yield_to_others();
+    env::thread::lower_priority();
     while let Some(replicas) = replicas.upgrade() {
         let config = replicas.node.config();
         let thread_count = u32::try_from(config.log_cleaner_threads.max(1)).unwrap_or(u32::MAX);
         let bytes_per_second = config.log_cleaner_io_max_bytes_per_second / f64::from(thread_count);
-        let mut outcome = CleanerOutcome::Nothing;
+        let mut outcome = CleanerOutcome::NothingDue;
 
         // Log directories take turns, so that a busy disk does not hold up the others.
         for _ in &state.cleaners {
-            let dir_index = state.turn.fetch_add(1, Ordering::Relaxed) % state.cleaners.len();
+            let dir_index = state.next_dir.fetch_add(1, Ordering::Relaxed) % state.cleaners.len();
             let next = state.cleaners.get(dir_index).zip(replicas.log_dirs.online().get(dir_index));
             let Some((cleaner, storage)) = next else { break };
             let throttle =
                 Throttle::new(&state.stop, &replicas.node.env, &storage.dir, bytes_per_second);
-            outcome = cleaner.round(
+            outcome = cleaner.compact_next(
                 replicas.compaction_candidates(storage),
                 &compaction_config(&config),
                 &throttle,
             );
-            if !matches!(outcome, CleanerOutcome::Nothing) {
+            if !matches!(outcome, CleanerOutcome::NothingDue) {
                 break;
             }
         }
@@ -73,14 +73,16 @@ fn run_cleaner_thread(state: &CleanerState, replicas: &Weak<Replicas>) {
         let backoff = match outcome {
             CleanerOutcome::Done(log, stats) => {
                 tracing::info!(
-                    topic = %log.topic, partition = log.partition, from = %stats.from, end = %stats.end,
-                    keys = stats.keys, bytes_before = stats.bytes_before, bytes_after = stats.bytes_after,
+                    topic = %log.topic, partition = log.partition, from = %stats.start_offset, end = %stats.end_offset,
+                    keys = stats.key_count, bytes_before = stats.bytes_before, bytes_after = stats.bytes_after,
                     segments_before = stats.segments_before, segments_after = stats.segments_after,
                     "compacted"
                 );
                 Duration::ZERO
             }
-            CleanerOutcome::Nothing => Duration::from_millis(config.log_cleaner_backoff_ms.max(1)),
+            CleanerOutcome::NothingDue => {
+                Duration::from_millis(config.log_cleaner_backoff_ms.max(1))
+            }
             CleanerOutcome::Failed(log, error) => {
                 tracing::info!(
                     topic = %log.topic, partition = log.partition, %error, "cannot compact the log"
@@ -88,7 +90,7 @@ fn run_cleaner_thread(state: &CleanerState, replicas: &Weak<Replicas>) {
                 Duration::from_millis(config.log_cleaner_backoff_ms.max(1))
             }
         };
-        if !state.stop.wait(backoff) {
+        if !state.stop.sleep_unless_stopped(backoff) {
             return;
         }
     }
@@ -103,9 +105,9 @@ fn compaction_config(config: &BrokerConfig) -> CompactionConfig {
 
 impl Replicas {
     /// The open logs of compacted topics in one log directory, for the log cleaner to choose from. Closed logs are left out; periodic maintenance opens them from time to time.
-    fn compaction_candidates(&self, storage: &Arc<Storage>) -> Vec<Candidate> {
+    fn compaction_candidates(&self, storage: &Arc<Storage>) -> Vec<CleanerCandidate> {
         // A backup in progress still needs the records.
-        if self.holds_trims() {
+        if self.are_deletions_blocked() {
             return Vec::new();
         }
 
@@ -118,17 +120,17 @@ impl Replicas {
         let candidates_of_topic = |topic: &Arc<crate::topic_table::Topic>| {
             let name = topic.name.clone();
             let is_internal = topic.internal;
-            topic.partitions().into_iter().filter_map(move |partition| {
+            topic.local_partitions().into_iter().filter_map(move |partition| {
                 if !Arc::ptr_eq(partition.storage(), storage) {
                     return None;
                 }
-                Some(Candidate {
+                Some(CleanerCandidate {
                     topic: name.clone(),
                     partition: partition.id().index,
-                    log: partition.open_log()?,
-                    limit: partition.high_watermark(),
+                    log: partition.log_if_open()?,
+                    high_watermark: partition.high_watermark(),
                     // An internal topic does not wait for its active segment to fill.
-                    is_sealed_early: is_internal,
+                    rolls_early: is_internal,
                 })
             })
         };

@@ -23,8 +23,7 @@ pub(crate) struct CleanerState {
     /// One for each log directory, in the same order.
     pub cleaners: Vec<Cleaner>,
     /// A counter that selects the next log directory, round-robin.
-    #[deprecated = "RN:pub:4371012:turn:next_dir"]
-    pub turn: AtomicUsize,
+    pub next_dir: AtomicUsize,
     pub stop: StopSignal,
 }
 
@@ -33,17 +32,16 @@ impl Cleaners {
     pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> Cleaners {
         let state = CleanerState {
             cleaners: dirs.map(|dir| Cleaner::open(env, dir)).collect(),
-            turn: AtomicUsize::new(0),
+            next_dir: AtomicUsize::new(0),
             stop: StopSignal::default(),
         };
         Cleaners { state: Arc::new(state), threads: Mutex::default() }
     }
 
     /// Drops all state about a deleted topic.
-    #[deprecated = "RN:pub:3184718:forget:forget_topic"]
-    pub fn forget(&self, topic: &str) {
+    pub fn forget_topic(&self, topic: &str) {
         for cleaner in &self.state.cleaners {
-            cleaner.forget(topic);
+            cleaner.forget_topic(topic);
         }
     }
 

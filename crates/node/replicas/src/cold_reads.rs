@@ -52,8 +52,7 @@ impl ColdReads {
 
     /// How long the oldest read has been running. A bad sector can hang one read while the rest of the disk responds.
     #[must_use]
-    #[deprecated = "RN:pub:9112546:longest_under_way:oldest_read_duration"]
-    pub fn longest_under_way(&self) -> Duration {
+    pub fn oldest_read_duration(&self) -> Duration {
         let oldest = self.running.start_times.lock().values().next().copied();
         oldest.map_or(Duration::ZERO, |start_time| {
             self.running.clock.monotonic().saturating_sub(start_time)
@@ -97,10 +96,10 @@ mod tests {
 
         clock.advance(Duration::from_secs(40));
         reads.run(|| ()).await.unwrap();
-        assert_eq!(reads.longest_under_way(), Duration::from_secs(40));
+        assert_eq!(reads.oldest_read_duration(), Duration::from_secs(40));
 
         release.send(()).unwrap();
         hanging.await.unwrap().unwrap();
-        assert_eq!(reads.longest_under_way(), Duration::ZERO);
+        assert_eq!(reads.oldest_read_duration(), Duration::ZERO);
     }
 }

@@ -8,13 +8,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use log::{AppendError, Intake, Log, Origin, Wait};
+use log::{AppendError, AppendOptions, AppendOrigin, DiskWait, Log};
 use records::{Batch, BatchBuilder, Codec, Offset, Record, batches};
-use replication::{AppendRefusal, Appended, Partition};
+use replication::{AppendedBatches, Partition, PartitionAppendError};
 
-use crate::entries::{Entry, Window};
-use crate::error::ReadRefusal;
-use crate::read::load;
+use crate::entries::{Entry, RecordWindow};
+use crate::error::PartitionReadError;
+use crate::read::load_region;
 use crate::replicas::Replicas;
 
 /// How much of the log one read takes.
@@ -24,30 +24,27 @@ const ATTEMPTS_MAX: usize = 1_000;
 
 /// Why a conditional append has not happened.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:1300983:NotAppended:ConditionalAppendError"]
-pub enum NotAppended {
+pub enum ConditionalAppendError {
     /// The last record that conflicts. It may not be acknowledged yet.
     #[error("the record at offset {} conflicts", .0.offset)]
     Conflict(Entry),
     /// The log could not be checked.
     #[error(transparent)]
-    Unreadable(ReadRefusal),
+    Unreadable(PartitionReadError),
     /// The partition takes no records, or not these.
     #[error(transparent)]
-    #[deprecated = "RN:pub:6328198:Refused:Rejected"]
-    Refused(AppendRefusal),
+    Rejected(PartitionAppendError),
 }
 
 impl Replicas {
     /// Appends `batch` unless `conflicts` is true for a record at or after `from`; the error then has the last such record. The check and the append are atomic. Does not wait for the sync.
-    #[deprecated = "RN:pub:5706225:append_unless:append_unless_conflict"]
-    pub async fn append_unless(
+    pub async fn append_unless_conflict(
         &self,
         partition: Arc<Partition>,
         batch: Bytes,
         from: Offset,
         conflicts: impl Fn(&Entry) -> bool + Send + 'static,
-    ) -> Result<Appended, NotAppended> {
+    ) -> Result<AppendedBatches, ConditionalAppendError> {
         let append_task = self.cold_reads.run(move || {
             check_and_append(&partition, from, |log, offsets| {
                 let mut last_conflict = None;
@@ -56,12 +53,16 @@ impl Replicas {
                         last_conflict = Some(entry);
                     }
                 })?;
-                last_conflict
-                    .map_or_else(|| Ok(batch.clone()), |entry| Err(NotAppended::Conflict(entry)))
+                last_conflict.map_or_else(
+                    || Ok(batch.clone()),
+                    |entry| Err(ConditionalAppendError::Conflict(entry)),
+                )
             })
         });
         // The task fails only if its thread does, as at a shutdown. `NotLeader` makes the client retry.
-        append_task.await.unwrap_or(Err(NotAppended::Refused(AppendRefusal::NotLeader)))
+        append_task
+            .await
+            .unwrap_or(Err(ConditionalAppendError::Rejected(PartitionAppendError::NotLeader)))
     }
 
     /// Appends those records of an uncompressed `batch` that the log does not have yet. A record is a duplicate if one at or after `from` has the same `identity`. Returns the offset that has to be acknowledged for all of them to be stored.
@@ -71,7 +72,7 @@ impl Replicas {
         batch: Bytes,
         from: Offset,
         identity: fn(&Record<'_>) -> Vec<u8>,
-    ) -> Result<Offset, NotAppended> {
+    ) -> Result<Offset, ConditionalAppendError> {
         let append_task = self.cold_reads.run(move || {
             let batch = Batch::parse(&batch).map_err(unreadable_error)?;
             let records = batch.records(batch.record_section()).collect::<Result<Vec<_>, _>>();
@@ -87,7 +88,7 @@ impl Replicas {
                 })?;
                 // The log has all records. `Conflict` only ends the attempt, and becomes a success below.
                 if let Some(entry) = last_duplicate.filter(|_| missing_identities.is_empty()) {
-                    return Err(NotAppended::Conflict(entry));
+                    return Err(ConditionalAppendError::Conflict(entry));
                 }
 
                 let mut builder = BatchBuilder::new(Codec::None);
@@ -102,9 +103,14 @@ impl Replicas {
                 builder.build().map_err(unreadable_error)
             })
         });
-        match append_task.await.unwrap_or(Err(NotAppended::Refused(AppendRefusal::NotLeader))) {
-            Ok(appended) => Ok(appended.acknowledged_at),
-            Err(NotAppended::Conflict(last_duplicate)) => Ok(last_duplicate.offset.next()),
+        match append_task
+            .await
+            .unwrap_or(Err(ConditionalAppendError::Rejected(PartitionAppendError::NotLeader)))
+        {
+            Ok(appended) => Ok(appended.end_offset),
+            Err(ConditionalAppendError::Conflict(last_duplicate)) => {
+                Ok(last_duplicate.offset.next())
+            }
             Err(error) => Err(error),
         }
     }
@@ -114,25 +120,25 @@ impl Replicas {
 fn check_and_append(
     partition: &Arc<Partition>,
     mut from: Offset,
-    mut build_batch: impl FnMut(&Log, Range<Offset>) -> Result<Bytes, NotAppended>,
-) -> Result<Appended, NotAppended> {
+    mut build_batch: impl FnMut(&Log, Range<Offset>) -> Result<Bytes, ConditionalAppendError>,
+) -> Result<AppendedBatches, ConditionalAppendError> {
     for _ in 0..ATTEMPTS_MAX {
         let log = partition.log().map_err(unreadable_error)?;
         let end = log.log_end();
         let batch = build_batch(&log, from.max(log.log_start())..end)?;
 
-        let append_options = Intake { expected_end: Some(end), ..Intake::default() };
+        let append_options = AppendOptions { expected_end: Some(end), ..AppendOptions::default() };
         match partition.append_from_client(
             &batch,
-            Origin::Client,
+            AppendOrigin::Client,
             append_options,
             partition.min_in_sync(),
         ) {
             // The log end has moved since the check.
-            Err(AppendRefusal::Log(AppendError::OutOfOrder { .. })) => from = end,
+            Err(PartitionAppendError::Log(AppendError::OutOfOrder { .. })) => from = end,
             appended => {
-                let result = appended.inspect(|appended| partition.count_in(&appended.info));
-                return result.map_err(NotAppended::Refused);
+                let result = appended.inspect(|appended| partition.count_produced(&appended.info));
+                return result.map_err(ConditionalAppendError::Rejected);
             }
         }
     }
@@ -144,28 +150,29 @@ fn for_each_record(
     log: &Log,
     offsets: Range<Offset>,
     mut visit: impl FnMut(Entry),
-) -> Result<(), NotAppended> {
+) -> Result<(), ConditionalAppendError> {
     let Range { start: mut next, end } = offsets;
     while next < end {
         let slice = log.read(next, end, SCAN_READ_BYTES, true).map_err(unreadable_error)?;
         for region in &slice.regions {
-            let batch_bytes = load(region, Wait::ForDisk).map_err(NotAppended::Unreadable)?;
+            let batch_bytes = load_region(region, DiskWait::Allowed)
+                .map_err(ConditionalAppendError::Unreadable)?;
             for batch in batches(&batch_bytes) {
                 let batch = batch.map_err(unreadable_error)?;
                 // A window holds a limited number of records, so a large batch takes several.
                 while next < batch.header.next_offset() && !batch.header.attributes.is_control() {
-                    let mut window = Window::at(next);
-                    window.unpack(&batch, &batch_bytes).map_err(unreadable_error)?;
+                    let mut window = RecordWindow::empty_at(next);
+                    window.add_batch(&batch, &batch_bytes).map_err(unreadable_error)?;
                     next = window.offsets.end;
                     window.entries.into_iter().for_each(&mut visit);
                 }
             }
         }
-        next = if slice.regions.is_empty() { end } else { slice.next };
+        next = if slice.regions.is_empty() { end } else { slice.next_offset };
     }
     Ok(())
 }
 
-fn unreadable_error(error: impl std::fmt::Display) -> NotAppended {
-    NotAppended::Unreadable(ReadRefusal::Storage(error.to_string()))
+fn unreadable_error(error: impl std::fmt::Display) -> ConditionalAppendError {
+    ConditionalAppendError::Unreadable(PartitionReadError::Storage(error.to_string()))
 }

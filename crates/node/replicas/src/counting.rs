@@ -11,7 +11,7 @@ use std::time::Duration;
 use env::JoinSet;
 use metadata::TopicId;
 use records::Offset;
-use replication::{Partition, Span};
+use replication::{CountedRange, Partition};
 use serde::{Deserialize, Serialize};
 
 use crate::read::Isolation;
@@ -37,8 +37,7 @@ pub struct MessageCount {
 
 /// A consumer's position in a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4823131:Cursor:ConsumerPosition"]
-pub struct Cursor {
+pub struct ConsumerPosition {
     /// The topic.
     pub topic: TopicId,
     /// The index of the partition.
@@ -49,22 +48,23 @@ pub struct Cursor {
 
 /// Requests from a leader the number of messages after each consumer position.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct CountMessages(Vec<Cursor>);
+pub struct CountMessages(Vec<ConsumerPosition>);
 
 link::request!(CountMessages, "replicas.count_messages", Read, Background => Vec<Option<MessageCount>>);
 
 /// Whether some offsets of a partition may be markers, or aborted or hidden records.
 #[must_use]
-#[deprecated = "RN:pub:290841:has_bookkeeping:may_have_non_message_offsets"]
-pub fn has_bookkeeping(partition: &Partition) -> bool {
-    partition.delays_delivery() || partition.has_ended_transactions()
+pub fn may_have_non_message_offsets(partition: &Partition) -> bool {
+    partition.delays_delivery() || partition.may_have_transaction_markers()
 }
 
 impl Replicas {
     /// Fetches the lag of each consumer position, in messages, from the leader of its partition. The results are in order. A lag is `None` if the partition has no leader, or that does not respond.
     #[env::boxed]
-    #[deprecated = "RN:pub:2075057:lags:fetch_lags"]
-    pub async fn lags(self: &Arc<Replicas>, positions: &[Cursor]) -> Vec<Option<MessageCount>> {
+    pub async fn fetch_lags(
+        self: &Arc<Replicas>,
+        positions: &[ConsumerPosition],
+    ) -> Vec<Option<MessageCount>> {
         let image = self.node.image();
         let mut indexes_by_leader = BTreeMap::<_, Vec<usize>>::new();
         for (index, position) in positions.iter().enumerate() {
@@ -95,16 +95,15 @@ impl Replicas {
 
     /// Handles a [`CountMessages`] request: counts the messages from each position to the high watermark. A count is `None` if this node does not lead the partition. All partitions share one limit on the bytes to read.
     #[env::boxed]
-    #[deprecated = "RN:pub:5547299:count_led:handle_count_messages"]
-    pub async fn count_led(
+    pub async fn handle_count_messages(
         self: Arc<Replicas>,
         request: CountMessages,
     ) -> Vec<Option<MessageCount>> {
         let mut bytes_left = COUNTING_BYTES_MAX;
         let mut counts = Vec::with_capacity(request.0.len());
-        for Cursor { topic, partition, offset } in request.0 {
+        for ConsumerPosition { topic, partition, offset } in request.0 {
             let partition =
-                self.topic(TopicRef::Id(topic)).and_then(|topic| topic.partition(partition));
+                self.topic(TopicRef::Id(topic)).and_then(|topic| topic.leader_partition(partition));
             counts.push(match partition.ok().filter(|partition| partition.is_leader()) {
                 Some(leader_partition) => Some(
                     self.count_messages(
@@ -132,7 +131,7 @@ impl Replicas {
     ) -> MessageCount {
         let start = offsets.start.max(partition.log_start()).min(offsets.end);
         let is_compacted = partition.config().cleanup.compact;
-        if start == offsets.end || !has_bookkeeping(partition) {
+        if start == offsets.end || !may_have_non_message_offsets(partition) {
             return MessageCount {
                 messages: offsets.end - start,
                 is_exact: !is_compacted || start == offsets.end,
@@ -163,10 +162,10 @@ impl Replicas {
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
         bytes_left: &mut usize,
-    ) -> Option<Span> {
+    ) -> Option<CountedRange> {
         let epoch = partition.leader_epoch();
-        let (cached_span, next_span_start) = partition.with_spans(epoch, |spans| {
-            (spans.at(offsets.start), spans.next_start(offsets.start))
+        let (cached_span, next_span_start) = partition.with_range_cache(epoch, |spans| {
+            (spans.counted_range_at(offsets.start), spans.next_start(offsets.start))
         })?;
         if cached_span.is_some() {
             return cached_span;
@@ -175,10 +174,11 @@ impl Replicas {
         // A new span must not overlap the next cached one.
         let limit = next_span_start.map_or(offsets.end, |start| start.min(offsets.end));
         let stop_at_bytes_left = bytes_left.saturating_sub(SPAN_BYTES);
-        let mut span = Span { end: offsets.start, messages: 0 };
+        let mut span = CountedRange { end: offsets.start, messages: 0 };
         while span.end < limit && *bytes_left > stop_at_bytes_left {
-            let window = self.try_entries(partition, span.end, Isolation::Committed).await.ok()?;
-            *bytes_left = bytes_left.saturating_sub(window.bytes.max(READ_COST_BYTES_MIN));
+            let window =
+                self.try_read_entries(partition, span.end, Isolation::Committed).await.ok()?;
+            *bytes_left = bytes_left.saturating_sub(window.retained_bytes.max(READ_COST_BYTES_MIN));
             if window.offsets.end <= span.end {
                 break;
             }
@@ -191,7 +191,7 @@ impl Replicas {
         if span.end <= offsets.start {
             return None;
         }
-        partition.with_spans(epoch, |spans| spans.insert(offsets.start, span))?;
+        partition.with_range_cache(epoch, |spans| spans.insert(offsets.start, span))?;
         Some(span)
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use metadata::ConfigResource;
 use records::{Offset, Record};
 
-use crate::append::acknowledged;
+use crate::append::wait_for_acks;
 use crate::node::Node;
 use crate::replicas::Replicas;
 use crate::topic_table::{Topic, TopicRef};
@@ -37,7 +37,8 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
 
     // An exclusive or AMQP-only queue is rejected, because the user who declared it may lack the permission to read the dead letters.
     let queue = image.topology().queue_of(topic.id);
-    if queue.is_some_and(|queue| queue.declared.owner.is_some() || is_enabled(config::AMQP_ONLY)) {
+    if queue.is_some_and(|queue| queue.declaration.owner.is_some() || is_enabled(config::AMQP_ONLY))
+    {
         return Err(format!(
             "the topic {name} belongs to an AMQP queue alone; choose another name"
         ));
@@ -53,8 +54,7 @@ const DUPLICATE_SEARCH_OFFSETS: i64 = 100_000;
 
 /// Where in a partition an earlier attempt may already have written some of the dead letters.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
-#[deprecated = "RN:pub:5386599:EarlierLetters:DuplicateSearch"]
-pub enum EarlierLetters {
+pub enum DuplicateSearch {
     /// Those from this offset on.
     Since(i64),
     /// Any of the recent ones, because another node has tried before.
@@ -76,7 +76,7 @@ pub(crate) struct AppendDeadLetters {
     topic: metadata::TopicId,
     partition: i32,
     batch: Bytes,
-    duplicate_search: EarlierLetters,
+    duplicate_search: DuplicateSearch,
 }
 
 link::request!(AppendDeadLetters, "letters.append", IdempotentWrite, Data => Result<(), String>);
@@ -102,7 +102,10 @@ impl Replicas {
                 .chain([(DEAD_LETTER_ENABLE_KEY.to_owned(), "true".to_owned())])
                 .collect();
             let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
-            self.create_topics(vec![topic], &crate::node::Intent::Apply).await.pop().transpose()?;
+            self.create_topics(vec![topic], &crate::node::SubmitMode::Apply)
+                .await
+                .pop()
+                .transpose()?;
         }
 
         match self.topic(TopicRef::Name(name)) {
@@ -116,8 +119,11 @@ impl Replicas {
 
     /// Fetches the high watermark of a partition of a dead-letter topic from its leader. Dead letters that are written after this call get at least that offset, so a retry can search for duplicates from there.
     #[env::boxed]
-    #[deprecated = "RN:pub:1682371:letters_end:dead_letter_end_offset"]
-    pub async fn letters_end(&self, topic: &Topic, partition: i32) -> Result<i64, DeadLetterError> {
+    pub async fn dead_letter_end_offset(
+        &self,
+        topic: &Topic,
+        partition: i32,
+    ) -> Result<i64, DeadLetterError> {
         let request = DeadLetterEndOffset { topic: topic.id, partition };
         let timeout = self.node.config().share_write_timeout;
         Ok(self
@@ -129,13 +135,12 @@ impl Replicas {
 
     /// Has the leader of a dead-letter partition append those dead letters of `batch` that it does not have yet, and waits for all in-sync replicas. `duplicate_search` says where an earlier attempt may have written some of them.
     #[env::boxed]
-    #[deprecated = "RN:pub:8947319:write_letters:write_dead_letters"]
-    pub async fn write_letters(
+    pub async fn write_dead_letters(
         &self,
         topic: &Topic,
         partition: i32,
         batch: Bytes,
-        duplicate_search: EarlierLetters,
+        duplicate_search: DuplicateSearch,
     ) -> Result<(), DeadLetterError> {
         let request = AppendDeadLetters { topic: topic.id, partition, batch, duplicate_search };
         let timeout = self.node.config().share_write_timeout;
@@ -164,7 +169,7 @@ impl Replicas {
         request: &DeadLetterEndOffset,
     ) -> Result<i64, String> {
         let topic = self.topic(TopicRef::Id(request.topic));
-        let partition = topic.and_then(|topic| topic.partition(request.partition));
+        let partition = topic.and_then(|topic| topic.leader_partition(request.partition));
         partition.map(|partition| partition.high_watermark().0).map_err(|error| error.to_string())
     }
 
@@ -175,10 +180,10 @@ impl Replicas {
     ) -> Result<(), String> {
         let append_and_wait = async {
             let partition =
-                self.topic(TopicRef::Id(request.topic))?.partition(request.partition)?;
+                self.topic(TopicRef::Id(request.topic))?.leader_partition(request.partition)?;
             let search_from = match request.duplicate_search {
-                EarlierLetters::Since(offset) => Offset(offset),
-                EarlierLetters::Recent => partition.high_watermark() - DUPLICATE_SEARCH_OFFSETS,
+                DuplicateSearch::Since(offset) => Offset(offset),
+                DuplicateSearch::Recent => partition.high_watermark() - DUPLICATE_SEARCH_OFFSETS,
             };
 
             let epoch = partition.leader_epoch();
@@ -189,7 +194,7 @@ impl Replicas {
                 dead_letter_identity,
             );
             let end = append.await?;
-            Ok::<_, DeadLetterError>(acknowledged(&partition, end, epoch).await?)
+            Ok::<_, DeadLetterError>(wait_for_acks(&partition, end, epoch).await?)
         };
         append_and_wait.await.map_err(|error| error.to_string())
     }
@@ -203,7 +208,7 @@ fn dead_letter_identity(dead_letter: &Record<'_>) -> Vec<u8> {
         b"__dlq.errors.topic.id",
         b"__dlq.errors.partition",
         b"__dlq.errors.offset",
-        records::id::FIRST_ID.as_bytes(),
+        records::id::ORIGINAL_ID_HEADER.as_bytes(),
     ];
     let headers = dead_letter.headers.filter(|(name, _)| IDENTITY_HEADERS.contains(name));
     Vec::from_iter(headers.map(|(_, value)| value.unwrap_or_default())).join(&0)

@@ -11,12 +11,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinators::delay::limits::SECTION_BYTES_MAX;
-use log::Wait;
+use log::DiskWait;
 use records::{Batch, Codec, Offset, Record, Records, Timestamp, batches};
 use replication::Partition;
 
-use crate::error::ReadRefusal;
-use crate::read::{BUCKET_WAIT, Cache, Isolation, downloaded, is_aborted, load, read};
+use crate::error::PartitionReadError;
+use crate::read::{
+    DOWNLOAD_TIMEOUT, Isolation, RemoteLogCache, is_aborted, load_region, read_for_consumer,
+    read_with_download,
+};
 use crate::replicas::Replicas;
 
 /// A window takes this much of the log, or one larger batch.
@@ -49,42 +52,37 @@ impl Entry {
 
 /// All records that a consumer may see in a range of offsets.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:8308746:Window:RecordWindow"]
-pub struct Window {
+pub struct RecordWindow {
     /// Empty at the end of the log.
     pub offsets: Range<Offset>,
     /// The records, in order.
     pub entries: Vec<Entry>,
     /// About how much memory the entries keep alive.
-    #[deprecated = "RN:pub:6398694:bytes:retained_bytes"]
-    pub bytes: usize,
+    pub retained_bytes: usize,
 }
 
-impl Window {
+impl RecordWindow {
     /// A window without records that starts at `from`.
     #[must_use]
-    #[deprecated = "RN:pub:493594:at:empty_at"]
-    pub fn at(from: Offset) -> Window {
-        Window { offsets: from..from, ..Window::default() }
+    pub fn empty_at(from: Offset) -> RecordWindow {
+        RecordWindow { offsets: from..from, ..RecordWindow::default() }
     }
 
     /// The first record at or after an offset.
     #[must_use]
-    #[deprecated = "RN:pub:272894:since:first_at_or_after"]
-    pub fn since(&self, offset: Offset) -> Option<&Entry> {
+    pub fn first_at_or_after(&self, offset: Offset) -> Option<&Entry> {
         self.entries.get(self.entries.partition_point(|entry| entry.offset < offset))
     }
 
     /// Decodes `batch`, and adds its records at or after the end of this window. Stops early when the window is full. `buffer` contains the batch, so that uncompressed records can share its memory.
-    #[deprecated = "RN:pub:2756875:unpack:add_batch"]
-    pub fn unpack(&mut self, batch: &Batch<'_>, buffer: &Bytes) -> Result<(), Box<dyn Error>> {
+    pub fn add_batch(&mut self, batch: &Batch<'_>, buffer: &Bytes) -> Result<(), Box<dyn Error>> {
         // The checksum is verified here, because the client gets single records and never sees it.
         batch.check_crc()?;
         let record_bytes = match batch.uncompressed_records(SECTION_BYTES_MAX)? {
             Cow::Borrowed(record_bytes) => buffer.slice_ref(record_bytes),
             Cow::Owned(record_bytes) => record_bytes.into(),
         };
-        self.bytes += record_bytes.len();
+        self.retained_bytes += record_bytes.len();
 
         let mut records = batch.records(&record_bytes);
         let mut position = 0;
@@ -101,7 +99,7 @@ impl Window {
                 let bytes = record_bytes.slice(position..end);
                 self.entries.push(Entry { offset, timestamp, bytes });
                 self.offsets.end = offset.next();
-                self.bytes += size_of::<Entry>();
+                self.retained_bytes += size_of::<Entry>();
             }
             position = end;
         }
@@ -120,19 +118,18 @@ impl Replicas {
         partition: &Arc<Partition>,
         from: Offset,
         isolation: Isolation,
-    ) -> Result<Window, ReadRefusal> {
-        self.read_entries_with_timeout(partition, from, isolation, BUCKET_WAIT).await
+    ) -> Result<RecordWindow, PartitionReadError> {
+        self.read_entries_with_timeout(partition, from, isolation, DOWNLOAD_TIMEOUT).await
     }
 
     /// Like [`Replicas::read_entries`], but does not wait for a download from tiered storage. For a consumer that already holds records, which must not be delayed.
     #[env::boxed]
-    #[deprecated = "RN:pub:1048600:try_entries:try_read_entries"]
-    pub async fn try_entries(
+    pub async fn try_read_entries(
         &self,
         partition: &Arc<Partition>,
         from: Offset,
         isolation: Isolation,
-    ) -> Result<Window, ReadRefusal> {
+    ) -> Result<RecordWindow, PartitionReadError> {
         self.read_entries_with_timeout(partition, from, isolation, Duration::ZERO).await
     }
 
@@ -143,20 +140,21 @@ impl Replicas {
         from: Offset,
         isolation: Isolation,
         download_timeout: Duration,
-    ) -> Result<Window, ReadRefusal> {
-        let result = match read_window(&self.downloads, partition, from, isolation, Wait::Never) {
-            Err(ReadRefusal::NotInMemory) => {
+    ) -> Result<RecordWindow, PartitionReadError> {
+        let result = match read_window(&self.downloads, partition, from, isolation, DiskWait::Never)
+        {
+            Err(PartitionReadError::NotInMemory) => {
                 let downloads = self.downloads.clone();
                 let partition = partition.clone();
-                downloaded(&self.cold_reads, download_timeout, move || {
-                    read_window(&downloads, &partition, from, isolation, Wait::ForDisk)
+                read_with_download(&self.cold_reads, download_timeout, move || {
+                    read_window(&downloads, &partition, from, isolation, DiskWait::Allowed)
                 })
                 .await
             }
             other => other,
         };
         match result {
-            Err(error @ ReadRefusal::Damaged(_)) => {
+            Err(error @ PartitionReadError::Damaged(_)) => {
                 Box::pin(self.skip_lost_records(partition, from)).await?.ok_or(error)
             }
             other => other,
@@ -168,67 +166,76 @@ impl Replicas {
         &self,
         partition: &Arc<Partition>,
         from: Offset,
-    ) -> Result<Option<Window>, ReadRefusal> {
+    ) -> Result<Option<RecordWindow>, PartitionReadError> {
         let replica = partition.clone();
         let find_damage = move || {
             let log = replica.log().ok()?;
             // Only durable records count as damaged, and only a failed read makes their segment a suspect.
             let _ = log.sync();
             let _ = log.read(from, log.log_end(), 1, true);
-            replica.storage().dir.examine_suspects(&log::FullSpeed);
-            log.damages().into_iter().find(|damage| (damage.first..damage.end).contains(&from))
+            replica.storage().dir.scrub_suspect_segments(&log::Unthrottled);
+            log.damaged_ranges()
+                .into_iter()
+                .find(|damage| (damage.start_offset..damage.end_offset).contains(&from))
         };
 
         let damage = self.cold_reads.run(find_damage).await.ok().flatten();
         if partition.report_damage() {
-            return Err(ReadRefusal::Repairing);
+            return Err(PartitionReadError::Repairing);
         }
 
         let Some(damage) = damage.filter(|damage| partition.is_lost(damage)) else {
             return Ok(None);
         };
         let id = partition.id();
-        let end = damage.end.min(partition.high_watermark());
-        self.mended.passed.fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
+        let end = damage.end_offset.min(partition.high_watermark());
+        self.repair_stats.skipped_offsets.fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
         tracing::warn!(topic = %id.topic, partition = id.index, %from, %end, "a reader passes over damaged records");
-        Ok(Some(Window { offsets: from..end, ..Window::default() }))
+        Ok(Some(RecordWindow { offsets: from..end, ..RecordWindow::default() }))
     }
 }
 
 /// Reads and decodes some records from `from` on, without transaction markers and aborted records. Offsets below the log start count as a gap. With `Wait::Never`, fails with `NotInMemory` rather than read the disk or decompress.
 fn read_window(
-    downloads: &Cache,
+    downloads: &RemoteLogCache,
     partition: &Arc<Partition>,
     from: Offset,
     isolation: Isolation,
-    wait: Wait,
-) -> Result<Window, ReadRefusal> {
+    wait: DiskWait,
+) -> Result<RecordWindow, PartitionReadError> {
     let at_least_one = true;
-    let mut fetched =
-        match read(downloads, partition, from, WINDOW_READ_BYTES, at_least_one, wait, isolation) {
-            Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
-                return Ok(Window { offsets: from..start, ..Window::default() });
-            }
-            other => other?,
-        };
-
-    // `is_aborted` does a binary search.
-    fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
-    let mut window = Window::at(from);
-    let Some(region) = fetched.slice.regions.first() else {
-        return Ok(Window { offsets: from..fetched.slice.next.max(from), ..window });
+    let mut fetched = match read_for_consumer(
+        downloads,
+        partition,
+        from,
+        WINDOW_READ_BYTES,
+        at_least_one,
+        wait,
+        isolation,
+    ) {
+        Err(PartitionReadError::OutOfRange { start, .. }) if from < start => {
+            return Ok(RecordWindow { offsets: from..start, ..RecordWindow::default() });
+        }
+        other => other?,
     };
 
-    let batch_bytes = load(region, wait)?;
+    // `is_aborted` does a binary search.
+    fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker_offset));
+    let mut window = RecordWindow::empty_at(from);
+    let Some(region) = fetched.slice.regions.first() else {
+        return Ok(RecordWindow { offsets: from..fetched.slice.next_offset.max(from), ..window });
+    };
+
+    let batch_bytes = load_region(region, wait)?;
     for batch in batches(&batch_bytes) {
         let result = match batch {
-            _ if window.bytes >= WINDOW_DECODED_BYTES_MAX
+            _ if window.retained_bytes >= WINDOW_DECODED_BYTES_MAX
                 || window.entries.len() >= WINDOW_ENTRIES_MAX =>
             {
                 break;
             }
             Err(error) => Err(error.into()),
-            Ok(batch) if batch.header.next_offset() > fetched.slice.next => {
+            Ok(batch) if batch.header.next_offset() > fetched.slice.next_offset => {
                 Err("its offset is wrong".into())
             }
             Ok(batch)
@@ -240,21 +247,23 @@ fn read_window(
                 skipped.map_err(Into::into)
             }
             // Decompression takes too long for a thread that serves connections.
-            Ok(batch) if batch.header.codec() != Codec::None && matches!(wait, Wait::Never) => {
-                return Err(ReadRefusal::NotInMemory);
+            Ok(batch) if batch.header.codec() != Codec::None && matches!(wait, DiskWait::Never) => {
+                return Err(PartitionReadError::NotInMemory);
             }
-            Ok(batch) => window.unpack(&batch, &batch_bytes),
+            Ok(batch) => window.add_batch(&batch, &batch_bytes),
         };
         match result {
             Ok(()) => {}
             // The next read reports damage after these records.
             Err(_) if !window.offsets.is_empty() => break,
             Err(error) => {
-                return Err(ReadRefusal::Damaged(format!("the batch at offset {from}: {error}")));
+                return Err(PartitionReadError::Damaged(format!(
+                    "the batch at offset {from}: {error}"
+                )));
             }
         }
     }
 
-    window.bytes = window.bytes.max(batch_bytes.len());
+    window.retained_bytes = window.retained_bytes.max(batch_bytes.len());
     Ok(window)
 }

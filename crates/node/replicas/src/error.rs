@@ -24,8 +24,7 @@ pub enum PartitionError {
     NotLeader,
     /// The leader is new, and its high watermark may be behind what consumers have seen.
     #[error("the leader is new and does not know the end of the partition yet")]
-    #[deprecated = "RN:pub:655487:EndUnknown:HighWatermarkUnknown"]
-    EndUnknown,
+    HighWatermarkUnknown,
     /// The partition is here, but its log cannot be used.
     #[error("the partition's log is offline")]
     Offline,
@@ -51,8 +50,7 @@ impl PartitionError {
 
 /// Why a read has failed.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:6399264:ReadRefusal:PartitionReadError"]
-pub enum ReadRefusal {
+pub enum PartitionReadError {
     /// The partition cannot be used.
     #[error(transparent)]
     Partition(#[from] PartitionError),
@@ -60,11 +58,10 @@ pub enum ReadRefusal {
     #[error("the client may not read the topic")]
     Denied,
     /// The log has no such offset.
-    #[error("offset {asked} is outside {start}..={end}")]
+    #[error("offset {requested} is outside {start}..={end}")]
     OutOfRange {
         /// The requested offset.
-        #[deprecated = "RN:pub:3989894:asked:requested"]
-        asked: Offset,
+        requested: Offset,
         /// The first offset of the log.
         start: Offset,
         /// The high watermark.
@@ -87,37 +84,37 @@ pub enum ReadRefusal {
     Downloading(Download),
     /// The records are in the bucket, which fails for now.
     #[error("{0}")]
-    #[deprecated = "RN:pub:3801273:BucketAway:BucketUnavailable"]
-    BucketAway(String),
+    BucketUnavailable(String),
     /// The bucket has lost or damaged the records. No reader skips them automatically.
     #[error("{0}")]
     LostInBucket(String),
 }
 
-impl ReadRefusal {
+impl PartitionReadError {
     /// Whether the records are in tiered storage, and a later read may succeed without an operator.
     #[must_use]
-    #[deprecated = "RN:pub:876120:awaits_bucket:is_waiting_for_bucket"]
-    pub fn awaits_bucket(&self) -> bool {
-        matches!(self, ReadRefusal::Downloading(_) | ReadRefusal::BucketAway(_))
+    pub fn is_waiting_for_bucket(&self) -> bool {
+        matches!(
+            self,
+            PartitionReadError::Downloading(_) | PartitionReadError::BucketUnavailable(_)
+        )
     }
 
     /// Waits until the failed read is worth another attempt: until its download from tiered storage has ended, or else for a moment.
-    #[deprecated = "RN:pub:6980951:retry:wait_before_retry"]
-    pub async fn retry(&self) {
+    pub async fn wait_before_retry(&self) {
         match self {
-            ReadRefusal::Downloading(download) => download.clone().ended().await,
+            PartitionReadError::Downloading(download) => download.clone().wait().await,
             _ => env::clock::sleep(RETRY_PAUSE).await,
         }
     }
 }
 
-impl From<BucketError> for ReadRefusal {
-    fn from(error: BucketError) -> ReadRefusal {
+impl From<BucketError> for PartitionReadError {
+    fn from(error: BucketError) -> PartitionReadError {
         match error {
-            BucketError::Failed(_) => ReadRefusal::BucketAway(error.to_string()),
+            BucketError::Failed(_) => PartitionReadError::BucketUnavailable(error.to_string()),
             BucketError::Missing(_) | BucketError::Damaged(_) => {
-                ReadRefusal::LostInBucket(error.to_string())
+                PartitionReadError::LostInBucket(error.to_string())
             }
         }
     }

@@ -80,8 +80,8 @@ fn flush_due_topics(timers: &mut BTreeMap<TopicId, FlushTimer>, now: Duration) -
         let Some(interval) = flush_interval(&topic.config()) else { continue };
         if now.saturating_sub(*last_flush) >= interval {
             *last_flush = now;
-            for partition in topic.partitions() {
-                partition.flush();
+            for partition in topic.local_partitions() {
+                partition.request_sync();
             }
         }
         let time_left = (*last_flush + interval).saturating_sub(now);

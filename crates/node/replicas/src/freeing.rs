@@ -20,8 +20,7 @@ const FREE_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Replicas {
     /// Requests that the in-sync replicas of a partition remove the records below `limit` that are not `needed`, also from the middle of their logs. Returns whether all assigned replicas are in sync and have accepted.
-    #[deprecated = "RN:pub:7885107:free_everywhere:free_records_on_replicas"]
-    pub async fn free_everywhere(
+    pub async fn free_records_on_replicas(
         &self,
         partition: &Partition,
         epoch: LeaderEpoch,
@@ -46,7 +45,7 @@ impl Replicas {
             .iter()
             .map(|node| self.node.link().call(*node, &request, FREE_REQUEST_TIMEOUT));
         let responses = join_all(Vec::from_iter(calls)).await;
-        partition_image.is_whole()
+        partition_image.is_fully_in_sync()
             && responses.into_iter().all(|response| response.unwrap_or(false))
     }
 
@@ -68,8 +67,7 @@ impl Replicas {
     }
 
     /// Carries out the queued requests to remove records that no consumer needs, one by one. Runs until the task is aborted.
-    #[deprecated = "RN:pub:1678788:run_freeing:run_free_requests"]
-    pub async fn run_freeing(self: Arc<Replicas>) {
+    pub async fn run_free_requests(self: Arc<Replicas>) {
         loop {
             self.free_requests.has_requests.notified().await;
             let requests = std::mem::take(&mut *self.free_requests.requests.lock());
@@ -93,7 +91,12 @@ impl Replicas {
         let log = replica.log().map_err(CompactionError::from);
         let id = replica.id();
         match log.and_then(|log| {
-            log.free(&needed, Offset(request.limit), replica.high_watermark(), &throttle)
+            log.remove_unneeded_records(
+                &needed,
+                Offset(request.limit),
+                replica.high_watermark(),
+                &throttle,
+            )
         }) {
             Ok(stats) if stats.segments_before == 0 => {}
             Ok(stats) => tracing::info!(

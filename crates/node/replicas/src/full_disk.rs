@@ -6,8 +6,8 @@
 //! logs once, so that the cleaner considers them.
 //!
 //! This file's loop does two more things that have to happen within about a second. It retries syncs
-//! that failed for lack of space or file descriptors ([`log::Syncer::retry_starved`]), and it proves
-//! the last entry of an idle journal ([`LogDir::prove`]).
+//! that failed for lack of space or file descriptors ([`log::Syncer::retry_blocked_syncs`]), and it proves
+//! the last entry of an idle journal ([`LogDir::write_proof_if_due`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use log::LogDir;
 
 use crate::observer::Observer;
 use crate::replicas::Replicas;
-use crate::upkeep::{ClosedLogs, UpkeepRequests};
+use crate::upkeep::{ClosedLogs, MaintenanceRequests};
 
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -24,10 +24,9 @@ const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 const MEASUREMENTS_PER_MAINTENANCE: u32 = 10;
 
 /// Measures the free space of all log directories every second. While one is full, requests retention and compaction early, and lets the coordinators retry loading their partitions. Also retries syncs that have failed for lack of space. Runs until the task is aborted.
-#[deprecated = "RN:pub:1854364:watch:monitor_disk_space"]
-pub async fn watch(
+pub async fn monitor_disk_space(
     replicas: Arc<Replicas>,
-    maintenance: Arc<UpkeepRequests>,
+    maintenance: Arc<MaintenanceRequests>,
     observer: Arc<dyn Observer>,
 ) {
     let mut full_measurements: u32 = 0;
@@ -40,9 +39,9 @@ pub async fn watch(
             // The ballast file holds a few megabytes that are released when the disk fills up.
             if storage.dir.is_ballast_due() {
                 let dir = storage.dir.clone();
-                env::blocking(move || dir.keep_ballast());
+                env::blocking(move || dir.maintain_ballast());
             }
-            storage.syncer.retry_starved();
+            storage.syncer.retry_blocked_syncs();
             if !storage.dir.is_full() {
                 prove_journal_if_due(&storage.dir);
             }
@@ -56,7 +55,7 @@ pub async fn watch(
                 } else {
                     ClosedLogs::OpenIfDue
                 };
-                maintenance.ask_for_all(closed_logs);
+                maintenance.request_for_all_topics(closed_logs);
             }
             full_measurements = full_measurements.wrapping_add(1);
             observer.retry_loads();
@@ -73,9 +72,9 @@ fn prove_journal_if_due(dir: &Arc<LogDir>) {
         return;
     }
     let dir = dir.clone();
-    env::blocking(move || match dir.prove() {
+    env::blocking(move || match dir.write_proof_if_due() {
         // Without disk space, the next call tries again. A fenced directory has already logged why.
-        Err(error) if !error.is_full() && dir.fenced().is_none() => {
+        Err(error) if !error.is_full() && dir.fatal_error().is_none() => {
             tracing::warn!(
                 dir = %dir.path().display(), %error, "cannot prove the last entry of the journal"
             );

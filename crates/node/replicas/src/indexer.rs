@@ -19,13 +19,12 @@ const INDEXING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The thread that maintains the key indexes, once it is started.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:57721:Indexer:KeyIndexer"]
-pub struct Indexer {
+pub struct KeyIndexer {
     stop: Arc<StopSignal>,
     thread: Mutex<Option<Thread>>,
 }
 
-impl Indexer {
+impl KeyIndexer {
     /// Starts the thread that keeps the logs' indexes of record keys up to date.
     pub fn start(&self, replicas: &Arc<Replicas>) {
         let supervisor = &replicas.node.env.supervisor;
@@ -53,15 +52,15 @@ impl Indexer {
 pub(crate) fn needs_key_indexing(partition: &Partition) -> bool {
     let id = partition.id();
     let is_indexed = partition.config().key_index.is_some();
-    partition.storage().dir.are_keys_due(&id.topic, id.topic_id.0, id.index, is_indexed)
+    partition.storage().dir.needs_key_indexing(&id.topic, id.topic_id.0, id.index, is_indexed)
 }
 
 /// The key indexer's loop: updates the key indexes of the open logs until it is stopped. Pauses between two passes unless a log has more to do.
 fn run_indexer_thread(stop: &StopSignal, replicas: &Weak<Replicas>) {
-    env::thread::yield_to_others();
+    env::thread::lower_priority();
     let mut pause = INDEXING_INTERVAL;
     let mut is_first_pass = true;
-    while stop.wait(pause) {
+    while stop.sleep_unless_stopped(pause) {
         let Some(replicas) = replicas.upgrade() else { return };
         if is_first_pass {
             is_first_pass = false;
@@ -75,9 +74,9 @@ fn run_indexer_thread(stop: &StopSignal, replicas: &Weak<Replicas>) {
 fn open_unindexed_logs(stop: &StopSignal, replicas: &Replicas) {
     let topics = replicas.topics.topics();
     let indexed_topics = topics.iter().filter(|topic| topic.config().log.key_index.is_some());
-    let partitions = indexed_topics.flat_map(|topic| topic.partitions());
+    let partitions = indexed_topics.flat_map(|topic| topic.local_partitions());
     for partition in partitions
-        .take_while(|_| stop.wait(Duration::ZERO))
+        .take_while(|_| stop.sleep_unless_stopped(Duration::ZERO))
         .filter(|partition| needs_key_indexing(partition))
     {
         // The partition has already logged a failure.
@@ -90,7 +89,9 @@ fn index_open_logs(stop: &StopSignal, replicas: &Replicas) -> bool {
     let mut has_more = false;
     for dir in replicas.log_dirs.dirs() {
         let throttle = Throttle::new(stop, &replicas.node.env, dir, UNLIMITED_RATE);
-        for log in dir.open_logs().into_iter().take_while(|_| stop.wait(Duration::ZERO)) {
+        for log in
+            dir.open_logs().into_iter().take_while(|_| stop.sleep_unless_stopped(Duration::ZERO))
+        {
             match log.index_keys(&throttle) {
                 Ok(log_has_more) => has_more |= log_has_more,
                 Err(error) => tracing::warn!(

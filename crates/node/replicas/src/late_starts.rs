@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::LogError;
-use metadata::{NodeId, Operation, Steer, Trouble};
+use metadata::{NodeId, Operation, PlacementCommand, ReplicaProblem};
 use records::{Offset, Timestamp};
 use replication::{Partition, PartitionId};
 
@@ -24,8 +24,8 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(300);
 pub async fn run(replicas: Arc<Replicas>) {
     let node = &replicas.node;
     let mut first_seen = BTreeMap::new();
-    let mut applied = node.applied.subscribe();
-    let check_requested = &replicas.replicator.context.late_start;
+    let mut applied = node.applied_version.subscribe();
+    let check_requested = &replicas.replicator.context.follower_starts_late;
     loop {
         // The sender lives as long as `replicas`.
         let _ = applied.wait_for(|_| !node.quorum.is_alone()).await.map(drop);
@@ -36,9 +36,10 @@ pub async fn run(replicas: Arc<Replicas>) {
 
         let now = node.env.clock.monotonic();
         let mut previously_seen = std::mem::take(&mut first_seen);
-        for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
+        for partition in replicas.topics.topics().iter().flat_map(|topic| topic.local_partitions())
+        {
             for (follower, follower_start, is_kept_out_of_isr) in
-                partition.followers_that_start_later()
+                partition.followers_with_later_log_start()
             {
                 let key = (partition.id().clone(), follower);
                 let mut seen_at: Duration = previously_seen.remove(&key).unwrap_or(now);
@@ -80,7 +81,7 @@ impl Replicas {
         follower_start: Offset,
     ) -> bool {
         let leader = partition.clone();
-        !partition.is_moving()
+        !partition.is_reassigning()
             && matches!(
                 self.cold_reads.run(move || retains_records_below(&leader, follower_start)).await,
                 Ok(Ok(true))
@@ -118,13 +119,13 @@ impl Replicas {
             .map(|(follower, leader)| (follower.epoch, leader.epoch));
 
         if let Some((follower_epoch, leader_broker_epoch)) = broker_epochs
-            && self.is_intact(this_node, topic, index).await
+            && self.verify_replica_on(this_node, topic, index).await
         {
             tracing::warn!(
                 topic = %partition.id().topic, partition = index, follower = %node, %start,
                 "a follower lacks the records before this offset, and copies the partition anew"
             );
-            let damage_report = Trouble::Damaged {
+            let damage_report = ReplicaProblem::Damaged {
                 topic,
                 partition: index,
                 intact: (this_node, leader_broker_epoch),
@@ -132,7 +133,11 @@ impl Replicas {
             // If the controller rejects this for now, the next check tries again.
             let _ = self
                 .node
-                .submit(Operation::Steer(Steer::Report(node, follower_epoch, damage_report)))
+                .submit(Operation::ManagePlacement(PlacementCommand::ReportProblem(
+                    node,
+                    follower_epoch,
+                    damage_report,
+                )))
                 .await;
         }
     }
@@ -141,7 +146,7 @@ impl Replicas {
 /// Whether the leader has a record below `start` on its disk that retention would keep, if it could delete single records instead of segments.
 fn retains_records_below(leader: &Arc<Partition>, start: Offset) -> Result<bool, LogError> {
     // Tiered storage has all records below `start`, so no replica needs them on its disk.
-    if leader.remote().is_some_and(|remote_log| remote_log.end >= start.0) {
+    if leader.remote_log().is_some_and(|remote_log| remote_log.end >= start.0) {
         return Ok(false);
     }
 

@@ -55,8 +55,8 @@ mod visible;
 pub mod watermarks;
 
 pub use cold_reads::ColdReads;
-pub use dead_letters::{EarlierLetters, check_dead_letter_topic};
-pub use node::{Intent, Node, address};
+pub use dead_letters::{DuplicateSearch, check_dead_letter_topic};
+pub use node::{Node, SubmitMode, endpoint_address};
 pub use observer::Observer;
 pub use replicas::Replicas;
 pub use start_error::{OfflineLogDir, StartError};

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use env::Env;
-use log::{Claim, Identity, JournalConfig, LogDir, LogDirError, REPLACES_LOST, Syncer};
-use metadata::{Directory, DirectoryLoads, Image, Loss, NodeId, TopicImage};
+use log::{JournalConfig, LogDir, LogDirClaim, LogDirError, LogDirIdentity, REPLACES_LOST, Syncer};
+use metadata::{DataLossReport, Directory, DirectoryLoads, Image, NodeId, TopicImage};
 use parking_lot::Mutex;
 use replication::Storage;
 use uuid::Uuid;
@@ -41,15 +41,14 @@ pub struct LogDirs {
     online: Vec<Arc<Storage>>,
     offline: Vec<OfflineLogDir>,
     /// The lock on the metadata directory, if that is not one of the log directories.
-    metadata_claim: Mutex<Option<Claim>>,
+    metadata_claim: Mutex<Option<LogDirClaim>>,
 }
 
 /// The state of a partition's replica on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaHealth {
     /// It can be read and written.
-    #[deprecated = "RN:pub:2699970:Works:Online"]
-    Works,
+    Online,
     /// Its directory has failed. Durable records can be read, and nothing is written.
     Fenced,
     /// Its directory could not be opened at start. It can be neither read nor written.
@@ -68,7 +67,7 @@ pub(crate) struct NodeDirectories {
 struct InspectedDir {
     path: PathBuf,
     /// The identity of the directory; `None` if it is empty or missing.
-    identity: Result<Option<Identity>, LogDirError>,
+    identity: Result<Option<LogDirIdentity>, LogDirError>,
 }
 
 impl InspectedDir {
@@ -81,19 +80,21 @@ impl InspectedDir {
 pub struct ClaimedLogDirs {
     inspected: Vec<InspectedDir>,
     metadata_dir: PathBuf,
-    claim: Claim,
+    claim: LogDirClaim,
 }
 
 impl ClaimedLogDirs {
     /// Reads the identity of each directory in `log.dirs`, checks that all belong to this node and cluster, and locks the one with the metadata. Fails for a mistake in the configuration, but not for a directory that is merely unreadable.
-    #[deprecated = "RN:pub:2189487:take:inspect_and_claim"]
-    pub fn take(env: &Env, config: &BrokerConfig) -> Result<ClaimedLogDirs, StartError> {
+    pub fn inspect_and_claim(
+        env: &Env,
+        config: &BrokerConfig,
+    ) -> Result<ClaimedLogDirs, StartError> {
         let disk = &*env.disk;
         let metadata_dir = absolute(&config.metadata_log_dir);
         let mut inspected: Vec<InspectedDir> = Vec::new();
         for path in &config.log_dirs {
             let path = absolute(path);
-            let dir = InspectedDir { identity: Claim::look(disk, &path), path };
+            let dir = InspectedDir { identity: LogDirClaim::peek_identity(disk, &path), path };
             let has_same_id =
                 |other: &&InspectedDir| other.id().is_some() && other.id() == dir.id();
             if let Some(first) = inspected.iter().find(has_same_id) {
@@ -103,7 +104,7 @@ impl ClaimedLogDirs {
             inspected.push(dir);
         }
 
-        let metadata_identity = Claim::look(disk, &metadata_dir)?;
+        let metadata_identity = LogDirClaim::peek_identity(disk, &metadata_dir)?;
         let cluster_id = metadata_identity.as_ref().map(|identity| identity.cluster_id.as_str());
         for dir in &inspected {
             if let Ok(Some(identity)) = &dir.identity {
@@ -132,7 +133,7 @@ impl ClaimedLogDirs {
         // The configured cluster id counts only for a directory that has no identity yet.
         let new_cluster_id =
             if metadata_identity.is_none() { config.cluster_id.as_deref() } else { None };
-        let claim = Claim::take(env, &metadata_dir, config.node_id, new_cluster_id, None)?;
+        let claim = LogDirClaim::acquire(env, &metadata_dir, config.node_id, new_cluster_id, None)?;
         Ok(ClaimedLogDirs { inspected, metadata_dir, claim })
     }
 
@@ -149,9 +150,9 @@ impl ClaimedLogDirs {
         env: &Env,
         image: &Image,
         node: NodeId,
-        loss: Option<&Loss>,
+        loss: Option<&DataLossReport>,
     ) -> Result<(LogDirs, NodeDirectories), StartError> {
-        let has_lost_everything = loss == Some(&Loss::Everything);
+        let has_lost_everything = loss == Some(&DataLossReport::Everything);
         let ClaimedLogDirs { inspected, metadata_dir, claim } = self;
         let mut registered = image.directories(node).to_vec();
         let cluster_id = claim.identity.cluster_id.clone();
@@ -192,9 +193,10 @@ impl ClaimedLogDirs {
                     });
                     continue;
                 }
-                Ok(_) => Claim::take(env, &path, node.0, Some(&cluster_id), missing_id).and_then(
-                    |claim| LogDir::open_claimed(env, &path, claim, JournalConfig::default()),
-                ),
+                Ok(_) => LogDirClaim::acquire(env, &path, node.0, Some(&cluster_id), missing_id)
+                    .and_then(|claim| {
+                        LogDir::open_claimed(env, &path, claim, JournalConfig::default())
+                    }),
             };
 
             match result {
@@ -232,7 +234,7 @@ impl ClaimedLogDirs {
         let home_id = all_dirs.first().map(|directory| directory.id).unwrap_or_default();
         for dir in &online {
             // The directories divide the process's limit on open files among themselves.
-            dir.share_handles(online.len());
+            dir.set_log_dir_count(online.len());
         }
 
         let online =
@@ -339,7 +341,7 @@ fn count_partitions_in_dir(
 /// Prepares an opened log directory for its partitions, and starts the threads that sync its logs. If that fails, the directory is not at fault, so the node does not start instead of running without it.
 fn start_storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> {
     // The ballast file holds a few megabytes that are released when the disk fills up.
-    dir.keep_ballast();
+    dir.maintain_ballast();
     let dir = Arc::new(dir);
     let syncer = Syncer::start(dir.clone(), WorkerNotifier::start(dir.env()))?;
     let partition_count = AtomicUsize::new(0);
@@ -347,7 +349,7 @@ fn start_storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> 
         node,
         syncer: Arc::new(syncer),
         dir,
-        partitions: partition_count,
+        partition_count,
         traffic: Default::default(),
     }))
 }
@@ -399,20 +401,18 @@ impl LogDirs {
 
     /// The state of a partition's replica on this node.
     #[must_use]
-    #[deprecated = "RN:pub:9115543:health:replica_health"]
-    pub fn health(&self, topic: &TopicImage, partition: i32) -> ReplicaHealth {
+    pub fn replica_health(&self, topic: &TopicImage, partition: i32) -> ReplicaHealth {
         match self.dir_of_replica(topic, partition) {
             None => ReplicaHealth::Offline,
-            Some(storage) if storage.dir.fenced().is_some() => ReplicaHealth::Fenced,
-            Some(_) => ReplicaHealth::Works,
+            Some(storage) if storage.dir.fatal_error().is_some() => ReplicaHealth::Fenced,
+            Some(_) => ReplicaHealth::Online,
         }
     }
 
     /// Whether all directories are online and not fenced.
     #[must_use]
-    #[deprecated = "RN:pub:6432375:all_work:are_all_healthy"]
-    pub fn all_work(&self) -> bool {
-        self.offline.is_empty() && self.dirs().all(|dir| dir.fenced().is_none())
+    pub fn are_all_healthy(&self) -> bool {
+        self.offline.is_empty() && self.dirs().all(|dir| dir.fatal_error().is_none())
     }
 
     /// The log directories that accept new partitions, with the number of partitions in each, so that the controller can choose one. `None` if there is no choice, because the default directory is the only one. Full directories are included only if all are full, and fenced (failed) ones only if all are fenced.
@@ -424,11 +424,11 @@ impl LogDirs {
             return None;
         }
 
-        let is_working = |storage: &&Arc<Storage>| storage.dir.fenced().is_none();
+        let is_working = |storage: &&Arc<Storage>| storage.dir.fatal_error().is_none();
         let has_free_space =
             |storage: &&Arc<Storage>| is_working(storage) && !storage.dir.is_full();
         let load_of = |storage: &Arc<Storage>| {
-            let partition_count = storage.partitions.load(Ordering::Relaxed);
+            let partition_count = storage.partition_count.load(Ordering::Relaxed);
             (
                 storage.dir.identity().directory_id,
                 u64::try_from(partition_count).unwrap_or(u64::MAX),
@@ -450,7 +450,7 @@ impl LogDirs {
         for dir in self.dirs_without_metadata() {
             let id = dir.identity().directory_id;
             if dir
-                .last_run()
+                .last_broker_epoch()
                 .zip(last_epochs.get(&id))
                 .is_some_and(|(saved_epoch, last_epoch)| saved_epoch < *last_epoch)
             {
@@ -467,7 +467,7 @@ impl LogDirs {
     /// Saves the broker epoch `epoch` in each log directory other than the one with the metadata, so that an old copy of it can be recognized. Returns the directories for which that succeeded.
     pub(crate) fn save_broker_epoch(&self, epoch: i64) -> impl Iterator<Item = (Uuid, i64)> {
         self.dirs_without_metadata().filter_map(move |dir| {
-            dir.save_high_watermarks(|saved| saved.run = Some(epoch)).ok()?;
+            dir.save_high_watermarks(|saved| saved.broker_epoch = Some(epoch)).ok()?;
             Some((dir.identity().directory_id, epoch))
         })
     }

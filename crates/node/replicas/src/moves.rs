@@ -1,6 +1,6 @@
 //! Moves replicas between the log directories of this node (KIP-113), one at a time.
 //!
-//! 1. A [`Transfer`] copies the log while it is in use.
+//! 1. A [`PartitionTransfer`] copies the log while it is in use.
 //! 2. The replica resigns, and the transfer copies the rest. Clients retry meanwhile.
 //! 3. The metadata records the new directory, or the old one again if the copy failed.
 //! 4. [`crate::apply`] opens the replica where the metadata says, and deletes the other copy.
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::{LogError, Pace, Transfer, TransferProgress};
+use log::{IoThrottle, LogError, PartitionTransfer, TransferProgress};
 use metadata::{DirectoryChange, Operation, Outcome};
 use parking_lot::Mutex;
 use replication::{Partition, PartitionId, Storage};
@@ -38,8 +38,7 @@ const MOVES_FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// A move of a replica to another log directory that is pending or under way.
 #[derive(Debug)]
-#[deprecated = "RN:pub:4866283:Move:LogDirMove"]
-pub struct Move {
+pub struct LogDirMove {
     /// The log directory that gets the replica.
     pub target: Arc<Storage>,
     /// How much of the replica is there.
@@ -49,8 +48,7 @@ pub struct Move {
 
 /// Why a replica is not moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:7333775:MoveRefusal:LogDirMoveError"]
-pub enum MoveRefusal {
+pub enum LogDirMoveError {
     /// The path is not one of `log.dirs`.
     UnknownDirectory,
     /// This node has no such replica, or not yet.
@@ -64,12 +62,11 @@ pub(crate) type PendingSwitch = Option<(Arc<Partition>, Arc<Storage>)>;
 
 /// The moves of replicas between this node's log directories: at most one for each replica.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7722739:Moves:LogDirMoves"]
-pub struct Moves {
+pub struct LogDirMoves {
     node: Arc<Node>,
     replicas: Arc<Replicas>,
     observer: Arc<dyn Observer>,
-    pending: Mutex<BTreeMap<PartitionId, Arc<Move>>>,
+    pending: Mutex<BTreeMap<PartitionId, Arc<LogDirMove>>>,
     move_added: Notify,
     /// What the file of each directory says. Held while the files are written.
     saved_files: Mutex<BTreeMap<PathBuf, String>>,
@@ -79,11 +76,11 @@ pub struct Moves {
     pub(crate) pending_switch: Mutex<PendingSwitch>,
 }
 
-impl Moves {
+impl LogDirMoves {
     /// Creates the manager of moves between log directories, without any pending move.
     #[must_use]
-    pub fn new(replicas: Arc<Replicas>, observer: Arc<dyn Observer>) -> Moves {
-        Moves {
+    pub fn new(replicas: Arc<Replicas>, observer: Arc<dyn Observer>) -> LogDirMoves {
+        LogDirMoves {
             node: replicas.node.clone(),
             replicas,
             observer,
@@ -111,31 +108,31 @@ struct MoveThrottle<'a> {
     throttle: Mutex<Throttle<'a>>,
 }
 
-impl Pace for MoveThrottle<'_> {
+impl IoThrottle for MoveThrottle<'_> {
     /// Sleeps after a copy step of `bytes`, at the current rate limit. Returns false if the move has to stop.
-    fn spent(&self, bytes: u64) -> bool {
+    fn continue_after(&self, bytes: u64) -> bool {
         let mut throttle = self.throttle.lock();
         throttle.bytes_per_second = self.node.config().move_bytes_per_second;
-        !self.replica.is_retired() && throttle.spent(bytes)
+        !self.replica.is_stopped() && throttle.continue_after(bytes)
     }
 }
 
-impl Moves {
+impl LogDirMoves {
     /// Queues a move of a replica to the log directory at `path`, as for `AlterReplicaLogDirs`. Cancels a move to any other directory.
     pub fn move_replica(
         &self,
         topic: &str,
         partition_index: i32,
         path: &Path,
-    ) -> Result<(), MoveRefusal> {
+    ) -> Result<(), LogDirMoveError> {
         let Some(target) =
             self.replicas.log_dirs.online().iter().find(|storage| storage.dir.path() == path)
         else {
             let is_offline = self.replicas.log_dirs.offline().iter().any(|dir| dir.path == path);
             return Err(if is_offline {
-                MoveRefusal::Storage
+                LogDirMoveError::Storage
             } else {
-                MoveRefusal::UnknownDirectory
+                LogDirMoveError::UnknownDirectory
             });
         };
 
@@ -144,18 +141,19 @@ impl Moves {
             .topics
             .topic(TopicRef::Name(topic))
             .and_then(|topic| topic.replica(partition_index));
-        let replica = replica.ok_or(MoveRefusal::NoReplica)?;
+        let replica = replica.ok_or(LogDirMoveError::NoReplica)?;
 
-        let cannot_copy =
-            replica.fenced().is_some() || target.dir.fenced().is_some() || target.dir.is_full();
+        let cannot_copy = replica.log_dir_failure().is_some()
+            || target.dir.fatal_error().is_some()
+            || target.dir.is_full();
         if cannot_copy && !Arc::ptr_eq(replica.storage(), target) {
-            return Err(MoveRefusal::Storage);
+            return Err(LogDirMoveError::Storage);
         }
 
         let mut pending = self.pending.lock();
         if pending.get(replica.id()).is_none_or(|existing| !Arc::ptr_eq(&existing.target, target)) {
             // Queue the move even if the replica is in the target now, because it may be too late to cancel its move away from there.
-            let new_move = Move {
+            let new_move = LogDirMove {
                 target: target.clone(),
                 progress: TransferProgress::default(),
                 cancel: StopSignal::default(),
@@ -170,14 +168,13 @@ impl Moves {
 
     /// The move of a replica to another log directory, if there is one.
     #[must_use]
-    #[deprecated = "RN:pub:9721306:move_of:pending_move_of"]
-    pub fn move_of(&self, replica: &Partition) -> Option<Arc<Move>> {
+    pub fn pending_move_of(&self, replica: &Partition) -> Option<Arc<LogDirMove>> {
         let job = self.pending.lock().get(replica.id()).cloned();
         job.filter(|job| !Arc::ptr_eq(&job.target, replica.storage()))
     }
 
     /// Saves the pending moves in their target directories, so that they survive a restart.
-    pub async fn save(self: &Arc<Moves>) {
+    pub async fn save(self: &Arc<LogDirMoves>) {
         let moves = self.clone();
         // The runtime is stopping if there is an error.
         let _ = env::blocking(move || moves.write_move_files()).await;
@@ -187,10 +184,14 @@ impl Moves {
     fn write_move_files(&self) {
         let mut saved_files = self.saved_files.lock();
         let disk = &self.node.env.disk;
-        for storage in
-            self.replicas.log_dirs.online().iter().filter(|storage| storage.dir.fenced().is_none())
+        for storage in self
+            .replicas
+            .log_dirs
+            .online()
+            .iter()
+            .filter(|storage| storage.dir.fatal_error().is_none())
         {
-            let line_for = |(id, job): (&PartitionId, &Arc<Move>)| {
+            let line_for = |(id, job): (&PartitionId, &Arc<LogDirMove>)| {
                 Arc::ptr_eq(&job.target, storage)
                     .then(|| format!("{} {}\n", id.topic_id.0, id.index))
             };
@@ -240,8 +241,7 @@ impl Moves {
     }
 
     /// Carries out the pending moves between log directories one at a time, until the task is aborted.
-    #[deprecated = "RN:pub:88860:move_replicas:run"]
-    pub async fn move_replicas(self: Arc<Moves>) {
+    pub async fn run(self: Arc<LogDirMoves>) {
         loop {
             self.save().await;
             let next_move =
@@ -268,7 +268,11 @@ impl Moves {
     }
 
     /// Copies a replica to the target log directory of `job`. Then records in the metadata where to reopen it: in the target, or after a failure in its old directory.
-    async fn execute_move(self: &Arc<Moves>, replica: &Arc<Partition>, job: &Arc<Move>) {
+    async fn execute_move(
+        self: &Arc<LogDirMoves>,
+        replica: &Arc<Partition>,
+        job: &Arc<LogDirMove>,
+    ) {
         let moves = self.clone();
         let replica_to_copy = replica.clone();
         let job_to_copy = job.clone();
@@ -308,7 +312,7 @@ impl Moves {
         let image = self.node.image();
         let id = replica.id();
         self.local_replica(id)
-            .filter(|current| Arc::ptr_eq(current, replica) && current.is_retired())?;
+            .filter(|current| Arc::ptr_eq(current, replica) && current.is_stopped())?;
         Some(DirectoryChange {
             topic: id.topic_id,
             partition: id.index,
@@ -320,10 +324,10 @@ impl Moves {
     }
 
     /// Copies a replica's log to another log directory. Copies while the log is in use, until little is left. Then stops the replica from serving, and copies the rest. [`LogError::Closed`] means that the move was cancelled, or that the replica is gone.
-    fn copy_replica(&self, replica: &Arc<Partition>, job: &Move) -> Result<(), LogError> {
+    fn copy_replica(&self, replica: &Arc<Partition>, job: &LogDirMove) -> Result<(), LogError> {
         let _copy_guard = self.copy_lock.lock();
         let wait_unless_cancelled = |pause| {
-            let should_continue = job.cancel.wait(pause) && !replica.is_retired();
+            let should_continue = job.cancel.sleep_unless_stopped(pause) && !replica.is_stopped();
             if should_continue { Ok(()) } else { Err(LogError::Closed) }
         };
         wait_unless_cancelled(Duration::ZERO)?;
@@ -335,14 +339,14 @@ impl Moves {
             Mutex::new(Throttle::new(&job.cancel, &self.node.env, source, UNLIMITED_RATE));
         let move_throttle = MoveThrottle { node: &self.node, replica, throttle };
 
-        let mut transfer = Transfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
+        let mut transfer = PartitionTransfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
         loop {
             let log = replica.log()?;
             // Sync now, so that closing the log has little left to sync. A failure is ignored, because closing fails then too.
             let _ = log.sync();
             let remaining_bytes = transfer.catch_up(&log, &move_throttle, &job.progress)?;
             // Without the quorum, the new directory could not be recorded, and the stopped replica could not be reopened.
-            if self.node.is_cut_off() {
+            if self.node.is_cut_off_from_quorum() {
                 wait_unless_cancelled(RETRY_BACKOFF)?;
             } else if remaining_bytes <= MOVE_REST_BYTES_MAX {
                 break;
@@ -351,10 +355,10 @@ impl Moves {
 
         let mut pending_switch = self.pending_switch.lock();
         wait_unless_cancelled(Duration::ZERO)?;
-        replica.resign();
+        replica.resign_and_stop();
         // The coordinators on top of the replica have to resign too.
         if let Some(topic) = self.replicas.topics.topic(TopicRef::Id(id.topic_id)) {
-            self.observer.follow(&topic);
+            self.observer.on_topic_changed(&topic);
         }
 
         let log = source.open_log(&id.topic, id.index, id.topic_id.0, replica.config())?;

@@ -4,12 +4,12 @@
 //! record from before the longer mapping looks the same, and has to be delivered. A broker without authentication checks nothing.
 
 use config::BrokerConfig;
-use log::RecordFault;
+use log::RejectedRecord;
 use records::batches;
 
 /// Whether any topic needs the check of its record keys: authorization is on, and there are several MQTT mappings.
 pub(crate) fn is_check_needed(config: &BrokerConfig) -> bool {
-    config.security.is_enforced && config.mqtt.rules().nth(1).is_some()
+    config.security.enforces_acls && config.mqtt.mapping_rules().nth(1).is_some()
 }
 
 /// Finds the first record in the batches `bytes` that would publish to an MQTT topic of another log topic than `topic`.
@@ -20,14 +20,14 @@ pub(crate) fn find_misrouted_record(
     topic: &str,
     decompressed_bytes_max: usize,
     bytes: &[u8],
-) -> Option<RecordFault> {
-    let mapping = config.mqtt.rules().find(|rule| *rule.topic == *topic)?;
-    if !config.security.is_enforced {
+) -> Option<RejectedRecord> {
+    let mapping = config.mqtt.mapping_rules().find(|rule| *rule.topic == *topic)?;
+    if !config.security.enforces_acls {
         return None;
     }
 
     // The mappings of other topics below this topic's prefix, each with the rest of its prefix.
-    let other_mappings = config.mqtt.rules().filter(|rule| rule.topic != mapping.topic);
+    let other_mappings = config.mqtt.mapping_rules().filter(|rule| rule.topic != mapping.topic);
     let nested_mappings = Vec::from_iter(
         other_mappings.filter_map(|rule| Some((rule.prefix.strip_prefix(&*mapping.prefix)?, rule))),
     );
@@ -42,7 +42,7 @@ pub(crate) fn find_misrouted_record(
             let key = record.key?;
             let (_, rule) = nested_mappings.iter().find(|(prefix_rest, _)| key.starts_with(prefix_rest.as_bytes()))?;
             let message = format!("the record's key makes an MQTT name below {}, which mqtt.rules gives to the topic {}", rule.prefix, rule.topic);
-            Some(RecordFault { index, message })
+            Some(RejectedRecord { index, message })
         })
     })
 }

@@ -35,8 +35,7 @@ pub struct Node {
     /// The settings of each group.
     pub group_settings: Arc<GroupSettingsTable>,
     /// The version of the metadata that this node has applied.
-    #[deprecated = "RN:pub:6959489:applied:applied_version"]
-    pub applied: watch::Sender<u64>,
+    pub applied_version: watch::Sender<u64>,
     pub(crate) config: ArcSwap<BrokerConfig>,
     producer_ids: ProducerIds,
     /// Until this deadline, other nodes may not know the newest pair of a source topic and a topic with its copies.
@@ -48,16 +47,16 @@ impl Node {
     #[must_use]
     pub fn new(env: Env, quorum: Quorum, config_at_start: BrokerConfig) -> Node {
         // The errors are dropped here, because applying the metadata reports them.
-        let config = config_at_start.in_cluster(&quorum.image()).0;
+        let config = config_at_start.with_cluster_configs(&quorum.image()).0;
         let applied_version = watch::channel(0).0;
         // After a loss of contact, the node counts as cut off until it has applied what it has missed.
-        quorum.wait_for_roles(applied_version.subscribe());
+        quorum.track_applied_version(applied_version.subscribe());
         Node {
             id: NodeId(config.node_id),
             env,
             quorum,
             group_settings: Arc::new(GroupSettingsTable::new(&config)),
-            applied: applied_version,
+            applied_version,
             config: ArcSwap::from_pointee(config),
             config_at_start,
             producer_ids: ProducerIds::default(),
@@ -86,9 +85,8 @@ impl Node {
     /// Whether the metadata quorum cannot be reached, so that another node may lead the partitions of this
     /// one by now.
     #[must_use]
-    #[deprecated = "RN:pub:1981317:is_cut_off:is_cut_off_from_quorum"]
-    pub fn is_cut_off(&self) -> bool {
-        self.quorum.is_cut_off()
+    pub fn is_cut_off_from_quorum(&self) -> bool {
+        self.quorum.has_lost_contact()
     }
 
     /// Whether the node has been cut off from the quorum for so long that clients should look for another node.
@@ -105,10 +103,9 @@ impl Node {
 
     /// Whether other nodes may have taken over partitions that this one still believes to lead.
     #[must_use]
-    #[deprecated = "RN:pub:8630405:may_be_deposed:may_have_lost_leadership"]
-    pub fn may_be_deposed(&self) -> bool {
-        let is_behind = || *self.applied.borrow() < self.image().version();
-        !self.quorum.is_alone() && (self.is_cut_off() || is_behind())
+    pub fn may_have_lost_leadership(&self) -> bool {
+        let is_behind = || *self.applied_version.borrow() < self.image().version();
+        !self.quorum.is_alone() && (self.is_cut_off_from_quorum() || is_behind())
     }
 
     /// Whether this node may apply retention to a partition now. It has to be the leader, `log.retention.hold` has to be off, and no restore may be writing to the partition.
@@ -124,21 +121,21 @@ impl Node {
     /// Whether this node may now delete local segments that tiered storage has. `log.retention.hold` does not apply to those.
     pub(crate) fn may_delete_segments(&self, partition: &replication::Partition) -> bool {
         // A node that is cut off from the quorum may have been replaced, and may have old settings. A node whose clock is unconfirmed waits for another node to confirm the time, unless its disk is full.
-        let may_trust_clock = !self.quorum.doubts_time() || partition.storage().dir.is_full();
-        partition.is_leader() && !self.is_cut_off() && may_trust_clock
+        let may_trust_clock =
+            !self.quorum.is_clock_unverified() || partition.storage().dir.is_full();
+        partition.is_leader() && !self.is_cut_off_from_quorum() && may_trust_clock
     }
 
     /// The level of a feature in this cluster.
     #[must_use]
-    #[deprecated = "RN:pub:255616:feature:feature_level"]
-    pub fn feature(&self, feature: Feature) -> i16 {
+    pub fn feature_level(&self, feature: Feature) -> i16 {
         feature.level(&self.image())
     }
 
     /// The settings in force for a group, or for one of its keyed queues.
     #[must_use]
     pub fn group_settings(&self, group: &str) -> Arc<GroupSettings> {
-        self.group_settings.of(coordinators::queue::keyed::group_of(group))
+        self.group_settings.for_group(coordinators::queue::keyed::group_of(group))
     }
 
     /// Where a node listens for other nodes.
@@ -148,17 +145,16 @@ impl Node {
         let endpoints = &image.broker(node)?.endpoints;
         let inter_broker_endpoint =
             endpoints.iter().find(|endpoint| endpoint.name == self.config_at_start.node_listener);
-        inter_broker_endpoint.or(endpoints.first()).map(address)
+        inter_broker_endpoint.or(endpoints.first()).map(endpoint_address)
     }
 
     /// Allocates a producer id that was never used before.
     pub async fn next_producer_id(&self) -> Result<ProducerId, QuorumUnavailable> {
-        self.producer_ids.next(&self.quorum, self.id).await
+        self.producer_ids.allocate(&self.quorum, self.id).await
     }
 
     /// Acquires or renews the cluster-wide lease `name` for `holder`, for `duration`. Releases it if that is `None`. Returns false if another holder has it.
-    #[deprecated = "RN:pub:4431231:lease:update_lease"]
-    pub async fn lease(
+    pub async fn update_lease(
         &self,
         name: &str,
         holder: u64,
@@ -169,18 +165,16 @@ impl Node {
             duration.map(|duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX));
         let until_ms = duration_ms.map(|duration_ms| now_ms.saturating_add(duration_ms));
         let lease = Operation::Lease { name: name.to_owned(), holder, now_ms, until_ms };
-        Ok(self.note(lease).await?.is_ok())
+        Ok(self.submit_update(lease).await?.is_ok())
     }
 
     /// Waits until all live nodes have the metadata that this one has.
-    #[deprecated = "RN:pub:3729667:spread_metadata:wait_for_metadata_on_all_nodes"]
-    pub async fn spread_metadata(&self) {
-        self.tell_live_nodes(&AwaitMetadata(self.image().version())).await;
+    pub async fn wait_for_metadata_on_all_nodes(&self) {
+        self.broadcast_to_live_nodes(&AwaitMetadata(self.image().version())).await;
     }
 
     /// Sends a request to all live nodes, and waits for their responses. Failures are ignored: a node that is too slow is about to be fenced.
-    #[deprecated = "RN:pub:865357:tell_live_nodes:broadcast_to_live_nodes"]
-    pub async fn tell_live_nodes<R: link::Request>(&self, request: &R) {
+    pub async fn broadcast_to_live_nodes<R: link::Request>(&self, request: &R) {
         let image = self.image();
         let live_nodes = image.brokers().filter(|node| !node.fenced);
         let calls =
@@ -191,7 +185,7 @@ impl Node {
     /// Submits a metadata change to the controller, and waits until this node has applied it. A dry run changes nothing, so it does not wait. Also fails if the credentials of the requesting user have ended meanwhile.
     #[env::boxed]
     pub async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumUnavailable> {
-        let is_dry_run = operation.is_validation();
+        let is_dry_run = operation.is_dry_run();
         let outcome = self
             .quorum
             .submit(operation)
@@ -201,7 +195,7 @@ impl Node {
             return Err(QuorumUnavailable("the login of this request has ended".into()));
         }
         if !is_dry_run {
-            self.catch_up().await;
+            self.wait_until_applied().await;
         }
         Ok(outcome)
     }
@@ -214,17 +208,19 @@ impl Node {
         target: &str,
     ) -> Result<(), QuorumUnavailable> {
         let image = self.image();
-        let has_acls = self.config_at_start.security.is_enforced || image.policy().is_secured();
+        let has_acls = self.config_at_start.security.enforces_acls || image.policy().is_secured();
         if !has_acls {
             return Ok(());
         }
 
         let acls = image.policy().acls();
-        let is_new_pair = !acls.copies().contains(source, target);
+        let is_new_pair = !acls.copy_sources().contains(source, target);
         if is_new_pair {
             *self.acl_propagation_deadline.lock() = Some(Deadline::after(ACL_PROPAGATION_DELAY));
-            let change =
-                access::Change::AddCopy { source: source.to_owned(), target: target.to_owned() };
+            let change = access::PolicyChange::AddCopy {
+                source: source.to_owned(),
+                target: target.to_owned(),
+            };
             self.submit(Operation::ChangePolicy(vec![change])).await?;
         }
 
@@ -233,7 +229,8 @@ impl Node {
         let has_deny_acl =
             |topic: &str| acls.covering(access::Resource::topic(topic)).any(|acl| !acl.allows);
         let is_source_denied = || {
-            has_deny_acl(source) || acls.copies().sources_of(source).into_iter().any(has_deny_acl)
+            has_deny_acl(source)
+                || acls.copy_sources().sources_of(source).into_iter().any(has_deny_acl)
         };
         if is_propagating && !self.quorum.is_alone() && is_source_denied() {
             env::clock::sleep(ACL_PROPAGATION_DELAY).await;
@@ -242,30 +239,27 @@ impl Node {
     }
 
     /// Registers the request/reply service with this subject pattern in the metadata, or deletes its registration if `mode` is `None`. The inner error is the controller's rejection.
-    #[deprecated = "RN:pub:2957646:declare:declare_service"]
-    pub async fn declare(
+    pub async fn declare_service(
         &self,
         pattern: &str,
         mode: Option<metadata::Mode>,
-    ) -> Result<Result<(), metadata::Refusal>, QuorumUnavailable> {
-        self.note(Operation::Declare(pattern.to_owned(), mode)).await
+    ) -> Result<Result<(), metadata::ControllerError>, QuorumUnavailable> {
+        self.submit_update(Operation::DeclareService(pattern.to_owned(), mode)).await
     }
 
     /// Changes an application or a template of the notification service in the metadata. The inner error is the controller's rejection.
-    #[deprecated = "RN:pub:8960910:change_catalog:change_notification_catalog"]
-    pub async fn change_catalog(
+    pub async fn change_notification_catalog(
         &self,
         request: metadata::CatalogRequest,
-    ) -> Result<Result<(), metadata::Refusal>, QuorumUnavailable> {
-        self.note(Operation::ChangeCatalog(Box::new(request))).await
+    ) -> Result<Result<(), metadata::ControllerError>, QuorumUnavailable> {
+        self.submit_update(Operation::ChangeCatalog(Box::new(request))).await
     }
 
     /// Submits a metadata change that returns no value, and waits until this node has applied it. The outer error says that the quorum is unavailable, and the inner one that the controller has rejected the change.
-    #[deprecated = "RN:pub:6105200:note:submit_update"]
-    pub async fn note(
+    pub async fn submit_update(
         &self,
         operation: Operation,
-    ) -> Result<Result<(), metadata::Refusal>, QuorumUnavailable> {
+    ) -> Result<Result<(), metadata::ControllerError>, QuorumUnavailable> {
         match self.submit(operation).await? {
             Outcome::Noted(outcome) => Ok(outcome),
             other => Err(QuorumUnavailable(format!("answered {other:?}"))),
@@ -274,10 +268,9 @@ impl Node {
 
     /// Waits until this node's partitions and settings reflect the newest metadata that it has received. Gives up with a warning after `APPLY_TIMEOUT`.
     #[env::boxed]
-    #[deprecated = "RN:pub:4990696:catch_up:wait_until_applied"]
-    pub async fn catch_up(&self) {
+    pub async fn wait_until_applied(&self) {
         let version = self.quorum.image().version();
-        let mut applied = self.applied.subscribe();
+        let mut applied = self.applied_version.subscribe();
         let caught_up = applied.wait_for(|applied| *applied >= version);
         if env::clock::timeout(APPLY_TIMEOUT, caught_up).await.is_none() {
             tracing::warn!(version, "still applying a metadata change");
@@ -287,8 +280,7 @@ impl Node {
 
 /// Formats an endpoint as `host:port`, with brackets around an IPv6 address.
 #[must_use]
-#[deprecated = "RN:pub:8966862:address:endpoint_address"]
-pub fn address(endpoint: &Endpoint) -> String {
+pub fn endpoint_address(endpoint: &Endpoint) -> String {
     if endpoint.host.contains(':') {
         format!("[{}]:{}", endpoint.host, endpoint.port)
     } else {
@@ -298,32 +290,29 @@ pub fn address(endpoint: &Endpoint) -> String {
 
 /// What a caller wants of an operation on the metadata.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:3093900:Intent:SubmitMode"]
-pub enum Intent {
+pub enum SubmitMode {
     /// Only to learn whether it would succeed.
-    #[deprecated = "RN:pub:7362497:Validate:ValidateOnly"]
-    Validate,
+    ValidateOnly,
     /// To carry it out for the broker itself.
     Apply,
     /// To carry it out for a user, unless its credentials have ended when the controller decides.
     ApplyAs(access::Login),
 }
 
-impl Intent {
+impl SubmitMode {
     /// The mode that carries out an operation for the user with `login`, or without one for the broker itself.
     #[must_use]
-    #[deprecated = "RN:pub:1586035:applying:apply_for"]
-    pub fn applying(login: Option<&access::Login>) -> Intent {
-        login.cloned().map_or(Intent::Apply, Intent::ApplyAs)
+    pub fn apply_for(login: Option<&access::Login>) -> SubmitMode {
+        login.cloned().map_or(SubmitMode::Apply, SubmitMode::ApplyAs)
     }
 
     /// Wraps an operation so that the controller handles it in this mode.
     #[must_use]
     pub fn wrap(&self, operation: Operation) -> Operation {
         match self {
-            Intent::ApplyAs(login) => Operation::As(login.clone(), Box::new(operation)),
-            Intent::Validate => Operation::DryRun(Box::new(operation)),
-            Intent::Apply => operation,
+            SubmitMode::ApplyAs(login) => Operation::AsUser(login.clone(), Box::new(operation)),
+            SubmitMode::ValidateOnly => Operation::DryRun(Box::new(operation)),
+            SubmitMode::Apply => operation,
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use env::{Env, Event};
-use log::{Notifier, SyncResults};
+use log::{SyncNotifier, SyncResults};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, error::SendError, unbounded_channel};
 
 /// Sends the results of syncs to the task. The queue stays short: commits follow from appends, which the
@@ -30,13 +30,13 @@ impl WorkerNotifier {
     fn send(&self, results: Option<SyncResults>) {
         // If the runtime has stopped, notify from this thread, because the thread that stops the broker may still wait.
         if let Err(SendError(Some(results))) = self.queue.send(results) {
-            results.tell();
+            results.notify_listeners();
         }
         self.results_sent.notify();
     }
 }
 
-impl Notifier for WorkerNotifier {
+impl SyncNotifier for WorkerNotifier {
     fn notify(&self, results: SyncResults) {
         self.send(Some(results));
     }
@@ -56,7 +56,7 @@ async fn run_notifier(
     while results_sent.notified().await {
         while let Ok(message) = receiver.try_recv() {
             let Some(results) = message else { return };
-            results.tell();
+            results.notify_listeners();
             // Yields now and then, so that a long queue does not starve the other tasks.
             tokio::task::coop::consume_budget().await;
         }

@@ -11,11 +11,9 @@ use crate::topic_table::Topic;
 /// What runs on top of the partitions of a node: the coordinators of groups, transactions, queues and delays.
 pub trait Observer: Send + Sync {
     /// Called when the partitions of a topic, their leaders or their settings may have changed.
-    #[deprecated = "RN:pub:8525580:follow:on_topic_changed"]
-    fn follow(&self, topic: &Topic);
+    fn on_topic_changed(&self, topic: &Topic);
     /// Called when a topic is deleted. Its partitions are already retired.
-    #[deprecated = "RN:pub:2214442:forget:on_topic_deleted"]
-    fn forget(&self, topic: &Topic);
+    fn on_topic_deleted(&self, topic: &Topic);
     /// The offset from which retention must not delete any record of the partition.
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError>;
     /// The offset from which the partition has records that must stay on its disks.

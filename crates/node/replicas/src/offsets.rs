@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use log::LogError;
-use metadata::Tier;
+use metadata::TierOperation;
 use records::{LeaderEpoch, Offset, Timestamp};
 use replication::Partition;
 
@@ -14,8 +14,7 @@ use crate::replicas::Replicas;
 
 /// Which offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:9801486:OffsetAt:OffsetSpec"]
-pub enum OffsetAt {
+pub enum OffsetSpec {
     /// The first offset, wherever it is stored.
     Earliest,
     /// The end of what the reader may see.
@@ -45,8 +44,7 @@ pub struct TimedOffset {
 
 /// Why an offset lookup or a deletion of records has failed.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:3550176:OffsetRefusal:OffsetError"]
-pub enum OffsetRefusal {
+pub enum OffsetError {
     /// The partition cannot be used.
     #[error(transparent)]
     Partition(#[from] PartitionError),
@@ -54,11 +52,10 @@ pub enum OffsetRefusal {
     #[error(transparent)]
     Log(#[from] LogError),
     /// Nothing above the high watermark can be deleted.
-    #[error("offset {asked} is outside {start}..={end}")]
+    #[error("offset {requested} is outside {start}..={end}")]
     OutOfRange {
         /// The requested offset.
-        #[deprecated = "RN:pub:9292855:asked:requested"]
-        asked: Offset,
+        requested: Offset,
         /// The first offset.
         start: Offset,
         /// The high watermark.
@@ -81,27 +78,30 @@ pub enum OffsetRefusal {
     },
 }
 
-impl OffsetAt {
+impl OffsetSpec {
     /// Whether this lookup has to search tiered storage, so that [`find_local_offset`] is not enough.
     #[must_use]
     pub fn needs_bucket(self, partition: &Partition) -> bool {
-        matches!(self, OffsetAt::Time(_) | OffsetAt::MaxTimestamp) && partition.remote().is_some()
+        matches!(self, OffsetSpec::Time(_) | OffsetSpec::MaxTimestamp)
+            && partition.remote_log().is_some()
     }
 }
 
 impl Replicas {
     /// The last stable offset of a partition. Opens a closed log only if it may have an open transaction.
-    #[deprecated = "RN:pub:8622526:stable_end:last_stable_offset"]
-    pub async fn stable_end(&self, partition: &Arc<Partition>) -> Result<Offset, OffsetRefusal> {
-        if let Some(log) = partition.open_log() {
-            return Ok(log.last_stable(partition.high_watermark()));
+    pub async fn last_stable_offset(
+        &self,
+        partition: &Arc<Partition>,
+    ) -> Result<Offset, OffsetError> {
+        if let Some(log) = partition.log_if_open() {
+            return Ok(log.last_stable_offset(partition.high_watermark()));
         }
         // A cleanly closed log without unacknowledged records.
-        if let Some((_, end)) = partition.at_rest() {
+        if let Some((_, end)) = partition.closed_log_offsets() {
             return Ok(end);
         }
 
-        let latest = self.find_offset(partition, OffsetAt::Latest, Isolation::Committed).await?;
+        let latest = self.find_offset(partition, OffsetSpec::Latest, Isolation::Committed).await?;
         Ok(latest.offset.unwrap_or_default())
     }
 
@@ -110,23 +110,24 @@ impl Replicas {
     pub async fn find_offset(
         &self,
         partition: &Arc<Partition>,
-        spec: OffsetAt,
+        spec: OffsetSpec,
         isolation: Isolation,
-    ) -> Result<TimedOffset, OffsetRefusal> {
+    ) -> Result<TimedOffset, OffsetError> {
         let replica = partition.clone();
-        let local_result = self.cold_reads.run(move || find(&replica, spec, isolation)).await;
+        let local_result =
+            self.cold_reads.run(move || find_local_offset(&replica, spec, isolation)).await;
         let local_result = local_result.map_err(|_| PartitionError::Offline)??;
 
         // Read after the local search, so that records which left the disk during it are searched in the bucket.
         let local_start = partition.local_start();
-        let remote_log = partition.remote();
+        let remote_log = partition.remote_log();
         let Some(remote_log) = remote_log else { return Ok(local_result) };
         let remote_start = Offset(remote_log.start);
         let remote_max_timestamp = Timestamp(remote_log.max_timestamp);
         let time = match spec {
-            OffsetAt::Time(time) => Some(time),
+            OffsetSpec::Time(time) => Some(time),
             // The largest timestamp is searched in tiered storage only if no local record has a larger one.
-            OffsetAt::MaxTimestamp => Some(remote_max_timestamp).filter(|timestamp| {
+            OffsetSpec::MaxTimestamp => Some(remote_max_timestamp).filter(|timestamp| {
                 timestamp.is_some() && Some(*timestamp) >= local_result.timestamp
             }),
             _ => return Ok(local_result),
@@ -137,12 +138,12 @@ impl Replicas {
             .filter(|(time, _)| *time <= remote_max_timestamp && remote_start < local_start)
         {
             Some((time, manifest)) => {
-                self.downloads.first_since(manifest, remote_start..local_start, time).await
+                self.downloads.offset_for_timestamp(manifest, remote_start..local_start, time).await
             }
             None => Ok(None),
         };
 
-        Ok(match remote_result.map_err(|error| OffsetRefusal::Unavailable(error.to_string()))? {
+        Ok(match remote_result.map_err(|error| OffsetError::Unavailable(error.to_string()))? {
             None => TimedOffset {
                 offset: local_result.offset.map(|offset| offset.max(remote_start)),
                 ..local_result
@@ -152,7 +153,7 @@ impl Replicas {
     }
 }
 
-fn to_timed_offset(record: Option<log::TimedOffset>) -> TimedOffset {
+fn to_timed_offset(record: Option<log::TimestampAndOffset>) -> TimedOffset {
     record.map_or_else(TimedOffset::default, |record| TimedOffset {
         offset: Some(record.offset),
         timestamp: Some(record.timestamp),
@@ -161,30 +162,29 @@ fn to_timed_offset(record: Option<log::TimedOffset>) -> TimedOffset {
 }
 
 /// Looks up an offset as `ListOffsets` does, among the records that `isolation` allows to see. A search by timestamp covers only the local disk. Fails while a new leader does not know its high watermark.
-#[deprecated = "RN:pub:7461960:find:find_local_offset"]
-pub fn find(
+pub fn find_local_offset(
     partition: &Arc<Partition>,
-    spec: OffsetAt,
+    spec: OffsetSpec,
     isolation: Isolation,
-) -> Result<TimedOffset, OffsetRefusal> {
+) -> Result<TimedOffset, OffsetError> {
     if let Some(result) = find_in_closed_log(partition, spec) {
         return Ok(result);
     }
 
     let log = partition.log()?;
-    if !partition.knows_high_watermark() {
-        return Err(PartitionError::EndUnknown.into());
+    if !partition.is_high_watermark_current() {
+        return Err(PartitionError::HighWatermarkUnknown.into());
     }
 
-    let end = isolation.end(partition);
+    let end = isolation.readable_end(partition);
     let local_offset = |offset: Offset| TimedOffset {
         offset: Some(offset),
         timestamp: None,
-        leader_epoch: log.epoch_of(offset).or_else(|| log.latest_epoch()),
+        leader_epoch: log.epoch_for_offset(offset).or_else(|| log.latest_epoch()),
     };
     let local_start = log.log_start();
-    let remote_log = partition.remote().filter(|remote_log| remote_log.manifest.is_some());
-    let log_start = partition.start_beside(local_start);
+    let remote_log = partition.remote_log().filter(|remote_log| remote_log.manifest.is_some());
+    let log_start = partition.log_start_given_local(local_start);
     let remote_offset = |offset: Offset, leader_epoch| TimedOffset {
         offset: Some(offset),
         timestamp: None,
@@ -192,36 +192,38 @@ pub fn find(
     };
 
     Ok(match spec {
-        OffsetAt::Earliest if log_start < local_start => remote_offset(log_start, None),
-        OffsetAt::Earliest | OffsetAt::EarliestLocal => local_offset(log_start.max(local_start)),
-        OffsetAt::Latest => local_offset(end),
-        OffsetAt::MaxTimestamp => to_timed_offset(log.max_timestamp(end)?),
-        OffsetAt::Time(time) => to_timed_offset(log.offset_for_time(time, end)?),
-        OffsetAt::LastTiered => remote_log
+        OffsetSpec::Earliest if log_start < local_start => remote_offset(log_start, None),
+        OffsetSpec::Earliest | OffsetSpec::EarliestLocal => {
+            local_offset(log_start.max(local_start))
+        }
+        OffsetSpec::Latest => local_offset(end),
+        OffsetSpec::MaxTimestamp => to_timed_offset(log.max_timestamp(end)?),
+        OffsetSpec::Time(time) => to_timed_offset(log.offset_for_time(time, end)?),
+        OffsetSpec::LastTiered => remote_log
             .map(|remote_log| {
                 remote_offset(Offset(remote_log.end - 1), remote_log.last_epoch.map(LeaderEpoch))
             })
             .unwrap_or_default(),
-        OffsetAt::EarliestPendingUpload => {
+        OffsetSpec::EarliestPendingUpload => {
             remote_log.map(|remote_log| local_offset(Offset(remote_log.end))).unwrap_or_default()
         }
     })
 }
 
 /// Looks up an offset of a closed log without opening it. That works for the end offset, and for empty partitions. `None` if the log has to be read.
-fn find_in_closed_log(partition: &Partition, spec: OffsetAt) -> Option<TimedOffset> {
-    let (start, end) = partition.at_rest()?;
+fn find_in_closed_log(partition: &Partition, spec: OffsetSpec) -> Option<TimedOffset> {
+    let (start, end) = partition.closed_log_offsets()?;
     let end_offset = TimedOffset {
         offset: Some(end),
         timestamp: None,
         leader_epoch: Some(partition.leader_epoch()),
     };
     match spec {
-        OffsetAt::Latest => Some(end_offset),
-        OffsetAt::Earliest | OffsetAt::EarliestLocal => (start == end).then_some(end_offset),
-        OffsetAt::MaxTimestamp | OffsetAt::Time(_) => (start == end).then(TimedOffset::default),
-        OffsetAt::LastTiered | OffsetAt::EarliestPendingUpload => {
-            partition.remote().is_none().then(TimedOffset::default)
+        OffsetSpec::Latest => Some(end_offset),
+        OffsetSpec::Earliest | OffsetSpec::EarliestLocal => (start == end).then_some(end_offset),
+        OffsetSpec::MaxTimestamp | OffsetSpec::Time(_) => (start == end).then(TimedOffset::default),
+        OffsetSpec::LastTiered | OffsetSpec::EarliestPendingUpload => {
+            partition.remote_log().is_none().then(TimedOffset::default)
         }
     }
 }
@@ -232,21 +234,21 @@ pub fn delete_records(
     partition: &Arc<Partition>,
     deletable: bool,
     before: Option<Offset>,
-    check: impl FnOnce(Offset) -> Result<(), OffsetRefusal>,
-) -> Result<Offset, OffsetRefusal> {
+    check: impl FnOnce(Offset) -> Result<(), OffsetError>,
+) -> Result<Offset, OffsetError> {
     if !deletable {
-        return Err(OffsetRefusal::NotDeletable);
+        return Err(OffsetError::NotDeletable);
     }
     if partition.is_mirror() {
-        return Err(OffsetRefusal::Mirrored);
+        return Err(OffsetError::Mirrored);
     }
 
     let log = partition.log()?;
     let high_watermark = partition.high_watermark();
     let new_start = before.unwrap_or(high_watermark);
     if new_start > high_watermark || new_start < Offset::ZERO {
-        return Err(OffsetRefusal::OutOfRange {
-            asked: new_start,
+        return Err(OffsetError::OutOfRange {
+            requested: new_start,
             start: partition.log_start(),
             end: high_watermark,
         });
@@ -256,13 +258,13 @@ pub fn delete_records(
         check(new_start)?;
         // The log start of a tiered partition is in the metadata, and has to move there first.
         if new_start > partition.log_start()
-            && (partition.remote().is_some() || partition.config().tiering.is_some())
+            && (partition.remote_log().is_some() || partition.config().tiering.is_some())
         {
             let trim = crate::tiers::submit_tier_change(
                 node,
-                Tier::Trim(crate::tiers::partition_at_epoch(partition), new_start.0),
+                TierOperation::Trim(crate::tiers::partition_at_epoch(partition), new_start.0),
             );
-            env::thread::block_on(trim).map_err(OffsetRefusal::Unavailable)?;
+            env::thread::block_on(trim).map_err(OffsetError::Unavailable)?;
         }
         match log.advance_log_start(new_start) {
             // The log was closed as idle in the meantime.

@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PausedPartition {
     /// The partition and its leader epoch.
-    #[deprecated = "RN:pub:5468223:led:leader_partition"]
-    pub led: PartitionAtEpoch,
+    pub leader_partition: PartitionAtEpoch,
     /// Its first offset.
     pub start: i64,
     /// The end of its acknowledged records. `None` if that was unknown, or may have moved.

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use records::{LeaderEpoch, Offset};
 use replication::Partition;
 
-use crate::append::acknowledged;
+use crate::append::wait_for_acks;
 pub use crate::pause_state::PausedPartition;
 use crate::pause_state::{PartitionSnapshot, Pause};
 use crate::replicas::Replicas;
@@ -25,14 +25,17 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 impl Replicas {
     /// Keeps the high watermarks of the partitions that this node leads from moving, so that a backup sees one state of the whole cluster. `token` identifies the pause, which ends by itself after `timeout`. Returns false if another pause is under way.
     #[env::boxed]
-    #[deprecated = "RN:pub:9478245:pause:pause_high_watermarks"]
-    pub async fn pause(self: &Arc<Replicas>, token: u64, timeout: Duration) -> bool {
+    pub async fn pause_high_watermarks(
+        self: &Arc<Replicas>,
+        token: u64,
+        timeout: Duration,
+    ) -> bool {
         let replicas = self.clone();
         let find_partitions = self.cold_reads.run(move || {
             let mut leaders = replicas.leader_partitions();
             // Only an open or cleanly closed log knows its offsets.
             leaders.retain(|partition| {
-                partition.open_log().is_some() || partition.at_rest().is_some()
+                partition.log_if_open().is_some() || partition.closed_log_offsets().is_some()
             });
             leaders
         });
@@ -45,11 +48,11 @@ impl Replicas {
         let partitions = partitions.into_iter().map(|partition| {
             partition.set_paused(true);
             let report = PausedPartition {
-                led: partition_at_epoch(&partition),
+                leader_partition: partition_at_epoch(&partition),
                 start: partition.log_start().0,
-                end: partition.knows_high_watermark().then(|| partition.high_watermark().0),
+                end: partition.is_high_watermark_current().then(|| partition.high_watermark().0),
             };
-            PartitionSnapshot { leader_end: partition.own_end(), partition, report }
+            PartitionSnapshot { leader_end: partition.stored_end(), partition, report }
         });
         *pause = Some(Pause { token, partitions: partitions.collect() });
 
@@ -65,8 +68,7 @@ impl Replicas {
 
     /// Lets the high watermarks move again after a backup's pause, and returns the offsets of all partitions that this node has led meanwhile. `None` if the pause has ended before.
     #[env::boxed]
-    #[deprecated = "RN:pub:3038040:resume:resume_high_watermarks"]
-    pub async fn resume(&self, token: u64) -> Option<Vec<PausedPartition>> {
+    pub async fn resume_high_watermarks(&self, token: u64) -> Option<Vec<PausedPartition>> {
         let snapshots = self.end_pause(token)?;
         let new_leaders = self.partitions_led_since_pause(&snapshots);
         Some(
@@ -93,7 +95,9 @@ impl Replicas {
     fn partitions_led_since_pause(&self, snapshots: &[PartitionSnapshot]) -> Vec<PausedPartition> {
         let paused_ids: HashSet<_> = snapshots
             .iter()
-            .map(|snapshot| (snapshot.report.led.topic, snapshot.report.led.partition))
+            .map(|snapshot| {
+                (snapshot.report.leader_partition.topic, snapshot.report.leader_partition.partition)
+            })
             .collect();
 
         let mut reports = Vec::new();
@@ -103,7 +107,7 @@ impl Replicas {
                 let is_empty = leader_partition.leader_epoch == 0
                     && partition.high_watermark() == Offset::ZERO;
                 reports.push(PausedPartition {
-                    led: leader_partition,
+                    leader_partition,
                     start: 0,
                     end: is_empty.then_some(0),
                 });
@@ -116,7 +120,7 @@ impl Replicas {
         let topics = self.topics.topics();
         topics
             .iter()
-            .flat_map(|topic| topic.partitions())
+            .flat_map(|topic| topic.local_partitions())
             .filter(|partition| partition.is_leader())
             .collect()
     }
@@ -129,7 +133,8 @@ async fn extend_to_leader_end(snapshot: PartitionSnapshot) -> PausedPartition {
         return report;
     }
 
-    let replicated = acknowledged(&partition, leader_end, LeaderEpoch(report.led.leader_epoch));
+    let replicated =
+        wait_for_acks(&partition, leader_end, LeaderEpoch(report.leader_partition.leader_epoch));
     match env::clock::timeout(REPLICATION_TIMEOUT, replicated).await {
         Some(Ok(())) => PausedPartition { end: Some(leader_end.0), ..report },
         _ => report,

@@ -37,8 +37,7 @@ pub struct LogPosition {
 
 /// Whether a consumer's position has survived the truncations of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:7237281:Validation:PositionValidation"]
-pub enum Validation {
+pub enum PositionValidation {
     /// It is valid, and has the current epoch here.
     Valid(LogPosition),
     /// Records below it were discarded. The consumer goes back to here.
@@ -49,13 +48,15 @@ pub enum Validation {
     Unknown,
 }
 
-impl Validation {
+impl PositionValidation {
     /// Where the consumer continues, if that is known.
     #[must_use]
     pub fn position(self) -> Option<LogPosition> {
         match self {
-            Validation::Valid(position) | Validation::Truncated(position) => Some(position),
-            Validation::TopicDeleted | Validation::Unknown => None,
+            PositionValidation::Valid(position) | PositionValidation::Truncated(position) => {
+                Some(position)
+            }
+            PositionValidation::TopicDeleted | PositionValidation::Unknown => None,
         }
     }
 }
@@ -63,14 +64,17 @@ impl Validation {
 impl LogPosition {
     /// Checks this position for a log truncation, given the offset at which its leader epoch has ended. A position beyond that goes back to it. The result has the current leader epoch.
     #[must_use]
-    #[deprecated = "RN:pub:8907313:up_to:validate_against"]
-    pub fn up_to(self, epoch_end: Offset, current_epoch: LeaderEpoch) -> Validation {
+    pub fn validate_against(
+        self,
+        epoch_end: Offset,
+        current_epoch: LeaderEpoch,
+    ) -> PositionValidation {
         // The consumer may come from a node that knows of more epochs than this one.
         let epoch = current_epoch.max(self.epoch);
         if self.offset <= epoch_end {
-            Validation::Valid(LogPosition { epoch, ..self })
+            PositionValidation::Valid(LogPosition { epoch, ..self })
         } else {
-            Validation::Truncated(LogPosition { epoch, offset: epoch_end, ..self })
+            PositionValidation::Truncated(LogPosition { epoch, offset: epoch_end, ..self })
         }
     }
 }
@@ -104,13 +108,13 @@ impl Replicas {
             let topic = self.topic(TopicRef::Id(topic));
             topic.is_ok_and(|topic| topic.config().log.durability == Durability::Relaxed)
         };
-        partition_image.safety.may_be_cut_after(epoch)
+        partition_image.safety.may_be_truncated_after(epoch)
             || (partition_image.leader_epoch > epoch && is_unsynced())
     }
 
     /// Checks consumer positions for log truncation, as in KIP-320. Where the metadata cannot rule one out, requests the end offset of the position's epoch from the leader. The results are in order, and `Unknown` if no leader has responded.
     #[env::boxed]
-    pub async fn validate(&self, positions: &[LogPosition]) -> Vec<Validation> {
+    pub async fn validate(&self, positions: &[LogPosition]) -> Vec<PositionValidation> {
         let image = self.node.image();
         let mut results = Vec::with_capacity(positions.len());
         let mut queries_by_leader = BTreeMap::<NodeId, Vec<_>>::new();
@@ -121,9 +125,9 @@ impl Replicas {
                     .topic_by_id(topic)
                     .and_then(|topic_image| topic_image.partition(partition))
                 {
-                    None => Validation::TopicDeleted,
+                    None => PositionValidation::TopicDeleted,
                     Some(partition_image) if !self.may_be_truncated(topic, partition, epoch) => {
-                        position.up_to(Offset::MAX, partition_image.leader_epoch)
+                        position.validate_against(Offset::MAX, partition_image.leader_epoch)
                     }
                     Some(partition_image) => {
                         let current_epoch = partition_image.leader_epoch.0;
@@ -131,7 +135,7 @@ impl Replicas {
                         if let Some(leader) = partition_image.leader {
                             queries_by_leader.entry(leader).or_default().push((index, query));
                         }
-                        Validation::Unknown
+                        PositionValidation::Unknown
                     }
                 },
             );
@@ -146,22 +150,21 @@ impl Replicas {
             join_all(Vec::from_iter(calls)).await.into_iter().flatten()
         {
             if let Some(epoch_end) = epoch_end {
-                results[index] =
-                    positions[index].up_to(Offset(epoch_end), LeaderEpoch(query.current_epoch));
+                results[index] = positions[index]
+                    .validate_against(Offset(epoch_end), LeaderEpoch(query.current_epoch));
             }
         }
         results
     }
 
     /// The offset at which an earlier leader epoch ends in the log of a partition that this node leads. That is the log end if the log has no answer for the epoch.
-    #[deprecated = "RN:pub:4979381:end_of_epoch:end_offset_for_epoch"]
-    pub async fn end_of_epoch(
+    pub async fn end_offset_for_epoch(
         &self,
         partition: &Arc<Partition>,
         epoch: LeaderEpoch,
     ) -> Result<Offset, LogError> {
         // An empty closed log need not be opened.
-        if let Some((_, end)) = partition.at_rest().filter(|(start, end)| start == end) {
+        if let Some((_, end)) = partition.closed_log_offsets().filter(|(start, end)| start == end) {
             return Ok(end);
         }
 
@@ -183,13 +186,13 @@ impl Replicas {
             // A leader that has not heard of a later epoch may be the one whose records were discarded.
             let is_current = |leader_partition: &Arc<Partition>| {
                 leader_partition.leader_epoch().0 >= current_epoch.max(epoch.saturating_add(1))
-                    && !self.node.is_cut_off()
+                    && !self.node.is_cut_off_from_quorum()
             };
             let leader_partition =
-                self.topic(TopicRef::Id(topic)).and_then(|topic| topic.partition(partition));
+                self.topic(TopicRef::Id(topic)).and_then(|topic| topic.leader_partition(partition));
             end_offsets.push(match leader_partition.ok().filter(is_current) {
                 Some(leader_partition) => self
-                    .end_of_epoch(&leader_partition, LeaderEpoch(epoch))
+                    .end_offset_for_epoch(&leader_partition, LeaderEpoch(epoch))
                     .await
                     .ok()
                     .map(|end| end.0),
@@ -212,10 +215,15 @@ mod tests {
             epoch: LeaderEpoch(epoch),
             offset: Offset(offset),
         };
-        let validate = |position: LogPosition| position.up_to(Offset(10), LeaderEpoch(3));
+        let validate =
+            |position: LogPosition| position.validate_against(Offset(10), LeaderEpoch(3));
 
-        assert_eq!(validate(at(1, 10)), Validation::Valid(at(3, 10)));
-        assert_eq!(validate(at(1, 11)), Validation::Truncated(at(3, 10)));
-        assert_eq!(validate(at(4, 2)), Validation::Valid(at(4, 2)), "an epoch never goes back");
+        assert_eq!(validate(at(1, 10)), PositionValidation::Valid(at(3, 10)));
+        assert_eq!(validate(at(1, 11)), PositionValidation::Truncated(at(3, 10)));
+        assert_eq!(
+            validate(at(4, 2)),
+            PositionValidation::Valid(at(4, 2)),
+            "an epoch never goes back"
+        );
     }
 }

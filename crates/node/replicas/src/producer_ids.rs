@@ -18,8 +18,7 @@ pub struct ProducerIds(Mutex<Range<i64>>);
 
 impl ProducerIds {
     /// Allocates a producer id, and fetches a new block from the controller if the current one is used up.
-    #[deprecated = "RN:pub:8609304:next:allocate"]
-    pub async fn next(
+    pub async fn allocate(
         &self,
         quorum: &Quorum,
         node: NodeId,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use config::ConfigError;
-use metadata::topology::{TopologyRefusal, TopologyRequest};
+use metadata::topology::{TopologyError, TopologyRequest};
 use metadata::{
     ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, NewTopic, Operation, Outcome,
 };
@@ -11,7 +11,7 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 
 use crate::error::QuorumUnavailable;
-use crate::offsets::OffsetRefusal;
+use crate::offsets::OffsetError;
 use crate::replicas::Replicas;
 use crate::topics::CreateTopic;
 
@@ -37,7 +37,12 @@ impl Replicas {
             .into_iter()
             .chain(is_exclusive.then_some(("durability", "relaxed")));
         let configs = settings.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-        self.new_topic(CreateTopic { name, partitions: Some(1), configs, ..CreateTopic::default() })
+        self.resolve_new_topic(CreateTopic {
+            name,
+            partitions: Some(1),
+            configs,
+            ..CreateTopic::default()
+        })
     }
 
     /// Submits a change of the AMQP exchanges, queues or bindings, and waits until this node has applied it. The inner error is the controller's rejection.
@@ -46,7 +51,7 @@ impl Replicas {
         &self,
         request: TopologyRequest,
         author: Option<metadata::topology::Author>,
-    ) -> Result<Result<(), TopologyRefusal>, QuorumUnavailable> {
+    ) -> Result<Result<(), TopologyError>, QuorumUnavailable> {
         // A new queue gets a topic, for which the controller has to choose a log directory.
         let directories = self.log_dirs.directory_loads();
         let operation = Operation::ChangeTopology { request, directories, author };
@@ -58,8 +63,7 @@ impl Replicas {
 
     /// Switches `delivery.delay` on for the topic of a queue.
     #[env::boxed]
-    #[deprecated = "RN:pub:8931864:allow_delays:enable_delivery_delay"]
-    pub async fn allow_delays(&self, topic: &str) -> Result<(), QuorumUnavailable> {
+    pub async fn enable_delivery_delay(&self, topic: &str) -> Result<(), QuorumUnavailable> {
         let change = ConfigChange::Incremental(vec![(
             "delivery.delay".to_owned(),
             ConfigEdit::Set("true".to_owned()),
@@ -71,14 +75,13 @@ impl Replicas {
 
     /// Lists the leader epochs before `epoch` that have records in the log, oldest first, each with the offset after its last record. An epoch is `None` if the log does not know it.
     #[env::boxed]
-    #[deprecated = "RN:pub:1080307:earlier_epochs:end_offsets_of_earlier_epochs"]
-    pub async fn earlier_epochs(
+    pub async fn end_offsets_of_earlier_epochs(
         &self,
         partition: &Arc<Partition>,
         epoch: LeaderEpoch,
-    ) -> Result<Vec<(Option<LeaderEpoch>, Offset)>, OffsetRefusal> {
+    ) -> Result<Vec<(Option<LeaderEpoch>, Offset)>, OffsetError> {
         // An empty closed log need not be opened.
-        if partition.at_rest().is_some_and(|(start, end)| start == end) {
+        if partition.closed_log_offsets().is_some_and(|(start, end)| start == end) {
             return Ok(Vec::new());
         }
 
@@ -88,14 +91,14 @@ impl Replicas {
             let mut epoch_ends = Vec::new();
             let mut low = log.log_start();
             let end = log.log_end();
-            while low < end && log.epoch_of(low) < Some(epoch) {
-                let earlier_epoch = log.epoch_of(low);
+            while low < end && log.epoch_for_offset(low) < Some(epoch) {
+                let earlier_epoch = log.epoch_for_offset(low);
                 let mut high = end;
                 low = low.next();
                 // A binary search for the first offset of a later epoch.
                 while low < high {
                     let middle = low + (high - low) / 2;
-                    (low, high) = if log.epoch_of(middle) <= earlier_epoch {
+                    (low, high) = if log.epoch_for_offset(middle) <= earlier_epoch {
                         (middle.next(), high)
                     } else {
                         (low, middle)
@@ -107,7 +110,7 @@ impl Replicas {
             // Only an upper bound is known for the epochs in tiered storage.
             if epoch_ends.is_empty() && epoch > LeaderEpoch::ZERO && partition.log_start() < low {
                 let last_remote_epoch =
-                    partition.remote().and_then(|remote_log| remote_log.last_epoch);
+                    partition.remote_log().and_then(|remote_log| remote_log.last_epoch);
                 epoch_ends.push((Some(last_remote_epoch.map_or(epoch, LeaderEpoch)), low));
             }
             Ok(epoch_ends)

@@ -4,27 +4,25 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-pub use archive::Cache;
-use archive::Object;
+pub use archive::RemoteLogCache;
+use archive::RemoteObject;
 use bytes::Bytes;
-pub use coordinators::delay::has_hidden;
-use log::{AbortedTransaction, Log, ReadError, Region, Slice, Wait};
+pub use coordinators::delay::has_hidden_records;
+use log::{AbortedTransaction, DiskWait, Log, LogSlice, ReadError, Region};
 use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::Notify;
 
-use crate::error::{PartitionError, ReadRefusal};
-pub use crate::tiers::reads::{BUCKET_WAIT, downloaded};
+use crate::error::{PartitionError, PartitionReadError};
+pub use crate::tiers::reads::{DOWNLOAD_TIMEOUT, read_with_download};
 use crate::tiers::{self, reads::FirstBatch};
 pub use crate::visible::is_aborted;
 use crate::visible::{self, VisibleSlice};
 
 /// The isolation level of a Fetch that stands for [`Isolation::Stored`].
-#[deprecated = "RN:pub:5302634:STORED_LEVEL:STORED_ISOLATION_LEVEL"]
-pub const STORED_LEVEL: i8 = 87;
-/// The level of the feature `walser` from which a node knows [`STORED_LEVEL`].
-#[deprecated = "RN:pub:9766766:STORED_SINCE:STORED_ISOLATION_FEATURE_LEVEL"]
-pub const STORED_SINCE: i16 = 2;
+pub const STORED_ISOLATION_LEVEL: i8 = 87;
+/// The level of the feature `walser` from which a node knows [`STORED_ISOLATION_LEVEL`].
+pub const STORED_ISOLATION_FEATURE_LEVEL: i16 = 2;
 
 /// What a reader may see of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,12 +41,11 @@ pub enum Isolation {
 impl Isolation {
     /// The offset below which a consumer with this isolation level may read: the high watermark or a last stable offset.
     #[must_use]
-    #[deprecated = "RN:pub:9096445:end:readable_end"]
-    pub fn end(self, partition: &Partition) -> Offset {
+    pub fn readable_end(self, partition: &Partition) -> Offset {
         match self {
             Isolation::Uncommitted | Isolation::Stored => partition.high_watermark(),
-            Isolation::ClientUncommitted => partition.last_stable_of_broker(),
-            Isolation::Committed => partition.last_stable(),
+            Isolation::ClientUncommitted => partition.internal_last_stable_offset(),
+            Isolation::Committed => partition.last_stable_offset(),
         }
     }
 
@@ -67,19 +64,18 @@ impl Isolation {
         match self {
             Isolation::Uncommitted | Isolation::Stored => false,
             Isolation::ClientUncommitted => {
-                log.doubts_transactions() && log.has_internal_transactions()
+                log.may_have_missed_markers() && log.has_internal_transactions()
             }
-            Isolation::Committed => log.doubts_transactions(),
+            Isolation::Committed => log.may_have_missed_markers(),
         }
     }
 }
 
 /// Batches of one partition, and the partition's current offsets.
 #[derive(Debug)]
-#[deprecated = "RN:pub:8589573:Fetched:FetchResult"]
-pub struct Fetched {
+pub struct FetchResult {
     /// The batches; may be empty.
-    pub slice: Slice,
+    pub slice: LogSlice,
     /// Everything below this offset is acknowledged.
     pub high_watermark: Offset,
     /// No record below this offset belongs to an open transaction.
@@ -89,8 +85,7 @@ pub struct Fetched {
     /// The first offset of the partition.
     pub log_start: Offset,
     /// Whether the size limit left out batches that the reader may see.
-    #[deprecated = "RN:pub:4038238:is_cut:is_size_limited"]
-    pub is_cut: bool,
+    pub is_size_limited: bool,
     /// The slice holds only a stand-in: a transaction marker that moves the consumer past delayed records.
     pub is_stand_in: bool,
     /// The available bytes, up to the reader's limit. Includes part of the next batch if that did not fit.
@@ -99,21 +94,19 @@ pub struct Fetched {
     pub in_older_segment: bool,
 }
 
-impl Fetched {
+impl FetchResult {
     /// A result without batches and with the partition's current offsets, whatever the partition has at `offset`.
     #[must_use]
-    #[deprecated = "RN:pub:3866004:none_of:empty_for"]
-    pub fn none_of(partition: &Partition, offset: Offset) -> Fetched {
-        let last_stable = partition.last_stable();
-        Fetched {
+    pub fn empty_for(partition: &Partition, offset: Offset) -> FetchResult {
+        let last_stable = partition.last_stable_offset();
+        FetchResult {
             last_stable,
-            ..Fetched::empty(offset, partition.high_watermark(), partition.log_start())
+            ..FetchResult::empty(offset, partition.high_watermark(), partition.log_start())
         }
     }
 
     /// Removes the batches without records that clients with old versions of Fetch cannot read, such as kafka-go: runs of empty batches, and the stand-in, which is a marker that moves a consumer past hidden records.
-    #[deprecated = "RN:pub:1788119:suit_old_client:adapt_for_old_client"]
-    pub fn suit_old_client(&mut self) {
+    pub fn adapt_for_old_client(&mut self) {
         if !self.is_stand_in {
             return visible::collapse_empty_batches(&mut self.slice);
         }
@@ -121,20 +114,20 @@ impl Fetched {
         // They would mistake the marker for a record. The leader remembers how far the hidden records go, and the next fetch continues there.
         self.slice.regions.clear();
         self.in_older_segment = false;
-        if !self.is_cut {
+        if !self.is_size_limited {
             self.bytes_available = 0;
         }
     }
 
     /// A result without batches, for a partition without an open transaction.
-    fn empty(offset: Offset, high_watermark: Offset, log_start: Offset) -> Fetched {
-        Fetched {
-            slice: Slice::empty(offset),
+    fn empty(offset: Offset, high_watermark: Offset, log_start: Offset) -> FetchResult {
+        FetchResult {
+            slice: LogSlice::empty(offset),
             high_watermark,
             last_stable: high_watermark,
             aborted: Vec::new(),
             log_start,
-            is_cut: false,
+            is_size_limited: false,
             is_stand_in: false,
             bytes_available: 0,
             in_older_segment: false,
@@ -144,58 +137,60 @@ impl Fetched {
 
 /// Reads batches of a partition for a consumer, from `offset` up to what `isolation` allows. Leaves out delayed records that still wait.
 ///
-/// With `at_least_one`, returns the first batch even if it is larger than `bytes_max`. With [`Wait::Never`], fails with [`PartitionReadError::NotInMemory`] instead of waiting for the disk or opening the log. It never waits for tiered storage; see [`read_with_download`].
-#[deprecated = "RN:pub:582975:read:read_for_consumer"]
-pub fn read(
-    downloads: &Cache,
+/// With `at_least_one`, returns the first batch even if it is larger than `bytes_max`. With [`DiskWait::Never`], fails with [`PartitionReadError::NotInMemory`] instead of waiting for the disk or opening the log. It never waits for tiered storage; see [`read_with_download`].
+pub fn read_for_consumer(
+    downloads: &RemoteLogCache,
     partition: &Arc<Partition>,
     offset: Offset,
     bytes_max: usize,
     at_least_one: bool,
-    wait: Wait,
+    wait: DiskWait,
     isolation: Isolation,
-) -> Result<Fetched, ReadRefusal> {
-    if let Some((log_start, end)) = partition.at_rest()
+) -> Result<FetchResult, PartitionReadError> {
+    if let Some((log_start, end)) = partition.closed_log_offsets()
         && offset == end
     {
         // Waiting at the end of an idle partition does not open its log.
-        return Ok(Fetched::empty(offset, end, log_start));
+        return Ok(FetchResult::empty(offset, end, log_start));
     }
 
     let log = match wait {
-        Wait::ForDisk => {
-            partition.log().map_err(|error| ReadRefusal::Storage(error.to_string()))?
+        DiskWait::Allowed => {
+            partition.log().map_err(|error| PartitionReadError::Storage(error.to_string()))?
         }
-        Wait::Never => partition.log_at_hand().ok_or(ReadRefusal::NotInMemory)?,
+        DiskWait::Never => partition.touch_log_if_open().ok_or(PartitionReadError::NotInMemory)?,
     };
 
     let high_watermark = partition.high_watermark();
-    let log_start = partition.start_beside(log.log_start());
+    let log_start = partition.log_start_given_local(log.log_start());
     if offset < log_start || offset > high_watermark.max(log_start) {
         // These records are not acknowledged yet. A consumer may have read them before a restart: they
         // are acknowledged again in a moment.
         if offset > high_watermark && offset <= log.log_end() {
-            return Ok(Fetched::empty(offset, high_watermark, log_start));
+            return Ok(FetchResult::empty(offset, high_watermark, log_start));
         }
-        return Err(ReadRefusal::OutOfRange {
-            asked: offset,
+        return Err(PartitionReadError::OutOfRange {
+            requested: offset,
             start: log_start,
             end: high_watermark,
         });
     }
 
     if isolation.may_miss_markers(&log) && partition.report_damage() {
-        return Err(ReadRefusal::Repairing);
+        return Err(PartitionReadError::Repairing);
     }
 
-    let last_stable = log.last_stable(high_watermark);
+    let last_stable = log.last_stable_offset(high_watermark);
     let end = match isolation {
         Isolation::Uncommitted | Isolation::Stored => high_watermark,
-        Isolation::ClientUncommitted => log.last_stable_of_broker(high_watermark),
+        Isolation::ClientUncommitted => log.internal_last_stable_offset(high_watermark),
         Isolation::Committed => last_stable,
     };
     if offset >= end {
-        return Ok(Fetched { last_stable, ..Fetched::empty(offset, high_watermark, log_start) });
+        return Ok(FetchResult {
+            last_stable,
+            ..FetchResult::empty(offset, high_watermark, log_start)
+        });
     }
 
     let reader = PartitionRead {
@@ -216,7 +211,7 @@ pub fn read(
         } else {
             let (slice, remote_object) = reader.read_raw(offset, bytes_max)?;
             if reader.aborted_to_hide(&slice, remote_object.as_deref())?.is_empty() {
-                (VisibleSlice::all_of(slice), remote_object)
+                (VisibleSlice::from_slice(slice), remote_object)
             } else {
                 reader.read_visible(offset)?
             }
@@ -225,14 +220,14 @@ pub fn read(
     let aborted = match isolation {
         Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Stored => Vec::new(),
         Isolation::Committed => {
-            aborted_transactions(&log, remote_object.as_deref(), offset..slice.next, wait)?
+            aborted_transactions(&log, remote_object.as_deref(), offset..slice.next_offset, wait)?
         }
     };
 
-    let is_size_limited = slice.next < end;
-    let active_segment_start = log.active_segment();
-    Ok(Fetched {
-        is_cut: is_size_limited,
+    let is_size_limited = slice.next_offset < end;
+    let active_segment_start = log.active_base_offset();
+    Ok(FetchResult {
+        is_size_limited,
         is_stand_in,
         bytes_available: slice.len().max(if is_size_limited { bytes_max } else { 0 }),
         in_older_segment: offset < active_segment_start && active_segment_start < high_watermark,
@@ -240,20 +235,20 @@ pub fn read(
         high_watermark,
         last_stable,
         aborted,
-        log_start: partition.start_beside(log.log_start()),
+        log_start: partition.log_start_given_local(log.log_start()),
     })
 }
 
 /// One read of a partition, with its limits.
 struct PartitionRead<'a> {
-    downloads: &'a Cache,
+    downloads: &'a RemoteLogCache,
     partition: &'a Arc<Partition>,
     log: &'a Log,
     end: Offset,
     high_watermark: Offset,
     bytes_max: usize,
     at_least_one: bool,
-    wait: Wait,
+    wait: DiskWait,
     isolation: Isolation,
 }
 
@@ -263,25 +258,25 @@ impl PartitionRead<'_> {
         &self,
         from: Offset,
         bytes_max: usize,
-    ) -> Result<(Slice, Option<Arc<Object>>), ReadRefusal> {
+    ) -> Result<(LogSlice, Option<Arc<RemoteObject>>), PartitionReadError> {
         let PartitionRead { downloads, partition, log, end, at_least_one, wait, .. } = *self;
         match log.try_read(from..end, (bytes_max, at_least_one), wait) {
             Ok(Some(slice)) => Ok((slice, None)),
-            Ok(None) => Err(ReadRefusal::NotInMemory),
+            Ok(None) => Err(PartitionReadError::NotInMemory),
             Err(ReadError::OutOfRange { log_start: local_start, .. }) => {
-                let start = partition.start_beside(local_start);
+                let start = partition.log_start_given_local(local_start);
                 if !(start..local_start).contains(&from) {
-                    return Err(ReadRefusal::OutOfRange {
-                        asked: from,
+                    return Err(PartitionReadError::OutOfRange {
+                        requested: from,
                         start,
                         end: self.high_watermark,
                     });
                 }
 
-                if wait == Wait::Never {
+                if wait == DiskWait::Never {
                     // Data from the bucket is not in a file, so it has to be copied. The threads for cold reads do that, which limits how
                     // much is copied at a time.
-                    return Err(ReadRefusal::NotInMemory);
+                    return Err(PartitionReadError::NotInMemory);
                 }
 
                 let first_batch =
@@ -295,7 +290,7 @@ impl PartitionRead<'_> {
                 )?;
                 Ok((slice, Some(object)))
             }
-            Err(error) if partition.awaits_repair(&error) => Err(ReadRefusal::Repairing),
+            Err(error) if partition.report_read_error(&error) => Err(PartitionReadError::Repairing),
             Err(error) => Err(to_read_error(&error)),
         }
     }
@@ -304,17 +299,18 @@ impl PartitionRead<'_> {
     fn read_visible(
         &self,
         from: Offset,
-    ) -> Result<(VisibleSlice, Option<Arc<Object>>), ReadRefusal> {
+    ) -> Result<(VisibleSlice, Option<Arc<RemoteObject>>), PartitionReadError> {
         // Removing records takes too long for a thread that serves connections.
-        if self.wait == Wait::Never {
-            return Err(ReadRefusal::NotInMemory);
+        if self.wait == DiskWait::Never {
+            return Err(PartitionReadError::NotInMemory);
         }
 
         // The leader caches runs of hidden records, and skips them. It does so only for consumers, because an old client does not get the stand-in, and fetches the same offset again.
         let epoch = self.partition.leader_epoch();
         let is_consumer =
             matches!(self.isolation, Isolation::ClientUncommitted | Isolation::Committed);
-        let hidden_run_end = self.partition.with_spans(epoch, |spans| spans.hidden_run_end(from));
+        let hidden_run_end =
+            self.partition.with_range_cache(epoch, |spans| spans.hidden_run_end(from));
         let start = match hidden_run_end.flatten().filter(|_| is_consumer) {
             // If nothing follows the run, its last batch is read again, which gives the stand-in.
             Some(run_end) => run_end.min(self.end - 1),
@@ -323,7 +319,7 @@ impl PartitionRead<'_> {
 
         let bytes_max = self.bytes_max.min(visible::READ_BYTES_MAX);
         let (slice, remote_object) = self.read_raw(start, bytes_max)?;
-        let find_aborted = |slice: &Slice| self.aborted_to_hide(slice, remote_object.as_deref());
+        let find_aborted = |slice: &LogSlice| self.aborted_to_hide(slice, remote_object.as_deref());
         let read_next = |offset| {
             remote_object
                 .is_none()
@@ -332,8 +328,9 @@ impl PartitionRead<'_> {
         };
         let visible_slice = visible::remove_hidden_records(slice, start, find_aborted, read_next)?;
         if visible_slice.is_stand_in && is_consumer {
-            self.partition
-                .with_spans(epoch, |spans| spans.insert_hidden_run(from..visible_slice.slice.next));
+            self.partition.with_range_cache(epoch, |spans| {
+                spans.insert_hidden_run(from..visible_slice.slice.next_offset)
+            });
         }
         Ok((visible_slice, remote_object))
     }
@@ -341,17 +338,23 @@ impl PartitionRead<'_> {
     /// The broker's own aborted transactions in a slice, for a `read_uncommitted` client, which would not leave them out itself. Empty at any other isolation level. Sorted for [`is_aborted`].
     fn aborted_to_hide(
         &self,
-        slice: &Slice,
-        remote_object: Option<&Object>,
-    ) -> Result<Vec<AbortedTransaction>, ReadRefusal> {
+        slice: &LogSlice,
+        remote_object: Option<&RemoteObject>,
+    ) -> Result<Vec<AbortedTransaction>, PartitionReadError> {
         if self.isolation != Isolation::ClientUncommitted {
             return Ok(Vec::new());
         }
 
-        let mut aborted =
-            aborted_transactions(self.log, remote_object, slice.start..slice.next, self.wait)?;
+        let mut aborted = aborted_transactions(
+            self.log,
+            remote_object,
+            slice.start_offset..slice.next_offset,
+            self.wait,
+        )?;
         aborted.retain(|transaction| self.isolation.hides_aborted(transaction));
-        aborted.sort_unstable_by_key(|transaction| (transaction.producer_id, transaction.last));
+        aborted.sort_unstable_by_key(|transaction| {
+            (transaction.producer_id, transaction.marker_offset)
+        });
         Ok(aborted)
     }
 }
@@ -359,34 +362,33 @@ impl PartitionRead<'_> {
 /// The aborted transactions among `offsets`: from the object in tiered storage that has these records, or else from the log.
 fn aborted_transactions(
     log: &Log,
-    remote_object: Option<&Object>,
+    remote_object: Option<&RemoteObject>,
     offsets: Range<Offset>,
-    wait: Wait,
-) -> Result<Vec<AbortedTransaction>, ReadRefusal> {
+    wait: DiskWait,
+) -> Result<Vec<AbortedTransaction>, PartitionReadError> {
     if let Some(object) = remote_object {
         return Ok(object.aborted(offsets.start, offsets.end));
     }
 
     let aborted = match wait {
-        Wait::ForDisk => log.aborted(offsets.start, offsets.end).map(Some),
-        Wait::Never => log.aborted_in_memory(offsets.start, offsets.end),
+        DiskWait::Allowed => log.aborted_transactions(offsets.start, offsets.end).map(Some),
+        DiskWait::Never => log.cached_aborted_transactions(offsets.start, offsets.end),
     };
     aborted
-        .map_err(|error| ReadRefusal::Storage(error.to_string()))?
-        .ok_or(ReadRefusal::NotInMemory)
+        .map_err(|error| PartitionReadError::Storage(error.to_string()))?
+        .ok_or(PartitionReadError::NotInMemory)
 }
 
-pub(crate) fn to_read_error(error: &ReadError) -> ReadRefusal {
+pub(crate) fn to_read_error(error: &ReadError) -> PartitionReadError {
     if error.is_damage() {
-        ReadRefusal::Damaged(error.to_string())
+        PartitionReadError::Damaged(error.to_string())
     } else {
-        ReadRefusal::Storage(error.to_string())
+        PartitionReadError::Storage(error.to_string())
     }
 }
 
 /// Checks the current leader epoch that a client has sent (KIP-320), if any, against the partition's.
-#[deprecated = "RN:pub:7268260:check_epoch:check_leader_epoch"]
-pub fn check_epoch(
+pub fn check_leader_epoch(
     partition: &Partition,
     client_epoch: Option<LeaderEpoch>,
 ) -> Result<(), PartitionError> {
@@ -399,8 +401,7 @@ pub fn check_epoch(
 }
 
 /// Waits until one of the partitions has a committed record at the offset that is paired with it. This is the long poll of a fetch.
-#[deprecated = "RN:pub:9873735:wait_for_more:wait_for_records"]
-pub async fn wait_for_more(partitions: &[(Arc<Partition>, Offset)]) {
+pub async fn wait_for_records(partitions: &[(Arc<Partition>, Offset)]) {
     let long_poll = Arc::new(LongPollWaker::default());
     let waker = Waker::from(long_poll.clone());
     // Dropping these deregisters the waker.
@@ -426,12 +427,13 @@ impl Wake for LongPollWaker {
     }
 }
 
-/// Reads a byte range of a log into memory. With [`Wait::Never`], fails with `NotInMemory` unless the page cache has it.
-#[deprecated = "RN:pub:1038297:load:load_region"]
-pub fn load(region: &Region, wait: Wait) -> Result<Bytes, ReadRefusal> {
+/// Reads a byte range of a log into memory. With [`DiskWait::Never`], fails with `NotInMemory` unless the page cache has it.
+pub fn load_region(region: &Region, wait: DiskWait) -> Result<Bytes, PartitionReadError> {
     let loaded = match wait {
-        Wait::ForDisk => region.load().map(Some),
-        Wait::Never => region.load_in_memory(),
+        DiskWait::Allowed => region.load().map(Some),
+        DiskWait::Never => region.load_in_memory(),
     };
-    loaded.map_err(|error| ReadRefusal::Storage(error.to_string()))?.ok_or(ReadRefusal::NotInMemory)
+    loaded
+        .map_err(|error| PartitionReadError::Storage(error.to_string()))?
+        .ok_or(PartitionReadError::NotInMemory)
 }

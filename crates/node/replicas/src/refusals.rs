@@ -17,11 +17,9 @@ const LOG_PERIOD: Duration = Duration::from_secs(10);
 const CLIENT_ID_BYTES_MAX: usize = 256;
 
 /// The reason under which [`activity::drops`] keeps the requests of Kafka clients that are too old.
-#[deprecated = "RN:pub:131865:OUTDATED:OUTDATED_CLIENT_REASON"]
-pub const OUTDATED: &str = "outdated";
+pub const OUTDATED_CLIENT_REASON: &str = "outdated";
 /// What the log and health advise for such a client.
-#[deprecated = "RN:pub:8834678:OUTDATED_CURE:OUTDATED_CLIENT_ADVICE"]
-pub const OUTDATED_CURE: &str = "Upgrade the client, or set its protocol version to Kafka 2.1.0 or later: \
+pub const OUTDATED_CLIENT_ADVICE: &str = "Upgrade the client, or set its protocol version to Kafka 2.1.0 or later: \
     kafka_version in Telegraf's consumer, Config.Version in Sarama.";
 
 static LIMIT_HITS_BY_PROTOCOL: Mutex<BTreeMap<&str, LimitHits>> = Mutex::new(BTreeMap::new());
@@ -60,10 +58,9 @@ impl LogLimiter {
 
 /// Counts that a client has hit a limit, and logs it unless that was done recently. `limit` is the text that names the limit.
 #[cold]
-#[deprecated = "RN:pub:8811961:note:record_limit_hit"]
-pub fn note(protocol: &'static str, limit: &dyn Display) {
+pub fn record_limit_hit(protocol: &'static str, limit: &dyn Display) {
     let limit = limit.to_string();
-    activity::drops::note(protocol, "limit", 1, DropDetails::detail(&limit));
+    activity::drops::record(protocol, "limit", 1, DropDetails::detail(&limit));
     let mut hits_by_protocol = LIMIT_HITS_BY_PROTOCOL.lock();
     let LimitHits { count, log_limiter } = hits_by_protocol.entry(protocol).or_default();
     *count += 1;
@@ -75,29 +72,26 @@ pub fn note(protocol: &'static str, limit: &dyn Display) {
 }
 
 /// Counts that a client has hit a limit, for a caller that writes its own log line.
-#[deprecated = "RN:pub:8230599:count:count_limit_hit"]
-pub fn count(protocol: &'static str, limit: &str) {
-    activity::drops::note(protocol, "limit", 1, DropDetails::detail(limit));
+pub fn count_limit_hit(protocol: &'static str, limit: &str) {
+    activity::drops::record(protocol, "limit", 1, DropDetails::detail(limit));
     LIMIT_HITS_BY_PROTOCOL.lock().entry(protocol).or_default().count += 1;
 }
 
 /// Counts a Kafka request whose version is no longer served, and logs it unless that was done recently. `request` names the API and its version.
 #[cold]
-#[deprecated = "RN:pub:5026040:note_outdated:record_outdated_client"]
-pub fn note_outdated(peer: SocketAddr, client_id: &str, request: &str) {
-    activity::drops::note("kafka", OUTDATED, 1, DropDetails::detail(request));
+pub fn record_outdated_client(peer: SocketAddr, client_id: &str, request: &str) {
+    activity::drops::record("kafka", OUTDATED_CLIENT_REASON, 1, DropDetails::detail(request));
 
     let client_id = &client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES_MAX)];
     // Such a client connects again and again, each time from another port.
     let subject = format!("{} {client_id} {request}", peer.ip());
     if OUTDATED_CLIENT_LOG_LIMITER.lock().should_log(&subject) {
-        tracing::warn!(%peer, client_id, what = request, fix = OUTDATED_CURE, "connection closed: the client is too old");
+        tracing::warn!(%peer, client_id, what = request, fix = OUTDATED_CLIENT_ADVICE, "connection closed: the client is too old");
     }
 }
 
 /// How often clients have hit a limit, for each protocol in which that has happened.
 #[must_use]
-#[deprecated = "RN:pub:3737461:totals:limit_hit_counts"]
-pub fn totals() -> Vec<(&'static str, u64)> {
+pub fn limit_hit_counts() -> Vec<(&'static str, u64)> {
     LIMIT_HITS_BY_PROTOCOL.lock().iter().map(|(protocol, hits)| (*protocol, hits.count)).collect()
 }

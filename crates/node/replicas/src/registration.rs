@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use env::Env;
 use log::Durability;
-use metadata::{Endpoint, Loss, NodeId, Operation, Outcome, Quorum, QuorumError, Refusal};
+use metadata::{
+    ControllerError, DataLossReport, Endpoint, NodeId, Operation, Outcome, Quorum, QuorumError,
+};
 use uuid::Uuid;
 
 use crate::log_dirs::{ClaimedLogDirs, LogDirs};
@@ -30,8 +32,7 @@ pub struct NodeRegistration {
     /// The broker epoch.
     pub epoch: i64,
     /// Whether the data directory is new, or is or may be an old copy.
-    #[deprecated = "RN:pub:4667953:is_doubted:may_be_stale"]
-    pub is_doubted: bool,
+    pub may_be_stale: bool,
     /// Whether no disk is known to be old, replaced or gone.
     pub is_intact: bool,
     /// Whether the node is the only one, and so leads at once. Any other has to catch up first.
@@ -39,8 +40,7 @@ pub struct NodeRegistration {
 }
 
 /// Opens the log directories, and registers this process with the controller. First reports what the node may have lost since its last run, so that none of its replicas is elected for records that it lacks. Waits for the other nodes as long as there is no majority.
-#[deprecated = "RN:pub:1612834:register:register_broker"]
-pub async fn register(
+pub async fn register_broker(
     env: &Env,
     quorum: &Quorum,
     config: &BrokerConfig,
@@ -52,24 +52,27 @@ pub async fn register(
     let is_alone = quorum.is_alone();
     // With relaxed durability, records are acknowledged before they are synced, so a crash can lose them.
     let is_relaxed = config.topic_defaults.log.durability == Durability::Relaxed;
-    let loss = quorum.loss(is_relaxed);
-    let has_lost_everything = loss == Some(Loss::Everything);
-    let may_be_old_copy = loss == Some(Loss::Unsure);
+    let loss = quorum.data_loss_report(is_relaxed);
+    let has_lost_everything = loss == Some(DataLossReport::Everything);
+    let may_be_old_copy = loss == Some(DataLossReport::CopiedInUse);
     let (log_dirs, mut directories) = claimed_dirs.open(env, &image, node, loss.as_ref())?;
 
-    let mut last_epochs = quorum.directory_runs();
+    let mut last_epochs = quorum.directory_epochs();
     let has_crashed = log_dirs.dirs().any(|dir| !dir.was_clean());
     let stale_dirs = log_dirs.find_stale_dirs(&last_epochs);
     let may_be_stale = has_lost_everything || may_be_old_copy || !stale_dirs.is_empty();
 
     if !is_alone {
-        let stale_dirs = (!stale_dirs.is_empty()).then_some(Loss::Directories(stale_dirs));
-        for loss in
-            loss.or(has_crashed.then_some(Loss::Crash { is_relaxed })).into_iter().chain(stale_dirs)
+        let stale_dirs =
+            (!stale_dirs.is_empty()).then_some(DataLossReport::Directories(stale_dirs));
+        for loss in loss
+            .or(has_crashed.then_some(DataLossReport::Crash { is_relaxed }))
+            .into_iter()
+            .chain(stale_dirs)
         {
             submit_with_previous_epoch(quorum, node, |previous_epoch| Operation::ReportLoss {
                 node,
-                previous: previous_epoch,
+                previous_epoch,
                 loss: loss.clone(),
             })
             .await?;
@@ -80,10 +83,10 @@ pub async fn register(
     } else if has_crashed && image.has_relaxed_topic(node, is_relaxed) {
         // A node that is alone has no election to decide. It still reports the crash, because its consumers may be ahead of its relaxed
         // logs.
-        let loss = Loss::Crash { is_relaxed };
+        let loss = DataLossReport::Crash { is_relaxed };
         submit_with_previous_epoch(quorum, node, |previous_epoch| Operation::ReportLoss {
             node,
-            previous: previous_epoch,
+            previous_epoch,
             loss: loss.clone(),
         })
         .await?;
@@ -92,12 +95,12 @@ pub async fn register(
     let incarnation = Uuid::from_bytes(env.random.id());
     let registration = |previous_epoch| Operation::RegisterBroker {
         node,
-        previous: previous_epoch,
+        previous_epoch,
         incarnation,
         endpoints: endpoints.clone(),
         rack: config.broker_rack.clone(),
         directories: directories.all.clone(),
-        replaced: directories.replaced.clone(),
+        replaced_directories: directories.replaced.clone(),
         // A node of a cluster stays fenced until it has caught up.
         fenced: !is_alone,
     };
@@ -111,7 +114,7 @@ pub async fn register(
     let epoch = loop {
         match submit_with_previous_epoch(quorum, node, registration).await? {
             Outcome::BrokerRegistered(Ok(epoch)) => break epoch,
-            Outcome::BrokerRegistered(Err(Refusal::DuplicateBroker { .. }))
+            Outcome::BrokerRegistered(Err(ControllerError::DuplicateBroker { .. }))
                 if !fence_deadline.has_passed() =>
             {
                 env::clock::sleep(RETRY_BACKOFF).await;
@@ -124,13 +127,13 @@ pub async fn register(
     };
 
     // Only now does the data directory forget its loss, so that a crash before this reports it again.
-    quorum.confirm_folder().await?;
+    quorum.confirm_data_directory().await?;
     // A failure is ignored here, because a background task repeats the announcement.
     announce_settings(quorum, config).await;
     if !is_alone {
         last_epochs.retain(|id, _| directories.all.iter().any(|directory| directory.id == *id));
         last_epochs.extend(log_dirs.save_broker_epoch(epoch));
-        if let Err(error) = quorum.save_directory_runs(last_epochs).await {
+        if let Err(error) = quorum.save_directory_epochs(last_epochs).await {
             tracing::warn!(%error, "cannot record the use of the log directories, so an old copy of one may go unnoticed");
         }
     }
@@ -141,14 +144,14 @@ pub async fn register(
     };
     let is_intact =
         !may_be_stale && image.directories(node).iter().all(|directory| is_unchanged(directory.id));
-    Ok(NodeRegistration { log_dirs, epoch, is_doubted: may_be_stale, is_intact, is_alone })
+    Ok(NodeRegistration { log_dirs, epoch, may_be_stale, is_intact, is_alone })
 }
 
 /// Tells the controller this node's values of the settings that must be equal on all nodes. Also marks the cluster as secured if this node requires authentication. Returns false if that has to be tried again.
 async fn announce_settings(quorum: &Quorum, config: &BrokerConfig) -> bool {
     let image = quorum.image();
     if needs_secured_flag(&image, config) {
-        let mark_secured = Operation::ChangePolicy(vec![access::Change::MarkSecured]);
+        let mark_secured = Operation::ChangePolicy(vec![access::PolicyChange::MarkSecured]);
         if quorum.submit(mark_secured).await.is_err() {
             return false;
         }
@@ -157,18 +160,17 @@ async fn announce_settings(quorum: &Quorum, config: &BrokerConfig) -> bool {
     let node = NodeId(config.node_id);
     let values = config.shared_values();
     !image.needs_announcement(node, &values)
-        || quorum.submit(Operation::Announce(node, values)).await.is_ok()
+        || quorum.submit(Operation::AnnounceSettings(node, values)).await.is_ok()
 }
 
 /// Whether this node requires authentication, and the metadata does not mark the cluster as secured yet.
 fn needs_secured_flag(image: &metadata::Image, config: &BrokerConfig) -> bool {
-    config.security.has_login() && !image.policy().is_secured()
+    config.security.has_authentication() && !image.policy().is_secured()
 }
 
 /// Repeats telling the controller this node's values of the settings that must be equal on all nodes, after each metadata change. Ends once the cluster has a value for each of them, and knows this node's.
-#[deprecated = "RN:pub:2475935:announce_until_agreed:announce_settings_until_agreed"]
-pub async fn announce_until_agreed(node: Arc<Node>) {
-    let mut applied = node.applied.subscribe();
+pub async fn announce_settings_until_agreed(node: Arc<Node>) {
+    let mut applied = node.applied_version.subscribe();
     loop {
         applied.mark_unchanged();
         if !announce_settings(&node.quorum, &node.config_at_start).await {
@@ -204,9 +206,10 @@ async fn submit_with_previous_epoch(
             // meanwhile.
             Ok(
                 Outcome::BrokerRegistered(Err(
-                    Refusal::StaleBrokerEpoch { .. } | Refusal::UnknownBroker { .. },
+                    ControllerError::StaleBrokerEpoch { .. }
+                    | ControllerError::UnknownBroker { .. },
                 ))
-                | Outcome::Noted(Err(Refusal::StaleBrokerEpoch { .. })),
+                | Outcome::Noted(Err(ControllerError::StaleBrokerEpoch { .. })),
             )
             | Err(QuorumError::NoLeader { .. } | QuorumError::Unconfirmed { .. }) => {}
             result => return result,

@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use env::JoinSet;
-use log::{Damage, FullSpeed, Log, LogError, Repair, RepairOutcome};
-use metadata::{NodeId, PartitionImage, Trouble};
+use log::{DamagedRange, Log, LogError, RangeRepair, RepairOutcome, Unthrottled};
+use metadata::{NodeId, PartitionImage, ReplicaProblem};
 use replication::Partition;
 use tokio::sync::{Notify, Semaphore};
 
@@ -52,7 +52,7 @@ pub async fn run(replicas: Arc<Replicas>) {
     let permits = Arc::new(Semaphore::new(CONCURRENT_REPAIRS_MAX));
     loop {
         tokio::select! {
-            damaged = replicas.replicator.context.damaged() => for replica in damaged {
+            damaged = replicas.replicator.context.wait_for_damaged_replicas() => for replica in damaged {
                 let id = replica.id().clone();
                 repairs_in_progress.entry(id.clone()).and_modify(|retry_now| retry_now.notify_one()).or_insert_with(|| {
                     let repairer = ReplicaRepair { replicas: replicas.clone(), replica, retry_now: Arc::default() };
@@ -64,7 +64,10 @@ pub async fn run(replicas: Arc<Replicas>) {
             },
             Some(Ok(id)) = tasks.join_next() => drop(repairs_in_progress.remove(&id)),
         }
-        replicas.mended.under_repair.store(repairs_in_progress.len() as u64, Ordering::Relaxed);
+        replicas
+            .repair_stats
+            .under_repair
+            .store(repairs_in_progress.len() as u64, Ordering::Relaxed);
     }
 }
 
@@ -73,7 +76,7 @@ impl Replicas {
     #[must_use]
     pub fn open_failures(&self) -> Vec<(usize, LogError)> {
         let topics = self.topics.topics();
-        let replicas = topics.iter().flat_map(|topic| topic.partitions());
+        let replicas = topics.iter().flat_map(|topic| topic.local_partitions());
         replicas
             .filter_map(|replica| Some((replica.replica_count(), replica.open_failure()?)))
             .collect()
@@ -82,14 +85,14 @@ impl Replicas {
     /// How often this node has repaired damage from other replicas since it started.
     #[must_use]
     pub fn repaired_count(&self) -> u64 {
-        self.mended.repaired.load(Ordering::Relaxed)
+        self.repair_stats.repaired.load(Ordering::Relaxed)
     }
 
     /// Returns whether a log has damaged records. For a partition's only replica, also remembers that for the time when the log is closed.
     pub(crate) fn record_damage_state(&self, replica: &Partition, log: &Log) -> bool {
         let key = (replica.id().topic_id, replica.id().index);
         let is_damaged = damaged_ranges(log).next().is_some();
-        let mut damaged_sole_replicas = self.mended.damaged_sole_replicas.lock();
+        let mut damaged_sole_replicas = self.repair_stats.damaged_sole_replicas.lock();
         if is_damaged && replica.replica_count() == 1 {
             damaged_sole_replicas.insert(key);
         } else {
@@ -104,17 +107,18 @@ impl Replicas {
         let topics = self.topics.topics();
         let sole_replicas = topics
             .iter()
-            .flat_map(|topic| topic.partitions())
+            .flat_map(|topic| topic.local_partitions())
             .filter(|replica| replica.replica_count() == 1);
-        let damaged_sole_replicas = sole_replicas.filter(|replica| match replica.open_log() {
+        let damaged_sole_replicas = sole_replicas.filter(|replica| match replica.log_if_open() {
             Some(log) => self.record_damage_state(replica, &log),
             None => {
                 let key = (replica.id().topic_id, replica.id().index);
-                self.mended.damaged_sole_replicas.lock().contains(&key)
+                self.repair_stats.damaged_sole_replicas.lock().contains(&key)
                     || replica.open_failure().is_some()
             }
         });
-        self.mended.under_repair.load(Ordering::Relaxed) + damaged_sole_replicas.count() as u64
+        self.repair_stats.under_repair.load(Ordering::Relaxed)
+            + damaged_sole_replicas.count() as u64
     }
 }
 
@@ -131,12 +135,12 @@ impl ReplicaRepair {
     async fn run(self, permits: &Semaphore) {
         let mut backoff = RETRY_BACKOFF_MIN;
         let mut next_full_copy_at = Duration::ZERO;
-        let unrepaired = &self.replicas.mended.unrepaired;
+        let unrepaired = &self.replicas.repair_stats.unrepaired;
         let key = (self.replica.id().topic_id, self.replica.id().index);
         let clock = &self.replicas.node.env.clock;
         let id = self.replica.id();
 
-        while !self.replica.is_retired() {
+        while !self.replica.is_stopped() {
             // Damage that is found during this attempt gets another.
             let attempted_damage = self.replica.damage_digest();
             let mut outcome = {
@@ -163,19 +167,19 @@ impl ReplicaRepair {
             }
             // Consumers stop waiting for a repair of damage that is marked as beyond repair.
             if outcome != AttemptOutcome::NeedsFullCopy {
-                self.replica.set_beyond_repair(
+                self.replica.set_unrepairable_damage(
                     (outcome == AttemptOutcome::Unrecoverable).then_some(attempted_damage),
                 );
             }
 
             env::clock::sleep(RETRY_BACKOFF_MIN).await;
             env::clock::timeout(backoff - RETRY_BACKOFF_MIN, self.retry_now.notified()).await;
-            backoff = env::doubled(backoff, RETRY_BACKOFF_MAX, 1);
+            backoff = env::exponential_backoff(backoff, RETRY_BACKOFF_MAX, 1);
         }
 
-        self.replica.set_beyond_repair(None);
+        self.replica.set_unrepairable_damage(None);
         unrepaired.lock().remove(&key);
-        self.replica.set_lost(Vec::new());
+        self.replica.set_lost_ranges(Vec::new());
     }
 
     fn partition_image(&self) -> Option<PartitionImage> {
@@ -201,7 +205,7 @@ impl ReplicaRepair {
             let log = replica.log()?;
             // Only durable records count as damaged.
             let _ = log.sync();
-            replica.storage().dir.examine_suspects(&FullSpeed);
+            replica.storage().dir.scrub_suspect_segments(&Unthrottled);
             Ok(log)
         };
 
@@ -210,7 +214,7 @@ impl ReplicaRepair {
                 return AttemptOutcome::Unrecoverable;
             }
             // Nothing is written to that disk any more, and the replica does not lead.
-            _ if self.replica.fenced().is_some() => return AttemptOutcome::Unrecoverable,
+            _ if self.replica.log_dir_failure().is_some() => return AttemptOutcome::Unrecoverable,
             Ok(Ok(log)) => log,
             Ok(Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Closed)) | Err(_) => {
                 return AttemptOutcome::RetryLater;
@@ -223,7 +227,7 @@ impl ReplicaRepair {
         let mut should_retry = false;
         let mut lost_ranges = Vec::new();
         for damage in Vec::from_iter(damaged_ranges(&log)) {
-            let offsets = damage.first..damage.end;
+            let offsets = damage.start_offset..damage.end_offset;
             let outcome = self.repair_range(&log, damage).await;
             if outcome == AttemptOutcome::Unrecoverable {
                 lost_ranges.push(offsets);
@@ -232,16 +236,16 @@ impl ReplicaRepair {
             should_retry = should_retry || outcome == AttemptOutcome::RetryLater;
         }
 
-        self.replica.set_lost(lost_ranges);
+        self.replica.set_lost_ranges(lost_ranges);
         if should_retry { AttemptOutcome::RetryLater } else { worst_outcome }
     }
 
     /// Overwrites one damaged offset range, piece by piece, with batches from whichever other replica has them. If none can supply a piece, returns the most hopeful outcome among them.
-    async fn repair_range(&self, log: &Arc<Log>, damage: Damage) -> AttemptOutcome {
+    async fn repair_range(&self, log: &Arc<Log>, damage: DamagedRange) -> AttemptOutcome {
         let id = self.replica.id();
-        let mut repair = Repair::of(damage.clone());
+        let mut repair = RangeRepair::new(damage.clone());
         'pieces: loop {
-            let missing = repair.missing();
+            let missing = repair.missing_offsets();
             let mut best_outcome = AttemptOutcome::Unrecoverable;
             let request = ReadBatches {
                 topic: id.topic_id,
@@ -279,14 +283,14 @@ impl ReplicaRepair {
 
                 repair = updated_repair;
                 match piece_outcome {
-                    RepairOutcome::Partly => continue 'pieces,
+                    RepairOutcome::Incomplete => continue 'pieces,
                     // The log rejects the other replica's batches, for example because they differ from the damaged ones.
-                    RepairOutcome::Misfit => best_outcome = AttemptOutcome::NeedsFullCopy,
-                    RepairOutcome::Gone => return AttemptOutcome::RetryLater,
-                    RepairOutcome::Wholly => {
-                        self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
+                    RepairOutcome::Rejected => best_outcome = AttemptOutcome::NeedsFullCopy,
+                    RepairOutcome::RangeGone => return AttemptOutcome::RetryLater,
+                    RepairOutcome::Complete => {
+                        self.replicas.repair_stats.repaired.fetch_add(1, Ordering::Relaxed);
                         tracing::warn!(
-                            topic = %id.topic, partition = id.index, first_offset = %damage.first, end_offset = %damage.end, from = %node,
+                            topic = %id.topic, partition = id.index, first_offset = %damage.start_offset, end_offset = %damage.end_offset, from = %node,
                             "repaired damaged records from another replica; check the disk"
                         );
                         return AttemptOutcome::Repaired;
@@ -305,7 +309,7 @@ impl ReplicaRepair {
         let partition = id.index;
         for node in self.other_replicas() {
             let image = self.replicas.node.image();
-            let committed = self.replica.committed();
+            let committed = self.replica.high_watermark_to_checkpoint();
             let is_in_sync = self
                 .partition_image()
                 .is_some_and(|partition_image| partition_image.isr.contains(&node));
@@ -324,10 +328,10 @@ impl ReplicaRepair {
             match response {
                 None => outcome = AttemptOutcome::RetryLater,
                 Some((Some(log_end), broker_epoch)) if log_end >= committed.0 => {
-                    if self.replica.is_retired()
+                    if self.replica.is_stopped()
                         || !self
                             .replicas
-                            .report_to_controller(Trouble::Damaged {
+                            .report_to_controller(ReplicaProblem::Damaged {
                                 topic,
                                 partition,
                                 intact: (node, broker_epoch),
@@ -337,7 +341,7 @@ impl ReplicaRepair {
                         return AttemptOutcome::RetryLater;
                     }
 
-                    self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
+                    self.replicas.repair_stats.repaired.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(topic = %id.topic, partition, from = %node, "this replica is damaged, and copies the partition anew; check the disk");
                     // The replica is retired by now, unless the controller has added it again in the same step.
                     return AttemptOutcome::RetryLater;

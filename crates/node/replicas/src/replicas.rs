@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use archive::Cache;
+use archive::RemoteLogCache;
 use bucket::Bucket;
 use metadata::{NodeId, Operation, Outcome};
 use replication::{Partition, Replicator};
@@ -38,14 +38,13 @@ pub struct Replicas {
     /// Runs reads that have to wait for a disk.
     pub cold_reads: ColdReads,
     /// Downloads records from the bucket.
-    pub downloads: Cache,
+    pub downloads: RemoteLogCache,
     /// Whether this node, and the followers of the tiered partitions that it leads, have found the cluster's marker object in their bucket.
     pub(crate) bucket_markers: parking_lot::Mutex<BTreeMap<NodeId, MarkerState>>,
     /// The memory for requests and responses in flight.
     pub budget: Budget,
     /// What became of damaged replicas.
-    #[deprecated = "RN:pub:8655632:mended:repair_stats"]
-    pub mended: RepairCounts,
+    pub repair_stats: RepairStats,
     /// Checks the schema ids of records for topics that demand schemas.
     pub schema_gate: SchemaGate,
     /// Deletions of records are rejected until this monotonic time; see [`Replicas::block_deletions_for`].
@@ -55,13 +54,11 @@ pub struct Replicas {
 
 /// The damage on this node, since its process started.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:5434908:RepairCounts:RepairStats"]
-pub struct RepairCounts {
+pub struct RepairStats {
     /// Ranges that were overwritten, and replicas that were copied from scratch.
     pub repaired: AtomicU64,
     /// The number of damaged offsets that readers have skipped.
-    #[deprecated = "RN:pub:1495489:passed:skipped_offsets"]
-    pub passed: AtomicU64,
+    pub skipped_offsets: AtomicU64,
     /// Replicas that are damaged now, and have another one to repair them from.
     pub(crate) under_repair: AtomicU64,
     /// The only replicas of their partitions that were damaged when their logs were last seen open.
@@ -77,17 +74,17 @@ impl Replicas {
     pub fn new(node: Arc<Node>, log_dirs: LogDirs, bucket: Option<Bucket>) -> Replicas {
         let config = node.config();
         let replicator = Replicator::new(node.env.clone(), node.id);
-        replicator.set_lag_max(Duration::from_millis(config.replica_lag_time_max_ms));
+        replicator.set_max_lag(Duration::from_millis(config.replica_lag_time_max_ms));
         Replicas {
             topics: TopicTable::default(),
             cleaners: Cleaners::new(&node.env, log_dirs.dirs()),
             free_requests: crate::free_requests::FreeingQueue::default(),
             cold_reads: ColdReads::new(node.env.clock.clone()),
             downloads: bucket
-                .map(|bucket| Cache::new(&node.env, bucket, config.remote.cache_bytes))
+                .map(|bucket| RemoteLogCache::new(&node.env, bucket, config.remote.cache_bytes))
                 .unwrap_or_default(),
             bucket_markers: parking_lot::Mutex::default(),
-            mended: RepairCounts::default(),
+            repair_stats: RepairStats::default(),
             deletions_blocked_until: Duration::ZERO.into(),
             pause: parking_lot::Mutex::default(),
             schema_gate: SchemaGate::new(node.clone()),
@@ -107,10 +104,9 @@ impl Replicas {
     }
 
     /// Sends the changes of in-sync sets that this node's leaders want to the controller, like Kafka's `AlterPartition`. Tells a leader if its change has failed; a success arrives with the metadata. Runs until the task is aborted.
-    #[deprecated = "RN:pub:9801159:report_in_sync:send_isr_changes"]
-    pub async fn report_in_sync(self: Arc<Replicas>) {
+    pub async fn send_isr_changes(self: Arc<Replicas>) {
         loop {
-            let changes = self.replicator.wanted_changes().await;
+            let changes = self.replicator.next_isr_changes().await;
             let broker_epoch =
                 self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
             let operation = Operation::AlterPartitions {
@@ -124,13 +120,13 @@ impl Replicas {
                     for (change, result) in changes.iter().zip(results) {
                         if let Err(error) = result {
                             tracing::debug!(?change, refusal = %error, "in-sync set not changed");
-                            self.replicator.change_failed(change, Some(&error));
+                            self.replicator.on_isr_change_failed(change, Some(&error));
                         }
                     }
                 }
                 Ok(_) | Err(_) => {
                     for change in changes.iter() {
-                        self.replicator.change_failed(change, None);
+                        self.replicator.on_isr_change_failed(change, None);
                     }
                 }
             }
@@ -152,12 +148,15 @@ impl Replicas {
     }
 
     /// This node's replica of a partition, for followers to read from. `None` for a replica that is out of service, so that one that changes its log directory is looked up again.
-    #[deprecated = "RN:pub:9256300:served:active_replica"]
-    pub fn served(&self, topic: metadata::TopicId, partition_index: i32) -> Option<Arc<Partition>> {
+    pub fn active_replica(
+        &self,
+        topic: metadata::TopicId,
+        partition_index: i32,
+    ) -> Option<Arc<Partition>> {
         self.topics
             .topic(TopicRef::Id(topic))?
             .replica(partition_index)
-            .filter(|replica| !replica.is_retired())
+            .filter(|replica| !replica.is_stopped())
     }
 
     /// Removes the files of deleted topics in the background. Large files take a while, and neither
@@ -166,7 +165,7 @@ impl Replicas {
         for dir in self.log_dirs.dirs() {
             let dir = dir.clone();
             env::blocking(move || {
-                if let Err(error) = dir.remove_deleted() {
+                if let Err(error) = dir.remove_deleted_files() {
                     tracing::warn!(
                         %error,
                         "cannot remove the files of a deleted topic; the next start tries again"
@@ -177,11 +176,11 @@ impl Replicas {
     }
 
     /// Opens the logs that were in use when the last process died, on several threads. So no request has to wait for their recovery later, and damage is reported now. It blocks.
-    #[deprecated = "RN:pub:2362157:recover:recover_unclean_logs"]
-    pub fn recover(&self) {
-        let partitions = self.topics.topics().into_iter().flat_map(|topic| topic.partitions());
+    pub fn recover_unclean_logs(&self) {
+        let partitions =
+            self.topics.topics().into_iter().flat_map(|topic| topic.local_partitions());
         let unrecovered = Vec::from_iter(partitions.filter(|partition| {
-            partition.storage().dir.is_unrecovered(partition.id().topic_id.0, partition.id().index)
+            partition.storage().dir.needs_recovery(partition.id().topic_id.0, partition.id().index)
         }));
         let log_count = unrecovered.len();
         let unrecovered = parking_lot::Mutex::new(unrecovered.into_iter());
@@ -197,7 +196,7 @@ impl Replicas {
         let thread_count = match disk.threads_max() {
             // A disk that allows only one thread, as in a simulation, gets no helpers.
             1 => 1,
-            _ => RECOVERIES_AT_ONCE.min(disk.handles_max() / HANDLES_FOR_A_RECOVERY),
+            _ => RECOVERIES_AT_ONCE.min(disk.open_files_max() / HANDLES_FOR_A_RECOVERY),
         };
         std::thread::scope(|scope| {
             for _ in 1..thread_count.min(log_count) {

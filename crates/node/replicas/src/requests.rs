@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use log::Pace;
-use metadata::balance::{DiskUse, Usage};
+use log::IoThrottle;
+use metadata::balance::{DiskReport, DiskUsage};
 use metadata::{NodeId, TopicId};
 use records::Offset;
 use replication::Partition;
@@ -58,10 +58,10 @@ link::request!(CheckBucketMarker, "replicas.bucket_marker", Read, Background => 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeUsage {
     /// Its disks, and the sizes of its replicas if they were requested.
-    pub usage: Usage,
-    /// How many repairs the node has made. See [`crate::replicas::RepairCounts`].
+    pub usage: DiskReport,
+    /// How many repairs the node has made. See [`crate::replicas::RepairStats`].
     pub repaired: u64,
-    /// How many of its replicas are damaged now. See [`crate::replicas::RepairCounts`].
+    /// How many of its replicas are damaged now. See [`crate::replicas::RepairStats`].
     pub damaged: u64,
 }
 
@@ -71,16 +71,15 @@ struct CheckThrottle<'a> {
     throttle: Throttle<'a>,
 }
 
-impl Pace for CheckThrottle<'_> {
-    fn spent(&self, bytes: u64) -> bool {
-        !self.log.is_closed() && self.throttle.spent(bytes)
+impl IoThrottle for CheckThrottle<'_> {
+    fn continue_after(&self, bytes: u64) -> bool {
+        !self.log.is_closed() && self.throttle.continue_after(bytes)
     }
 }
 
 impl Replicas {
     /// Registers the handlers for what other nodes, and this one, request about replicas over the link between nodes.
-    #[deprecated = "RN:pub:3549733:serve:register_handlers"]
-    pub fn serve(self: &Arc<Self>) {
+    pub fn register_handlers(self: &Arc<Self>) {
         let link = self.node.link();
         link.serve(self, async |replicas: Arc<Self>, request, _| {
             replicas.handle_epoch_end_offsets(request).await
@@ -89,7 +88,12 @@ impl Replicas {
             replicas.schema_gate.expire(&subject);
         });
         link.serve(self, async |replicas: Arc<Self>, AwaitMetadata(version), _| {
-            _ = replicas.node.applied.subscribe().wait_for(|applied| *applied >= version).await;
+            _ = replicas
+                .node
+                .applied_version
+                .subscribe()
+                .wait_for(|applied| *applied >= version)
+                .await;
         });
         link.serve(self, async |replicas: Arc<Self>, request: ReportUsage, _| {
             env::blocking(move || replicas.handle_report_usage(&request)).await.ok()
@@ -116,8 +120,7 @@ impl Replicas {
     }
 
     /// Requests the disk usage of a node and, with `with_sizes`, the sizes of its replicas. `None` if it does not respond in time.
-    #[deprecated = "RN:pub:4550689:usage_of:fetch_disk_usage"]
-    pub async fn usage_of(
+    pub async fn fetch_disk_usage(
         self: &Arc<Self>,
         node: NodeId,
         with_sizes: bool,
@@ -127,8 +130,12 @@ impl Replicas {
     }
 
     /// Has `node` read its whole replica of a partition. Returns true if it responds that it found no damage.
-    #[deprecated = "RN:pub:6300396:is_intact:verify_replica_on"]
-    pub async fn is_intact(self: &Arc<Self>, node: NodeId, topic: TopicId, partition: i32) -> bool {
+    pub async fn verify_replica_on(
+        self: &Arc<Self>,
+        node: NodeId,
+        topic: TopicId,
+        partition: i32,
+    ) -> bool {
         let request = CheckReplica { topic, partition };
         matches!(self.node.link().call(node, &request, REPLICA_CHECK_TIMEOUT).await, Ok(Some(_)))
     }
@@ -142,7 +149,7 @@ impl Replicas {
         let mut sizes_by_topic = Vec::new();
         for topic in self.topics.topics() {
             let sizes = topic
-                .partitions()
+                .local_partitions()
                 .into_iter()
                 .map(|replica| (replica.id().index, replica.size_bytes().unwrap_or(0)));
             let sizes = Vec::from_iter(sizes.filter(|(_, bytes)| *bytes > 0));
@@ -155,19 +162,20 @@ impl Replicas {
 
     /// Describes this node's storage: the total and free space of each working log directory, how many replicas were repaired or are damaged, and on request the size of each replica.
     fn handle_report_usage(&self, request: &ReportUsage) -> NodeUsage {
-        let disks = self.log_dirs.dirs().filter(|dir| dir.fenced().is_none()).filter_map(|dir| {
-            let space = dir.space().ok()?;
-            Some(DiskUse {
-                id: dir.identity().directory_id,
-                total: space.total,
-                free: space.available,
-            })
-        });
+        let disks =
+            self.log_dirs.dirs().filter(|dir| dir.fatal_error().is_none()).filter_map(|dir| {
+                let space = dir.space().ok()?;
+                Some(DiskUsage {
+                    id: dir.identity().directory_id,
+                    total: space.total,
+                    free: space.available,
+                })
+            });
         let disks = disks.collect();
         let sizes = if request.with_sizes { self.replica_sizes() } else { Vec::new() };
         NodeUsage {
-            usage: Usage { disks, sizes },
-            repaired: self.mended.repaired.load(Ordering::Relaxed),
+            usage: DiskReport { disks, replica_sizes: sizes },
+            repaired: self.repair_stats.repaired.load(Ordering::Relaxed),
             damaged: self.damaged_count(),
         }
     }
@@ -192,8 +200,10 @@ impl Replicas {
 }
 
 /// The damaged ranges of a log that reach above its log start offset, so that a reader could still ask for them.
-pub(crate) fn damaged_ranges(log: &log::Log) -> impl Iterator<Item = log::Damage> {
-    log.damages().into_iter().filter(|damage| damage.end > damage.first.max(log.log_start()))
+pub(crate) fn damaged_ranges(log: &log::Log) -> impl Iterator<Item = log::DamagedRange> {
+    log.damaged_ranges()
+        .into_iter()
+        .filter(|damage| damage.end_offset > damage.start_offset.max(log.log_start()))
 }
 
 /// Reads the first batches of `offsets`, with checksums verified, for the repair of another replica. `None` if they cannot be read.

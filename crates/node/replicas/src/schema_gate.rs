@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use log::{AppendError, RecordFault};
+use log::{AppendError, RejectedRecord};
 use parking_lot::Mutex;
 use records::{Record, batches};
-use registry::{Mark, Side};
+use registry::{RecordSide, SchemaId};
 
 use crate::mqtt_key_check;
 use crate::node::Node;
@@ -24,7 +24,7 @@ use crate::topic_table::Topic;
 const CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// A request to the registry for the schema ids of a subject. It yields `None` if the registry does not respond.
-pub type SchemaIdLookup = Pin<Box<dyn Future<Output = Option<Vec<Mark>>> + Send>>;
+pub type SchemaIdLookup = Pin<Box<dyn Future<Output = Option<Vec<SchemaId>>> + Send>>;
 
 /// Checks the schema ids of produced records, with a cache of the ids of each subject.
 pub struct SchemaGate {
@@ -43,32 +43,29 @@ link::request!(ExpireSubject, "schemas.expire", Conditional, Data => ());
 
 #[derive(Clone, Default)]
 struct CachedSchemaIds {
-    ids: Arc<HashSet<Mark>>,
+    ids: Arc<HashSet<SchemaId>>,
     expires_at: Duration,
 }
 
 /// A record whose key or value lacks a schema id of the topic's subject.
 struct SchemaViolation {
-    fault: RecordFault,
+    fault: RejectedRecord,
     /// Whether the record has some schema id, which may have been registered since the cache was filled.
     has_schema_id: bool,
 }
 
 /// Why the [`SchemaGate`] does not let records pass.
 #[derive(Debug)]
-#[deprecated = "RN:pub:852864:SchemaRefusal:SchemaCheckError"]
-pub enum SchemaRefusal {
+pub enum SchemaCheckError {
     /// A record has no schema id of the topic's subject, or its key makes an MQTT topic that is mapped elsewhere.
-    #[deprecated = "RN:pub:5875611:Refused:Rejected"]
-    Refused(AppendError),
+    Rejected(AppendError),
     /// The registry does not respond. The producer should try again.
-    #[deprecated = "RN:pub:7265548:Unknown:RegistryUnavailable"]
-    Unknown,
+    RegistryUnavailable,
 }
 
-impl SchemaRefusal {
-    fn invalid_record(fault: RecordFault) -> SchemaRefusal {
-        SchemaRefusal::Refused(AppendError::InvalidRecord {
+impl SchemaCheckError {
+    fn invalid_record(fault: RejectedRecord) -> SchemaCheckError {
+        SchemaCheckError::Rejected(AppendError::InvalidRecord {
             message: fault.message.clone(),
             records: vec![fault],
         })
@@ -77,14 +74,16 @@ impl SchemaRefusal {
 
 impl SchemaGate {
     /// Sets the function that fetches the schema ids of a subject from the registry. Only the first call has an effect.
-    #[deprecated = "RN:pub:187676:ask_with:set_registry_lookup"]
-    pub fn ask_with(&self, lookup: impl Fn(String) -> SchemaIdLookup + Send + Sync + 'static) {
+    pub fn set_registry_lookup(
+        &self,
+        lookup: impl Fn(String) -> SchemaIdLookup + Send + Sync + 'static,
+    ) {
         let _ = self.registry_lookup.set(Box::new(lookup));
     }
 
     /// Expires the cached schema ids of `subject` on all live nodes, so that they fetch them from the registry again.
     pub async fn expire_everywhere(&self, subject: String) {
-        self.node.tell_live_nodes(&ExpireSubject(subject)).await;
+        self.node.broadcast_to_live_nodes(&ExpireSubject(subject)).await;
     }
 
     pub(crate) fn expire(&self, subject: &str) {
@@ -107,10 +106,10 @@ impl fmt::Debug for SchemaGate {
 }
 
 /// The parts of a record, key or value, for which the topic requires a schema.
-fn sides_requiring_schema(topic: &Topic) -> impl Iterator<Item = Side> + use<> {
+fn sides_requiring_schema(topic: &Topic) -> impl Iterator<Item = RecordSide> + use<> {
     let config = topic.config();
-    let key = config.demands_key_schema.then_some(Side::Key);
-    key.into_iter().chain(config.demands_value_schema.then_some(Side::Value))
+    let key = config.requires_key_schema.then_some(RecordSide::Key);
+    key.into_iter().chain(config.requires_value_schema.then_some(RecordSide::Value))
 }
 
 impl SchemaGate {
@@ -126,8 +125,7 @@ impl SchemaGate {
 
     /// Whether the batches pass with the cached schema ids alone, so that they may be appended without [`SchemaGate::check`].
     #[must_use]
-    #[deprecated = "RN:pub:2014111:knows:passes_from_cache"]
-    pub fn knows(&self, topic: &Topic, batches: &[u8]) -> bool {
+    pub fn passes_from_cache(&self, topic: &Topic, batches: &[u8]) -> bool {
         self.misrouted_record(topic, batches).is_none()
             && sides_requiring_schema(topic).all(|side| {
                 let cached = self.cached_ids(&side.subject(&topic.name));
@@ -137,20 +135,20 @@ impl SchemaGate {
     }
 
     /// The first record whose key would publish to an MQTT topic that is mapped to another log topic.
-    fn misrouted_record(&self, topic: &Topic, batches: &[u8]) -> Option<RecordFault> {
+    fn misrouted_record(&self, topic: &Topic, batches: &[u8]) -> Option<RejectedRecord> {
         let config = self.node.config();
         let decompressed_bytes_max = topic.config().log.decompressed_bytes_max;
         mqtt_key_check::find_misrouted_record(&config, &topic.name, decompressed_bytes_max, batches)
     }
 
     /// Checks that each record of the batches has a schema id of the topic's subject, if the topic requires that. Fetches the ids from the schema registry unless the cache lets the records pass. While the registry does not respond, the ids that it has confirmed before still pass.
-    pub async fn check(&self, topic: &Topic, batches: &[u8]) -> Result<(), SchemaRefusal> {
-        if self.knows(topic, batches) {
+    pub async fn check(&self, topic: &Topic, batches: &[u8]) -> Result<(), SchemaCheckError> {
+        if self.passes_from_cache(topic, batches) {
             return Ok(());
         }
 
         if let Some(fault) = self.misrouted_record(topic, batches) {
-            return Err(SchemaRefusal::invalid_record(fault));
+            return Err(SchemaCheckError::invalid_record(fault));
         }
 
         for side in sides_requiring_schema(topic) {
@@ -159,12 +157,15 @@ impl SchemaGate {
             if let Err(SchemaViolation { fault, has_schema_id: false }) =
                 check_schema_ids(topic, side, &self.cached_ids(&subject), batches)
             {
-                return Err(SchemaRefusal::invalid_record(fault));
+                return Err(SchemaCheckError::invalid_record(fault));
             }
 
             let deletions_before = self.deletion_count.load(Ordering::Relaxed);
             let response =
-                self.registry_lookup.get().ok_or(SchemaRefusal::Unknown)?(subject.clone()).await;
+                self.registry_lookup.get().ok_or(SchemaCheckError::RegistryUnavailable)?(
+                    subject.clone(),
+                )
+                .await;
             let has_response = response.is_some();
             let now = self.node.env.clock.monotonic();
             let ids = response.map_or_else(
@@ -189,9 +190,9 @@ impl SchemaGate {
             check_schema_ids(topic, side, &cached, batches).map_err(
                 |SchemaViolation { fault, has_schema_id }| {
                     if has_schema_id && !has_response {
-                        SchemaRefusal::Unknown
+                        SchemaCheckError::RegistryUnavailable
                     } else {
-                        SchemaRefusal::invalid_record(fault)
+                        SchemaCheckError::invalid_record(fault)
                     }
                 },
             )?;
@@ -203,13 +204,13 @@ impl SchemaGate {
 /// Checks that the key or the value, as `side` says, of each record in the batches `bytes` has one of the `allowed` schema ids. Fails with the first record that does not.
 fn check_schema_ids(
     topic: &Topic,
-    side: Side,
+    side: RecordSide,
     allowed: &CachedSchemaIds,
     bytes: &[u8],
 ) -> Result<(), SchemaViolation> {
     let undecodable = |cause: &dyn fmt::Display| {
         let message = format!("its schema cannot be checked: {cause}");
-        SchemaViolation { fault: RecordFault { index: 0, message }, has_schema_id: false }
+        SchemaViolation { fault: RejectedRecord { index: 0, message }, has_schema_id: false }
     };
     let bytes_max = topic.config().log.decompressed_bytes_max;
 
@@ -232,7 +233,7 @@ fn check_schema_ids(
                 let message = format!(
                     "the record's {part} has {actual}, and the topic demands one of the subject {subject}"
                 );
-                let fault = RecordFault { index, message };
+                let fault = RejectedRecord { index, message };
                 return Err(SchemaViolation { fault, has_schema_id: schema_id.is_some() });
             }
         }
@@ -241,11 +242,12 @@ fn check_schema_ids(
 }
 
 /// The schema id of a record's key or value, from a header or else from the start of the data. The outer `None` is for null, which needs no schema, and `Some(None)` for data without an id.
-fn schema_id_of(record: &Record<'_>, side: Side) -> Option<Option<Mark>> {
-    let bytes = if side == Side::Key { record.key } else { record.value }?;
-    let header = record.headers.filter(|(name, _)| *name == side.header().as_bytes()).last();
+fn schema_id_of(record: &Record<'_>, side: RecordSide) -> Option<Option<SchemaId>> {
+    let bytes = if side == RecordSide::Key { record.key } else { record.value }?;
+    let header =
+        record.headers.filter(|(name, _)| *name == side.schema_id_header().as_bytes()).last();
     Some(
-        Mark::split(header.and_then(|(_, value)| value).unwrap_or(bytes))
+        SchemaId::split_prefix(header.and_then(|(_, value)| value).unwrap_or(bytes))
             .map(|(schema_id, _)| schema_id),
     )
 }

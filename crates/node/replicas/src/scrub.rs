@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use env::Env;
 use env::thread::Thread;
-use log::{LogDir, LogError, Pace, ScrubError, ScrubReport, Scrubber};
+use log::{IoThrottle, LogDir, LogError, ScrubError, ScrubReport, Scrubber};
 use parking_lot::Mutex;
 use replication::{Partition, Storage};
 
@@ -25,8 +25,7 @@ const PARTITIONS_PER_STEP: usize = 1000;
 
 /// The threads that look for damaged records, with their state.
 #[derive(Debug)]
-#[deprecated = "RN:pub:2676540:Scrub:ScrubThreads"]
-pub struct Scrub {
+pub struct ScrubThreads {
     /// One for each log directory, in the same order, so that no disk waits for another.
     directories: Vec<Arc<DirScrubState>>,
     threads: Mutex<Vec<Thread>>,
@@ -40,9 +39,9 @@ struct DirScrubState {
     started_at: Duration,
 }
 
-impl Scrub {
+impl ScrubThreads {
     /// Loads the progress of the scrub for each log directory. No thread runs until [`start`].
-    pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> Scrub {
+    pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> ScrubThreads {
         let started_at = env.clock.monotonic();
         let state_for = |dir: &'a Arc<LogDir>| {
             Arc::new(DirScrubState {
@@ -51,7 +50,7 @@ impl Scrub {
                 started_at,
             })
         };
-        Scrub { directories: dirs.map(state_for).collect(), threads: Mutex::default() }
+        ScrubThreads { directories: dirs.map(state_for).collect(), threads: Mutex::default() }
     }
 
     /// Stops the scrub threads and waits for them. Then saves their progress for the next process, in each of `dirs` that has not failed.
@@ -69,15 +68,15 @@ impl Scrub {
         }
 
         for (state, _) in
-            self.directories.iter().zip(dirs).filter(|(_, dir)| dir.fenced().is_none())
+            self.directories.iter().zip(dirs).filter(|(_, dir)| dir.fatal_error().is_none())
         {
-            state.scrubber.keep();
+            state.scrubber.save_progress();
         }
     }
 }
 
 /// Starts one thread for each log directory that looks for damaged records.
-pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
+pub fn start(scrub: &ScrubThreads, replicas: &Arc<Replicas>) {
     let supervisor = &replicas.node.env.supervisor;
     let spawn_scrubber = |(index, state): (usize, &Arc<DirScrubState>)| {
         let state = state.clone();
@@ -98,9 +97,9 @@ pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
 
 /// The loop of the thread that looks for damaged records in the log directory with this index. Ends when the node stops.
 fn run_scrub_thread(state: &DirScrubState, replicas: &Weak<Replicas>, dir_index: usize) {
-    env::thread::yield_to_others();
+    env::thread::lower_priority();
     let mut pause = Duration::ZERO;
-    while state.stop.wait(pause) {
+    while state.stop.sleep_unless_stopped(pause) {
         let Some(replicas) = replicas.upgrade() else { return };
         let Some(storage) = replicas.log_dirs.online().get(dir_index) else { return };
         pause = scrub_step(state, &replicas, storage);
@@ -118,31 +117,31 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
     let Some(interval) = config.log_scrub_interval_ms.map(Duration::from_millis) else {
         return POLL_INTERVAL;
     };
-    if dir.fenced().is_some() {
+    if dir.fatal_error().is_some() {
         return POLL_INTERVAL;
     }
 
     let uptime = replicas.node.env.clock.monotonic().saturating_sub(state.started_at);
-    if uptime < STARTUP_DELAY.min(interval) || !state.scrubber.wait(interval).is_zero() {
+    if uptime < STARTUP_DELAY.min(interval) || !state.scrubber.time_until_due(interval).is_zero() {
         return POLL_INTERVAL;
     }
 
     let topics = replicas.topics.topics();
-    let partitions = topics.iter().flat_map(|topic| topic.partitions());
+    let partitions = topics.iter().flat_map(|topic| topic.local_partitions());
     let partitions_in_dir =
         partitions.filter(|partition| Arc::ptr_eq(partition.storage(), storage));
     let key = |partition: &Arc<Partition>| (partition.id().topic_id.0, partition.id().index);
-    let next_partitions = state.scrubber.upcoming(partitions_in_dir, key, PARTITIONS_PER_STEP);
+    let next_partitions = state.scrubber.next_logs(partitions_in_dir, key, PARTITIONS_PER_STEP);
     // The pass is complete.
     if next_partitions.is_empty() {
-        state.scrubber.end();
+        state.scrubber.finish_pass();
         return POLL_INTERVAL;
     }
 
     for partition in next_partitions {
         let id = partition.id();
         match scrub_partition(replicas, dir, &partition, &throttle) {
-            Ok(report) => state.scrubber.passed(id.topic_id.0, id.index, report),
+            Ok(report) => state.scrubber.record_checked(id.topic_id.0, id.index, report),
             Err(ScrubError::Stopped) => break,
             Err(ScrubError::Storage(error)) => {
                 // `Closed` means that the topic was deleted, or that the failure was already reported.
@@ -151,7 +150,7 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
                         topic = %id.topic, partition = id.index, %error, "not checked for damage"
                     );
                 }
-                state.scrubber.passed(id.topic_id.0, id.index, ScrubReport::default());
+                state.scrubber.record_checked(id.topic_id.0, id.index, ScrubReport::default());
             }
         }
         examine_suspects(state, replicas, dir);
@@ -161,11 +160,16 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
 
 /// Examines the segments in which reads met damage, and requests its repair. Consumers wait for that, so the rate limit of the periodic scrub does not apply.
 fn examine_suspects(state: &DirScrubState, replicas: &Replicas, dir: &LogDir) {
-    if dir.examine_suspects(&Throttle::new(&state.stop, &replicas.node.env, dir, UNLIMITED_RATE))
-        > 0
+    if dir.scrub_suspect_segments(&Throttle::new(
+        &state.stop,
+        &replicas.node.env,
+        dir,
+        UNLIMITED_RATE,
+    )) > 0
     {
-        for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
-            if let Some(log) = partition.open_log() {
+        for partition in replicas.topics.topics().iter().flat_map(|topic| topic.local_partitions())
+        {
+            if let Some(log) = partition.log_if_open() {
                 report_if_damaged(replicas, &partition, &log);
             }
         }
@@ -174,7 +178,7 @@ fn examine_suspects(state: &DirScrubState, replicas: &Replicas, dir: &LogDir) {
 
 fn report_if_damaged(replicas: &Replicas, partition: &Arc<Partition>, log: &log::Log) {
     replicas.record_damage_state(partition, log);
-    if !log.damages().is_empty() {
+    if !log.damaged_ranges().is_empty() {
         partition.report_damage();
     }
 }
@@ -184,19 +188,19 @@ fn scrub_partition(
     replicas: &Replicas,
     dir: &LogDir,
     partition: &Arc<Partition>,
-    throttle: &dyn Pace,
+    throttle: &dyn IoThrottle,
 ) -> Result<ScrubReport, ScrubError> {
     let scrub_log = |log: &log::Log| {
         log.scrub(throttle).inspect(|_| report_if_damaged(replicas, partition, log))
     };
-    if let Some(log) = partition.open_log() {
+    if let Some(log) = partition.log_if_open() {
         return scrub_log(&log);
     }
 
     let id = partition.id();
-    let closed_state = dir.resting(id.topic_id.0, id.index);
+    let closed_state = dir.closed_log_state(id.topic_id.0, id.index);
     // An empty log need not be opened.
-    if closed_state.is_some_and(|closed_state| closed_state.bytes == 0)
+    if closed_state.is_some_and(|closed_state| closed_state.size_bytes == 0)
         || dir.is_unused(&id.topic, id.topic_id.0, id.index)
     {
         return Ok(ScrubReport::default());
@@ -206,7 +210,7 @@ fn scrub_partition(
     let end_before = log.log_end();
     let result = scrub_log(&log);
     if log.log_end() == end_before {
-        dir.rest_again(&log);
+        dir.close_log(&log);
     }
     result
 }

@@ -12,20 +12,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coordinators::delay::limits::SECTION_BYTES_MAX;
-use coordinators::delay::{has_hidden, reveal};
+use coordinators::delay::{has_hidden_records, strip_hidden_records};
 pub use log::Direction;
 use log::{Log, ReadError};
 use records::{Batch, Offset, Record, Timestamp, batches};
 use replication::Partition;
 
 use crate::entries::Entry;
-use crate::error::{PartitionError, ReadRefusal};
-use crate::read::{Cache, Isolation, is_aborted, to_read_error};
+use crate::error::{PartitionError, PartitionReadError};
+use crate::read::{Isolation, RemoteLogCache, is_aborted, to_read_error};
 use crate::tiers::{self, reads::FirstBatch};
 
 /// A step ends once it has read this much, so that it holds its thread for milliseconds.
-#[deprecated = "RN:pub:7174337:STEP_BYTES:SEARCH_STEP_BYTES_MAX"]
-pub const STEP_BYTES: usize = 8 << 20;
+pub const SEARCH_STEP_BYTES_MAX: usize = 8 << 20;
 
 /// A step ends once its matches have this size.
 const MATCH_BYTES_MAX: usize = 1 << 20;
@@ -43,22 +42,17 @@ const WINDOW_TARGET_BYTES: usize = 256 << 10;
 const FIRST_WINDOW_OFFSETS: i64 = 16;
 
 /// A search of a partition for the records with a key or a header value.
-#[deprecated = "RN:pub:570162:Search:RecordSearch"]
-pub struct Search<'a> {
+pub struct RecordSearch<'a> {
     /// The key or header value that the index is asked for. Without one, the search reads all records.
-    #[deprecated = "RN:pub:2574525:term:index_term"]
-    pub term: Option<&'a [u8]>,
+    pub index_term: Option<&'a [u8]>,
     /// An offset that may match although the index does not have the term for it.
-    #[deprecated = "RN:pub:1645714:also:extra_offset"]
-    pub also: Option<Offset>,
+    pub extra_offset: Option<Offset>,
     /// Decides about a record, given its offset and timestamp.
     pub matches: &'a dyn Fn(&Record<'_>, Offset, Timestamp) -> bool,
     /// The timestamps of the records.
-    #[deprecated = "RN:pub:7746623:times:timestamps"]
-    pub times: RangeInclusive<i64>,
+    pub timestamps: RangeInclusive<i64>,
     /// The most matches to return.
-    #[deprecated = "RN:pub:3762428:count:limit"]
-    pub count: usize,
+    pub limit: usize,
     /// Whether the oldest or the newest matches come first.
     pub direction: Direction,
     /// What the reader may see.
@@ -67,13 +61,11 @@ pub struct Search<'a> {
 
 /// The result of one step of a search, which reads a limited amount.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:9162244:Step:SearchStep"]
-pub struct Step {
+pub struct SearchStep {
     /// The matches, in the order of the search.
     pub entries: Vec<Entry>,
     /// The offsets that are not searched yet.
-    #[deprecated = "RN:pub:794378:rest:remaining"]
-    pub rest: Range<Offset>,
+    pub remaining: Range<Offset>,
     /// How much was read or decompressed.
     pub read_bytes: usize,
     match_bytes: usize,
@@ -88,20 +80,19 @@ struct ScanWindow {
     read_bytes: usize,
 }
 
-impl Search<'_> {
+impl RecordSearch<'_> {
     /// Searches the beginning of `offsets` for matching records, or their end if the search goes backwards. Reads a limited amount, and returns the matches with the offsets that remain. Waits for the disk, but not for tiered storage.
-    #[deprecated = "RN:pub:3874679:step:search_step"]
-    pub fn step(
+    pub fn search_step(
         &self,
-        downloads: &Cache,
+        downloads: &RemoteLogCache,
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
-    ) -> Result<Step, ReadRefusal> {
+    ) -> Result<SearchStep, PartitionReadError> {
         loop {
             let local_start = partition.local_start();
             let step = self.try_search_step(downloads, partition, offsets.clone())?;
             // Repeat the step if records have left the disk meanwhile, because the index has forgotten them.
-            if partition.remote().is_none() || partition.local_start() == local_start {
+            if partition.remote_log().is_none() || partition.local_start() == local_start {
                 return Ok(step);
             }
         }
@@ -110,31 +101,34 @@ impl Search<'_> {
     /// One attempt at a step of the search of `offsets`. Among the local records, scans those that the key index names as candidates. In tiered storage, which has no index, scans all. Stops when the step has enough matches or has read its limit.
     fn try_search_step(
         &self,
-        downloads: &Cache,
+        downloads: &RemoteLogCache,
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
-    ) -> Result<Step, ReadRefusal> {
-        let is_empty_closed_log = partition.at_rest().is_some_and(|(start, end)| start >= end);
-        if is_empty_closed_log && partition.knows_high_watermark() {
-            return Ok(Step::default());
+    ) -> Result<SearchStep, PartitionReadError> {
+        let is_empty_closed_log =
+            partition.closed_log_offsets().is_some_and(|(start, end)| start >= end);
+        if is_empty_closed_log && partition.is_high_watermark_current() {
+            return Ok(SearchStep::default());
         }
 
-        let log = partition.log().map_err(|error| ReadRefusal::Storage(error.to_string()))?;
-        if !partition.knows_high_watermark() {
-            return Err(ReadRefusal::Partition(PartitionError::EndUnknown));
+        let log =
+            partition.log().map_err(|error| PartitionReadError::Storage(error.to_string()))?;
+        if !partition.is_high_watermark_current() {
+            return Err(PartitionReadError::Partition(PartitionError::HighWatermarkUnknown));
         }
 
         if self.isolation.may_miss_markers(&log) && partition.report_damage() {
-            return Err(ReadRefusal::Repairing);
+            return Err(PartitionReadError::Repairing);
         }
 
-        let end = self.isolation.end(partition);
+        let end = self.isolation.readable_end(partition);
         let local_start = log.log_start();
         let searched_range =
-            offsets.start.max(partition.start_beside(local_start))..offsets.end.min(end);
-        let mut step = Step { rest: searched_range.clone(), ..Step::default() };
-        let look_up =
-            |term, offsets| log.look_up(term, &offsets, self.times.clone(), self.direction);
+            offsets.start.max(partition.log_start_given_local(local_start))..offsets.end.min(end);
+        let mut step = SearchStep { remaining: searched_range.clone(), ..SearchStep::default() };
+        let look_up = |term, offsets| {
+            log.look_up_key(term, &offsets, self.timestamps.clone(), self.direction)
+        };
 
         // Tiered storage has no index.
         let local_range =
@@ -142,7 +136,7 @@ impl Search<'_> {
         // Each part is a range of offsets, and whether the index covers it.
         let mut parts = vec![(searched_range.start..local_range.start, false)];
         // The search's extra offset is scanned without the index, which may not list it.
-        match self.also.filter(|extra_offset| local_range.contains(extra_offset)) {
+        match self.extra_offset.filter(|extra_offset| local_range.contains(extra_offset)) {
             Some(extra_offset) => parts.extend([
                 (local_range.start..extra_offset, true),
                 (extra_offset..extra_offset.next(), false),
@@ -154,14 +148,14 @@ impl Search<'_> {
         let source = ScanSource { downloads, partition, log: &log, end };
         let mut parts = parts.into_iter();
         while let Some((part, is_indexed)) = self.direction.next_of(&mut parts) {
-            let term = if is_indexed { self.term } else { None };
+            let term = if is_indexed { self.index_term } else { None };
             let full_scan = term.is_none().then(|| part.clone());
             let candidates = term.map(|term| look_up(term, part)).into_iter().flatten();
             for candidate in candidates.chain(full_scan) {
                 match self.scan_range(source, &candidate, &mut step) {
                     Ok(true) => {}
                     // Return the progress so far. The next step waits for the download.
-                    Err(ReadRefusal::Downloading(_)) if step.rest != searched_range => {
+                    Err(PartitionReadError::Downloading(_)) if step.remaining != searched_range => {
                         return Ok(step);
                     }
                     Err(error) if step.entries.is_empty() => return Err(error),
@@ -170,11 +164,11 @@ impl Search<'_> {
                 }
             }
         }
-        Ok(Step { rest: Range::default(), ..step })
+        Ok(SearchStep { remaining: Range::default(), ..step })
     }
 
     fn match_limit(&self) -> usize {
-        self.count.clamp(1, MATCHES_MAX)
+        self.limit.clamp(1, MATCHES_MAX)
     }
 
     /// Scans `range` in windows of offsets, adds its matches to `step`, and moves the step past it. A window grows while it reads little, and shrinks otherwise. Returns false if the step has reached a limit before the end of the range.
@@ -182,16 +176,17 @@ impl Search<'_> {
         &self,
         source: ScanSource<'_>,
         range: &Range<Offset>,
-        step: &mut Step,
-    ) -> Result<bool, ReadRefusal> {
+        step: &mut SearchStep,
+    ) -> Result<bool, PartitionReadError> {
         let mut next_window_len = FIRST_WINDOW_OFFSETS;
         let mut read_bytes = step.read_bytes;
         loop {
-            let unscanned = range.start.max(step.rest.start)..range.end.min(step.rest.end);
+            let unscanned =
+                range.start.max(step.remaining.start)..range.end.min(step.remaining.end);
             if unscanned.is_empty() {
                 return Ok(true);
             }
-            if step.read_bytes >= STEP_BYTES {
+            if step.read_bytes >= SEARCH_STEP_BYTES_MAX {
                 return Ok(false);
             }
 
@@ -200,7 +195,7 @@ impl Search<'_> {
                 Direction::Forward => unscanned.start..unscanned.start.plus(window_len),
                 Direction::Backward => unscanned.end.plus(-window_len)..unscanned.end,
             };
-            let window = self.scan_window(source, &requested, &step.rest)?;
+            let window = self.scan_window(source, &requested, &step.remaining)?;
             read_bytes += window.read_bytes;
             next_window_len = if window.read_bytes < WINDOW_TARGET_BYTES {
                 window_len.saturating_mul(4)
@@ -223,7 +218,7 @@ impl Search<'_> {
     }
 
     /// Moves the matches of a scanned window into `step`, in the order of the search, and removes the window's offsets from those that remain. Returns false if the step has reached its limit on matches before the window's end.
-    fn take_matches(&self, window: ScanWindow, step: &mut Step) -> bool {
+    fn take_matches(&self, window: ScanWindow, step: &mut SearchStep) -> bool {
         let mark_searched =
             |remaining: &mut Range<Offset>, searched: Range<Offset>| match self.direction {
                 Direction::Forward => remaining.start = searched.end,
@@ -231,7 +226,7 @@ impl Search<'_> {
             };
         let mut entries = window.entries.into_iter();
         while let Some(entry) = self.direction.next_of(&mut entries) {
-            mark_searched(&mut step.rest, entry.offset..entry.offset.next());
+            mark_searched(&mut step.remaining, entry.offset..entry.offset.next());
             step.match_bytes += entry.bytes.len();
             step.entries.push(entry);
             if step.entries.len() >= self.match_limit() || step.match_bytes >= MATCH_BYTES_MAX {
@@ -239,7 +234,7 @@ impl Search<'_> {
             }
         }
 
-        mark_searched(&mut step.rest, window.offsets);
+        mark_searched(&mut step.remaining, window.offsets);
         true
     }
 
@@ -249,19 +244,19 @@ impl Search<'_> {
         source: ScanSource<'_>,
         requested: &Range<Offset>,
         remaining: &Range<Offset>,
-    ) -> Result<ScanWindow, ReadRefusal> {
+    ) -> Result<ScanWindow, PartitionReadError> {
         let ScanSource { downloads, partition, log, end } = source;
-        let storage_error = |error: &dyn Error| ReadRefusal::Storage(error.to_string());
+        let storage_error = |error: &dyn Error| PartitionReadError::Storage(error.to_string());
         let mut window =
             ScanWindow { offsets: requested.start..requested.start, ..ScanWindow::default() };
-        while window.offsets.end < requested.end && window.read_bytes < STEP_BYTES {
+        while window.offsets.end < requested.end && window.read_bytes < SEARCH_STEP_BYTES_MAX {
             let from = window.offsets.end;
             // For a single offset, one batch is enough. A read always returns its first batch.
             let bytes_max = if requested.end - from > 1 { SCAN_READ_BYTES } else { 1 };
             let (slice, remote_object) = match log.read(from, end, bytes_max, true) {
                 Ok(slice) => (slice, None),
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
-                    let start = partition.start_beside(log_start);
+                    let start = partition.log_start_given_local(log_start);
                     if from < start {
                         // Retention has deleted the records meanwhile.
                         window.offsets.end = start;
@@ -276,22 +271,24 @@ impl Search<'_> {
                     )?;
                     (slice, Some(object))
                 }
-                Err(error) if partition.awaits_repair(&error) => {
-                    return Err(ReadRefusal::Repairing);
+                Err(error) if partition.report_read_error(&error) => {
+                    return Err(PartitionReadError::Repairing);
                 }
                 Err(error) => return Err(to_read_error(&error)),
             };
 
             let mut aborted = match remote_object {
-                Some(object) => object.aborted(from, slice.next),
-                None => log.aborted(from, slice.next).map_err(|error| storage_error(&error))?,
+                Some(object) => object.aborted(from, slice.next_offset),
+                None => log
+                    .aborted_transactions(from, slice.next_offset)
+                    .map_err(|error| storage_error(&error))?,
             };
             aborted.retain(|transaction| self.isolation.hides_aborted(transaction));
 
-            aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
+            aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker_offset));
             let batch_bytes = slice.load().map_err(|error| storage_error(&error))?;
             let damage_error = |error: &dyn Error| {
-                ReadRefusal::Damaged(format!("a batch from offset {from} on: {error}"))
+                PartitionReadError::Damaged(format!("a batch from offset {from} on: {error}"))
             };
 
             // Without a batch, compaction has left nothing up to the end.
@@ -307,7 +304,8 @@ impl Search<'_> {
 
                 window.offsets.start = window.offsets.start.min(header.base_offset);
                 window.offsets.end = header.next_offset().max(from.next());
-                if window.offsets.end >= requested.end || window.read_bytes >= STEP_BYTES {
+                if window.offsets.end >= requested.end || window.read_bytes >= SEARCH_STEP_BYTES_MAX
+                {
                     break;
                 }
             }
@@ -323,8 +321,8 @@ impl Search<'_> {
         window: &mut ScanWindow,
     ) -> Result<(), Box<dyn Error>> {
         // Rewrite the batch without its hidden records, and search the result.
-        if has_hidden(&batch.header) {
-            let (visible_batches, decompressed_bytes) = reveal(batch, Offset::ZERO)?;
+        if has_hidden_records(&batch.header) {
+            let (visible_batches, decompressed_bytes) = strip_hidden_records(batch, Offset::ZERO)?;
             window.read_bytes += decompressed_bytes.saturating_sub(batch.bytes.len());
             return batches(&visible_batches)
                 .try_for_each(|batch| self.collect_matches(&batch?, remaining, window));
@@ -343,7 +341,7 @@ impl Search<'_> {
             let timestamp = record.timestamp(&batch.header);
 
             if !remaining.contains(&offset)
-                || !self.times.contains(&timestamp.0)
+                || !self.timestamps.contains(&timestamp.0)
                 || !(self.matches)(&record, offset, timestamp)
             {
                 continue;
@@ -367,7 +365,7 @@ impl Search<'_> {
 /// What a scan reads from.
 #[derive(Clone, Copy)]
 struct ScanSource<'a> {
-    downloads: &'a Cache,
+    downloads: &'a RemoteLogCache,
     partition: &'a Arc<Partition>,
     log: &'a Log,
     /// The end of what the reader may see.

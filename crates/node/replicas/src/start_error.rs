@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use log::{LogDirError, ThreadError};
+use log::{LogDirError, SpawnThreadError};
 use metadata::QuorumError;
 use security::SetupError;
 use uuid::Uuid;
@@ -49,7 +49,7 @@ pub enum StartError {
     Quorum(#[from] QuorumError),
     /// The operating system refused to start a thread.
     #[error(transparent)]
-    Thread(#[from] ThreadError),
+    Thread(#[from] SpawnThreadError),
     /// The metadata quorum refused to register this broker.
     #[error("the cluster refused to register this broker: {0}")]
     Registration(String),

@@ -4,15 +4,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::Cache;
+use archive::RemoteLogCache;
 use bytes::Bytes;
 use log::ReadError;
 use records::{BatchHeader, LeaderEpoch, Offset};
 use replication::Partition;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{PartitionError, ReadRefusal};
-use crate::read::{BUCKET_WAIT, downloaded, to_read_error};
+use crate::error::{PartitionError, PartitionReadError};
+use crate::read::{DOWNLOAD_TIMEOUT, read_with_download, to_read_error};
 use crate::replicas::Replicas;
 use crate::tiers::{self, reads::FirstBatch};
 
@@ -31,8 +31,7 @@ pub struct LastBatch {
 impl LastBatch {
     /// The epoch and the checksum of the batch with this header.
     #[must_use]
-    #[deprecated = "RN:pub:3844741:of:from_header"]
-    pub fn of(header: &BatchHeader) -> LastBatch {
+    pub fn from_header(header: &BatchHeader) -> LastBatch {
         LastBatch { epoch: header.leader_epoch.0, crc: header.crc }
     }
 }
@@ -56,24 +55,21 @@ pub struct StoredBatches {
 
 impl Replicas {
     /// Rejects deletions of records and begins no compaction for `duration`, because a backup still needs the records.
-    #[deprecated = "RN:pub:3583227:hold_trims:block_deletions_for"]
-    pub fn hold_trims(&self, duration: Duration) {
+    pub fn block_deletions_for(&self, duration: Duration) {
         *self.deletions_blocked_until.lock() = self.node.env.clock.monotonic() + duration;
     }
 
     /// Whether this node rejects deletions of records now, because a backup needs them.
     #[must_use]
-    #[deprecated = "RN:pub:9464575:holds_trims:are_deletions_blocked"]
-    pub fn holds_trims(&self) -> bool {
+    pub fn are_deletions_blocked(&self) -> bool {
         self.node.env.clock.monotonic() < *self.deletions_blocked_until.lock()
     }
 
     /// Records in the metadata that a backup is complete, and covers the cluster as it was at `time_ms`.
-    #[deprecated = "RN:pub:5415411:note_backup:record_backup"]
-    pub async fn note_backup(&self, time_ms: i64) -> Result<(), String> {
+    pub async fn record_backup(&self, time_ms: i64) -> Result<(), String> {
         tiers::submit_tier_change(
             &self.node,
-            metadata::Tier::BackedUp(time_ms.min(self.node.env.clock.wall_ms())),
+            metadata::TierOperation::BackedUp(time_ms.min(self.node.env.clock.wall_ms())),
         )
         .await
     }
@@ -82,15 +78,14 @@ impl Replicas {
     ///
     /// `last` is the final batch of the backup's copy. It is compared with the log if that may have been truncated since, and always if the copy `is_old`, because the rollback of a disk to a snapshot leaves no trace.
     #[env::boxed]
-    #[deprecated = "RN:pub:3490377:read_stored:read_for_backup"]
-    pub async fn read_stored(
+    pub async fn read_for_backup(
         &self,
         partition: &Arc<Partition>,
         from: Offset,
         last: Option<LastBatch>,
         is_old: bool,
-    ) -> Result<StoredBatches, ReadRefusal> {
-        if self.node.may_be_deposed() {
+    ) -> Result<StoredBatches, PartitionReadError> {
+        if self.node.may_have_lost_leadership() {
             return Err(PartitionError::NotLeader.into());
         }
 
@@ -103,17 +98,17 @@ impl Replicas {
         let batch_to_verify = last.filter(|last| {
             is_old
                 || loss_history
-                    .is_none_or(|history| history.may_be_cut_after(LeaderEpoch(last.epoch)))
+                    .is_none_or(|history| history.may_be_truncated_after(LeaderEpoch(last.epoch)))
         });
 
         let downloads = self.downloads.clone();
         let replica = partition.clone();
         let clock = self.node.env.clock.clone();
-        let read_task = downloaded(&self.cold_reads, BUCKET_WAIT, move || {
+        let read_task = read_with_download(&self.cold_reads, DOWNLOAD_TIMEOUT, move || {
             let start_time = clock.monotonic();
             let stored = read_stored_batches(&downloads, &replica, from, batch_to_verify)?;
             let now = clock.monotonic();
-            let pause = replica.storage().dir.budget().pause_after(
+            let pause = replica.storage().dir.disk_budget().pause_after(
                 stored.batches.len() as u64,
                 now.saturating_sub(start_time),
                 now,
@@ -133,17 +128,18 @@ impl Replicas {
 ///
 /// With `batch_to_verify`, first checks that the batch before `from` is that one. If not, the log has diverged from the backup, and no batches are returned.
 fn read_stored_batches(
-    downloads: &Cache,
+    downloads: &RemoteLogCache,
     partition: &Arc<Partition>,
     from: Offset,
     batch_to_verify: Option<LastBatch>,
-) -> Result<StoredBatches, ReadRefusal> {
-    let storage_error = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
+) -> Result<StoredBatches, PartitionReadError> {
+    let storage_error =
+        |error: &dyn std::error::Error| PartitionReadError::Storage(error.to_string());
     // A closed log that has nothing to return need not be opened.
     if let Some((start, end)) =
-        partition.at_rest().filter(|(start, end)| from == *end || start == end)
+        partition.closed_log_offsets().filter(|(start, end)| from == *end || start == end)
         && batch_to_verify.is_none()
-        && partition.knows_high_watermark()
+        && partition.is_high_watermark_current()
     {
         return Ok(StoredBatches {
             has_diverged: from > end,
@@ -154,8 +150,8 @@ fn read_stored_batches(
     }
 
     let log = partition.log().map_err(|error| storage_error(&error))?;
-    if !partition.knows_high_watermark() {
-        return Err(PartitionError::EndUnknown.into());
+    if !partition.is_high_watermark_current() {
+        return Err(PartitionError::HighWatermarkUnknown.into());
     }
 
     let start = partition.log_start();
@@ -164,7 +160,7 @@ fn read_stored_batches(
         let slice = match log.read(offset, end, bytes_max, true) {
             // The records were deleted meanwhile. The caller retries after this error, and learns the new start offset.
             Err(ReadError::OutOfRange { .. }) if offset < partition.log_start() => {
-                return Err(PartitionError::EndUnknown.into());
+                return Err(PartitionError::HighWatermarkUnknown.into());
             }
             Err(ReadError::OutOfRange { .. }) => {
                 tiers::reads::read_remote(
@@ -176,10 +172,12 @@ fn read_stored_batches(
                 )?
                 .0
             }
-            Err(error) if partition.awaits_repair(&error) => return Err(ReadRefusal::Repairing),
+            Err(error) if partition.report_read_error(&error) => {
+                return Err(PartitionReadError::Repairing);
+            }
             // The next attempt finds the range quarantined, and continues behind it.
             Err(error @ ReadError::Storage(_)) if error.is_damage() => {
-                return Err(ReadRefusal::Repairing);
+                return Err(PartitionReadError::Repairing);
             }
             slice => slice.map_err(|error| to_read_error(&error))?,
         };
@@ -188,10 +186,13 @@ fn read_stored_batches(
 
     // Two logs that have a batch with the same end, epoch and checksum are the same up to there.
     let is_expected_batch = |header: BatchHeader| {
-        (header.next_offset(), Some(LastBatch::of(&header))) == (from, batch_to_verify)
+        (header.next_offset(), Some(LastBatch::from_header(&header))) == (from, batch_to_verify)
     };
-    let is_damaged =
-        |offset| log.damages().iter().any(|damage| (damage.first..damage.end).contains(&offset));
+    let is_damaged = |offset| {
+        log.damaged_ranges()
+            .iter()
+            .any(|damage| (damage.start_offset..damage.end_offset).contains(&offset))
+    };
     let has_diverged = match batch_to_verify {
         _ if from > end => true,
         None => false,
@@ -206,20 +207,20 @@ fn read_stored_batches(
     }
 
     let mut first_intact = from;
-    for damage in log.damages() {
-        if (damage.first..damage.end).contains(&first_intact)
+    for damage in log.damaged_ranges() {
+        if (damage.start_offset..damage.end_offset).contains(&first_intact)
             && log
                 .read(first_intact, end, 0, true)
-                .is_err_and(|error| !partition.awaits_repair(&error))
+                .is_err_and(|error| !partition.report_read_error(&error))
         {
-            first_intact = damage.end.min(end);
+            first_intact = damage.end_offset.min(end);
         }
     }
 
     let damaged = (first_intact > from).then_some(from.0..first_intact.0);
     let batches = batches_at(first_intact, RESPONSE_BYTES_MAX)?;
     // Computed after the batches are read, because the cleaner may have run just before that.
-    let may_be_cleaned = log.config().cleanup.compact && from < log.active_segment();
+    let may_be_cleaned = log.config().cleanup.compact && from < log.active_base_offset();
     let compacted_end = if may_be_cleaned { partition.high_watermark().0 } else { 0 };
     Ok(StoredBatches { compacted_end, damaged, batches, ..empty_result })
 }

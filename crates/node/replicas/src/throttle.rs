@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use env::Env;
 use env::thread::Condvar;
-use log::{LogDir, Pace};
+use log::{IoThrottle, LogDir};
 use parking_lot::Mutex;
 
 /// The longest wait after a step because of appends.
@@ -32,8 +32,7 @@ impl StopSignal {
     }
 
     /// Sleeps for `duration`, or until the stop signal. Returns true if the thread may go on, and false if it has to stop.
-    #[deprecated = "RN:pub:2177606:wait:sleep_unless_stopped"]
-    pub fn wait(&self, duration: Duration) -> bool {
+    pub fn sleep_unless_stopped(&self, duration: Duration) -> bool {
         let mut is_stopped = self.is_stopped.lock();
         if !*is_stopped && !duration.is_zero() {
             self.changed.wait_for(&mut is_stopped, duration);
@@ -64,7 +63,7 @@ impl<'a> Throttle<'a> {
 
     /// How long a background thread has to sleep after a step that processed `bytes` in `work_time`. That is the longest of what the rate limit demands, what the disk's budget for background work demands, and, while producers write, the step's own time up to `YIELD_MAX`.
     fn pause_after_step(&self, bytes: u64, work_time: Duration) -> Duration {
-        let disk_budget = self.dir.budget();
+        let disk_budget = self.dir.disk_budget();
         let now = self.env.clock.monotonic();
         let yield_time =
             if disk_budget.is_busy(now) { work_time.min(YIELD_MAX) } else { Duration::ZERO };
@@ -78,11 +77,12 @@ fn duration_at_rate(bytes: u64, bytes_per_second: f64) -> Duration {
     Duration::try_from_secs_f64(bytes as f64 / bytes_per_second).unwrap_or(Duration::MAX)
 }
 
-impl Pace for Throttle<'_> {
+impl IoThrottle for Throttle<'_> {
     /// Sleeps after a step of `bytes` for as long as the limits demand. Returns false if the thread has to stop.
-    fn spent(&self, bytes: u64) -> bool {
+    fn continue_after(&self, bytes: u64) -> bool {
         let work_time = self.env.clock.monotonic().saturating_sub(*self.step_start.lock());
-        let should_continue = self.stop.wait(self.pause_after_step(bytes, work_time));
+        let should_continue =
+            self.stop.sleep_unless_stopped(self.pause_after_step(bytes, work_time));
         *self.step_start.lock() = self.env.clock.monotonic();
         should_continue
     }

@@ -25,17 +25,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Folder, MARKER_BYTES_MAX, marker_of};
+use archive::{MARKER_BYTES_MAX, RemotePartition, cluster_marker_key};
 use bucket::{Bucket, BucketError};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use metadata::{Generation, Operation, Outcome, PartitionAtEpoch, Remote, Tier};
+use metadata::{
+    Operation, Outcome, PartitionAtEpoch, RemoteLogRange, TierGeneration, TierOperation,
+};
 use parking_lot::Mutex;
 use replication::{Partition, PartitionId};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-pub use self::state::{Failure, Status};
+pub use self::state::{BucketFailure, TieringStatus};
 use self::state::{JobState, MarkerState, SweepStatus};
 use crate::node::Node;
 use crate::observer::Observer;
@@ -54,7 +56,7 @@ pub struct Tiers {
     upload_permits: Arc<Semaphore>,
     /// The monotonic time until which the uploads so far have used up their rate.
     throttled_until: Mutex<Duration>,
-    status: Mutex<Status>,
+    status: Mutex<TieringStatus>,
     /// The outcome of the last iteration that deletes objects.
     sweep_status: Mutex<SweepStatus>,
 }
@@ -64,9 +66,9 @@ pub struct Tiers {
 struct PartitionPrefix<'a> {
     /// The id that names the cluster's prefix.
     cluster_prefix: Uuid,
-    generation: Generation,
+    generation: TierGeneration,
     partition: i32,
-    prefix: &'a Folder,
+    prefix: &'a RemotePartition,
 }
 
 /// The tiered storage work on one partition in one iteration.
@@ -136,7 +138,7 @@ impl Tiers {
                 .into_iter()
                 .map(|job| ((job.partition.id().clone(), job.generation), job.state))
                 .collect();
-            self.replicas.downloads.forget_unused();
+            self.replicas.downloads.evict_expired();
             if !has_more {
                 env::clock::sleep(self.node().config().remote.interval).await;
             }
@@ -166,12 +168,12 @@ impl Tiers {
             .filter(|topic| topic.config().log.tiering.is_some())
         {
             let Some(generation) =
-                image.topic_by_id(topic.id).map(|topic_image| topic_image.generation)
+                image.topic_by_id(topic.id).map(|topic_image| topic_image.tier_generation)
             else {
                 continue;
             };
             jobs.extend(
-                topic.partitions().into_iter().filter(|partition| partition.is_leader()).map(
+                topic.local_partitions().into_iter().filter(|partition| partition.is_leader()).map(
                     |partition| TieringJob {
                         leader_partition: partition_at_epoch(&partition),
                         state: job_states
@@ -199,7 +201,7 @@ impl Tiers {
         }
 
         // The metadata has the read-only setting of a copied cluster before this node's configuration does, so wait until it is applied.
-        self.node().catch_up().await;
+        self.node().wait_until_applied().await;
         let may_write = self.may_write_bucket();
         results.extend(self.sweep_status.lock().failure.clone().map(|error| Err(error.into())));
         let if_missing = if may_write && !jobs.is_empty() {
@@ -243,18 +245,20 @@ impl Tiers {
         if_missing: MissingPrefix,
     ) -> Result<Option<Uuid>, TieringError> {
         let node = self.node();
-        if node.image().bucket_folder().is_none() && if_missing == MissingPrefix::Create {
+        if node.image().bucket_prefix().is_none() && if_missing == MissingPrefix::Create {
             let id = Uuid::from_bytes(node.env.random.id());
-            bucket.put_verified(&marker_of(&id.to_string()), Bytes::new()).await?;
-            submit_tier_change(node, Tier::Claim(id)).await.map_err(TieringError::Transient)?;
+            bucket.put_verified(&cluster_marker_key(&id.to_string()), Bytes::new()).await?;
+            submit_tier_change(node, TierOperation::ClaimPrefix(id))
+                .await
+                .map_err(TieringError::Transient)?;
             // Another node has registered its prefix first.
-            if node.image().bucket_folder().is_some_and(|chosen_id| chosen_id != id) {
-                bucket.delete(&[marker_of(&id.to_string())]).await?;
+            if node.image().bucket_prefix().is_some_and(|chosen_id| chosen_id != id) {
+                bucket.delete(&[cluster_marker_key(&id.to_string())]).await?;
             }
         }
 
-        let Some(id) = node.image().bucket_folder() else { return Ok(None) };
-        match bucket.get(&marker_of(&id.to_string()), MARKER_BYTES_MAX).await {
+        let Some(id) = node.image().bucket_prefix() else { return Ok(None) };
+        match bucket.get(&cluster_marker_key(&id.to_string()), MARKER_BYTES_MAX).await {
             Err(BucketError::Missing(marker)) => {
                 self.record_local_marker(MarkerState::Missing);
                 let reason = format!(
@@ -277,13 +281,14 @@ impl Tiers {
         cluster_prefix: Uuid,
         job: &mut TieringJob,
     ) -> Result<(), TieringError> {
-        let generation = Generation { topic: job.leader_partition.topic, number: job.generation };
+        let generation =
+            TierGeneration { topic: job.leader_partition.topic, number: job.generation };
         let prefix_name = format!(
             "{}/{}",
             topic_prefix(cluster_prefix, generation),
             job.leader_partition.partition
         );
-        let prefix = self.replicas.downloads.folder(&prefix_name)?;
+        let prefix = self.replicas.downloads.partition(&prefix_name)?;
         if !self.may_write_bucket() {
             // Another cluster may upload meanwhile, so look for unknown uploads again once this one may write.
             job.state.has_checked_unknown_uploads = false;
@@ -309,7 +314,7 @@ impl Tiers {
         job.has_more = match self.upload_backlog(job, &prefix).await {
             // The next leader deletes what this one has stored too late.
             Err(error)
-                if self.node().may_be_deposed()
+                if self.node().may_have_lost_leadership()
                     || partition_at_epoch(&job.partition) != job.leader_partition =>
             {
                 return Err(TieringError::Transient(error.to_string()));
@@ -323,15 +328,20 @@ impl Tiers {
     async fn commit_remote_state(
         &self,
         job: &TieringJob,
-        previous: Option<&Remote>,
-        remote: Remote,
+        previous: Option<&RemoteLogRange>,
+        remote: RemoteLogRange,
     ) -> Result<(), TieringError> {
         let leader_partition = job.leader_partition;
         let generation = job.generation;
         let previous = previous.map(|remote_log| remote_log.revision);
         submit_tier_change(
             self.node(),
-            Tier::Commit { of: leader_partition, generation, previous, remote: Box::new(remote) },
+            TierOperation::Commit {
+                partition: leader_partition,
+                generation,
+                previous_revision: previous,
+                remote: Box::new(remote),
+            },
         )
         .await
         .map_err(TieringError::Transient)
@@ -351,12 +361,12 @@ impl Tiers {
         let partition = job.partition.clone();
         // Prefer `open_log`, which does not count as a use of the log and so does not keep it open.
         let task = self.replicas.cold_reads.run(move || {
-            work(&partition, &*partition.open_log().map_or_else(|| partition.log(), Ok)?)
+            work(&partition, &*partition.log_if_open().map_or_else(|| partition.log(), Ok)?)
         });
         match task.await.map_err(|error| TieringError::Transient(error.to_string()))? {
             Err(error)
                 if partition_at_epoch(&job.partition) != job.leader_partition
-                    || job.partition.open_log().is_none() =>
+                    || job.partition.log_if_open().is_none() =>
             {
                 Err(TieringError::Transient(error.to_string()))
             }
@@ -366,13 +376,13 @@ impl Tiers {
 }
 
 /// The prefix in the bucket of one generation of a topic's objects.
-fn topic_prefix(cluster_prefix: Uuid, generation: Generation) -> String {
+fn topic_prefix(cluster_prefix: Uuid, generation: TierGeneration) -> String {
     format!("{cluster_prefix}/{}-{}", generation.topic.0, generation.number)
 }
 
 /// The prefix in the bucket of a partition's manifest, if it has one.
-fn manifest_prefix(remote: &Remote) -> Option<&str> {
-    remote.manifest.as_deref().map(Folder::name_of)
+fn manifest_prefix(remote: &RemoteLogRange) -> Option<&str> {
+    remote.manifest.as_deref().map(RemotePartition::prefix_of)
 }
 
 /// Identifies a partition in its current leader epoch.
@@ -386,7 +396,7 @@ pub(crate) fn partition_at_epoch(partition: &Partition) -> PartitionAtEpoch {
 }
 
 /// Submits a change of tiered storage to the controller, and returns once this node has applied it.
-pub(crate) async fn submit_tier_change(node: &Node, change: Tier) -> Result<(), String> {
+pub(crate) async fn submit_tier_change(node: &Node, change: TierOperation) -> Result<(), String> {
     match node.submit(Operation::Tier(change)).await.map_err(|error| error.to_string())? {
         Outcome::Noted(result) => result.map_err(|rejection| rejection.to_string()),
         other => Err(format!("the metadata quorum has answered {other:?}")),

@@ -99,7 +99,7 @@ impl TopicTable {
     /// Switches the producers' schema check on if `config` needs it. To be called before a topic gets these settings.
     pub(crate) fn enable_schema_check_for_topic(&self, config: &TopicConfig) {
         self.may_demand_schemas
-            .fetch_or(config.demands_key_schema || config.demands_value_schema, Ordering::AcqRel);
+            .fetch_or(config.requires_key_schema || config.requires_value_schema, Ordering::AcqRel);
     }
 
     /// Switches the producers' schema check on if the broker's MQTT rules need it. To be called before the broker gets these settings.
@@ -142,8 +142,7 @@ impl Topic {
     }
 
     /// The partition with this index, if this broker leads it. Otherwise the error says why it cannot serve the partition.
-    #[deprecated = "RN:pub:300127:partition:leader_partition"]
-    pub fn partition(&self, index: i32) -> Result<Arc<Partition>, PartitionError> {
+    pub fn leader_partition(&self, index: i32) -> Result<Arc<Partition>, PartitionError> {
         let partitions = self.partitions.load();
         match usize::try_from(index).ok().and_then(|index| partitions.get(index)) {
             Some(ReplicaLocation::Local(partition)) if partition.is_leader() => {
@@ -166,8 +165,7 @@ impl Topic {
 
     /// Every partition of which this broker has a replica, by index.
     #[must_use]
-    #[deprecated = "RN:pub:4809970:partitions:local_partitions"]
-    pub fn partitions(&self) -> Vec<Arc<Partition>> {
+    pub fn local_partitions(&self) -> Vec<Arc<Partition>> {
         self.partitions.load().iter().filter_map(ReplicaLocation::partition).cloned().collect()
     }
 
@@ -196,10 +194,10 @@ impl Topic {
     ) {
         let has_log_config_changed = self.config().log != config.log;
         let log_config = Arc::new(config.log.clone());
-        for partition in self.partitions() {
+        for partition in self.local_partitions() {
             partition.set_config(log_config.clone());
             partition.set_min_in_sync(config.min_in_sync(replication_factor(partition.id().index)));
-            partition.set_unclean_allowed(config.unclean_leader_election_enable);
+            partition.set_unclean_election_allowed(config.unclean_leader_election_enable);
             partition.set_delays_delivery(config.delivery_delay);
         }
 

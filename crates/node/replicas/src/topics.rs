@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use metadata::internal::InternalTopic;
 use metadata::{
-    CreatedTopic, NewPartitions, NewTopic, NodeId, Operation, Outcome, Placement, Refusal, TopicId,
-    check_topic_name,
+    ControllerError, CreatedTopic, NewPartitions, NewTopic, NodeId, Operation, Outcome, Placement,
+    TopicId, check_topic_name,
 };
 
 use crate::error::QuorumUnavailable;
 use crate::limits::COPIES_MAX;
-use crate::node::Intent;
 use crate::node::Node;
+use crate::node::SubmitMode;
 use crate::replicas::Replicas;
 use config::{
-    ConfigError, StateTopic, TopicConfig, is_of_other_release, is_without_effect,
+    ConfigError, StateTopic, TopicConfig, is_from_other_kafka_release, is_without_effect,
     validate_topic_override,
 };
 
@@ -29,7 +29,7 @@ pub use metadata::internal::{
 /// Whether a topic belongs to the broker, by its name as in Kafka.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
-    InternalTopic::named(name).is_some()
+    InternalTopic::from_name(name).is_some()
 }
 
 /// A topic to create, as a client requests it.
@@ -60,12 +60,10 @@ pub struct GrowTopic {
 
 /// Why a topic was not created, grown or deleted.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:1120889:TopicRefusal:TopicError"]
-pub enum TopicRefusal {
+pub enum TopicError {
     /// The controller has rejected the change.
     #[error(transparent)]
-    #[deprecated = "RN:pub:2926332:Declined:Rejected"]
-    Declined(#[from] Refusal),
+    Rejected(#[from] ControllerError),
     /// A setting is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -80,7 +78,7 @@ pub enum TopicRefusal {
 impl Replicas {
     /// Creates a topic for MQTT's messages. It has one partition, which keeps the order across MQTT topics, and a batch limit that fits
     /// the largest packet.
-    pub async fn create_mqtt_topic(&self, name: &str) -> Vec<Result<CreatedTopic, TopicRefusal>> {
+    pub async fn create_mqtt_topic(&self, name: &str) -> Vec<Result<CreatedTopic, TopicError>> {
         let config = self.node.config();
         let default_limit = config.topic_defaults.log.max_message_bytes;
         let limit = config.mqtt.raised_batch_bytes().filter(|bytes| *bytes > default_limit);
@@ -91,7 +89,7 @@ impl Replicas {
             configs: limit.into_iter().collect(),
             ..CreateTopic::default()
         };
-        self.create_topics(vec![new_topic], &Intent::Apply).await
+        self.create_topics(vec![new_topic], &SubmitMode::Apply).await
     }
 
     /// Creates topics independently of each other: checks each name and its settings, and submits the valid ones to the controller together. Returns a result for each topic, in order.
@@ -99,13 +97,13 @@ impl Replicas {
     pub async fn create_topics(
         &self,
         topics: Vec<CreateTopic>,
-        mode: &Intent,
-    ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
-        let mut local_results: Vec<Option<Result<CreatedTopic, TopicRefusal>>> = Vec::new();
+        mode: &SubmitMode,
+    ) -> Vec<Result<CreatedTopic, TopicError>> {
+        let mut local_results: Vec<Option<Result<CreatedTopic, TopicError>>> = Vec::new();
         let mut valid_topics = Vec::new();
         for topic in topics {
             let check_result = match self.check_new_name(&topic.name) {
-                Ok(()) => self.new_topic(topic).map_err(TopicRefusal::from),
+                Ok(()) => self.resolve_new_topic(topic).map_err(TopicError::from),
                 Err(rejection) => Err(rejection.into()),
             };
             match check_result {
@@ -138,17 +136,17 @@ impl Replicas {
     }
 
     /// Checks that a topic name is valid and not taken. That comes before the check of the settings, because a client that creates a topic to make sure that it exists looks for this error alone.
-    pub fn check_new_name(&self, name: &str) -> Result<(), Refusal> {
+    pub fn check_new_name(&self, name: &str) -> Result<(), ControllerError> {
         check_topic_name(name)?;
         match self.node.image().topic(name) {
-            Some(_) => Err(Refusal::TopicExists { name: name.to_owned() }),
+            Some(_) => Err(ControllerError::TopicExists { name: name.to_owned() }),
             None => Ok(()),
         }
     }
 
     /// Creates a topic on its first use: an internal one with the settings that its coordinator needs, any other with the defaults.
     #[env::boxed]
-    pub async fn auto_create(&self, name: &str) -> Result<CreatedTopic, TopicRefusal> {
+    pub async fn auto_create(&self, name: &str) -> Result<CreatedTopic, TopicError> {
         match self.auto_create_all(&[name.to_owned()]).await.pop() {
             Some(result) => result,
             None => Err(QuorumUnavailable("no answer".into()).into()),
@@ -157,12 +155,9 @@ impl Replicas {
 
     /// Like [`Replicas::auto_create`], for several topics. The results are in the order of the names.
     #[env::boxed]
-    pub async fn auto_create_all(
-        &self,
-        names: &[String],
-    ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
+    pub async fn auto_create_all(&self, names: &[String]) -> Vec<Result<CreatedTopic, TopicError>> {
         let topics = names.iter().map(|name| self.auto_create_request(name)).collect();
-        self.create_topics(topics, &Intent::Apply).await
+        self.create_topics(topics, &SubmitMode::Apply).await
     }
 
     /// Describes a topic that is created on its first use. An internal topic gets its partition count and segment size from the broker's settings. Any other topic gets the defaults.
@@ -190,25 +185,24 @@ impl Replicas {
     }
 
     /// Turns a client's request for a topic into what the controller needs: validates its settings, and fills in the default partition count and replication factor. Settings of Kafka that have no effect here are logged, and those of another release are left out.
-    #[deprecated = "RN:pub:54567:new_topic:resolve_new_topic"]
-    pub fn new_topic(&self, topic: CreateTopic) -> Result<NewTopic, ConfigError> {
+    pub fn resolve_new_topic(&self, topic: CreateTopic) -> Result<NewTopic, ConfigError> {
         let config = self.node.config();
         let mut configs = BTreeMap::new();
         for (key, value) in topic.configs {
-            if is_of_other_release(&key, Some(&value)) {
-                note_without_effect(&topic.name, &key, &value);
+            if is_from_other_kafka_release(&key, Some(&value)) {
+                warn_setting_without_effect(&topic.name, &key, &value);
                 continue;
             }
             let value = validate_topic_override(&key, &value)?;
             if is_without_effect(&key, &value) {
-                note_without_effect(&topic.name, &key, &value);
+                warn_setting_without_effect(&topic.name, &key, &value);
             }
             configs.insert(key, value);
         }
 
         // The controller adds these too. The check below needs them now.
-        if let Some(internal_topic) = InternalTopic::named(&topic.name) {
-            internal_topic.complete(&mut configs);
+        if let Some(internal_topic) = InternalTopic::from_name(&topic.name) {
+            internal_topic.apply_defaults(&mut configs);
         }
 
         TopicConfig::resolve(&config, &configs)?;
@@ -220,7 +214,8 @@ impl Replicas {
         let placement = if topic.assignments.is_empty() {
             Placement::Spread {
                 partitions: topic.partitions.unwrap_or(config.num_partitions),
-                replication_factor: replication_factor.unwrap_or_else(|| self.node.usual_factor()),
+                replication_factor: replication_factor
+                    .unwrap_or_else(|| self.node.default_replication_factor()),
             }
         } else {
             let assignments = topic.assignments.into_iter();
@@ -228,17 +223,22 @@ impl Replicas {
                 assignments.map(|(partition, nodes)| (partition, to_node_ids(nodes))).collect(),
             )
         };
-        Ok(NewTopic { name: topic.name, placement, configs, internal, fixed_factor })
+        Ok(NewTopic {
+            name: topic.name,
+            placement,
+            configs,
+            internal,
+            has_fixed_replication_factor: fixed_factor,
+        })
     }
 
     /// Adds partitions to topics, as `CreatePartitions` does. Returns a result for each topic, in order.
     #[env::boxed]
-    #[deprecated = "RN:pub:2359819:grow_topics:create_partitions"]
-    pub async fn grow_topics(
+    pub async fn create_partitions(
         &self,
         topics: Vec<GrowTopic>,
-        mode: &Intent,
-    ) -> Vec<Result<(), TopicRefusal>> {
+        mode: &SubmitMode,
+    ) -> Vec<Result<(), TopicError>> {
         // No topic is rejected locally.
         let local_results = topics.iter().map(|_| None).collect();
         let topics = topics
@@ -273,10 +273,10 @@ impl Replicas {
     pub async fn delete_topics(
         &self,
         ids: Vec<TopicId>,
-        mode: &Intent,
-    ) -> Vec<Result<String, TopicRefusal>> {
+        mode: &SubmitMode,
+    ) -> Vec<Result<String, TopicError>> {
         if !self.node.config().delete_topic_enable {
-            return ids.iter().map(|_| Err(TopicRefusal::DeletionDisabled)).collect();
+            return ids.iter().map(|_| Err(TopicError::DeletionDisabled)).collect();
         }
         let local_results = ids.iter().map(|_| None).collect();
         let controller_results =
@@ -297,16 +297,15 @@ fn state_topic_settings(topic: StateTopic) -> (i32, Vec<(&'static str, String)>)
 }
 
 /// Logs that a topic setting was accepted but has no effect.
-#[deprecated = "RN:pub:8673089:note_without_effect:warn_setting_without_effect"]
-pub fn note_without_effect(topic: &str, setting: &str, value: &str) {
+pub fn warn_setting_without_effect(topic: &str, setting: &str, value: &str) {
     tracing::warn!(topic, setting, value, "this topic setting of Kafka has no effect here");
 }
 
 /// Combines the results of a request for several topics. `local_results` has `None` for each topic that went to the controller. Each of these gets the next of `controller_results`, or the error of the whole submission.
 fn merge_results<T>(
-    local_results: Vec<Option<Result<T, TopicRefusal>>>,
-    controller_results: Result<Vec<Result<T, Refusal>>, QuorumUnavailable>,
-) -> Vec<Result<T, TopicRefusal>> {
+    local_results: Vec<Option<Result<T, TopicError>>>,
+    controller_results: Result<Vec<Result<T, ControllerError>>, QuorumUnavailable>,
+) -> Vec<Result<T, TopicError>> {
     let (mut controller_results, unavailable) = match controller_results {
         Ok(controller_results) => {
             (controller_results.into_iter(), QuorumUnavailable("no answer".into()))
@@ -318,7 +317,7 @@ fn merge_results<T>(
         .map(|result| match result {
             Some(result) => result,
             None => match controller_results.next() {
-                Some(controller_result) => controller_result.map_err(TopicRefusal::from),
+                Some(controller_result) => controller_result.map_err(TopicError::from),
                 None => Err(unavailable.clone().into()),
             },
         })
@@ -332,8 +331,7 @@ fn to_node_ids(nodes: Vec<i32>) -> Vec<NodeId> {
 impl Node {
     /// The number of replicas of a topic whose creator gave none. It grows as brokers join.
     #[must_use]
-    #[deprecated = "RN:pub:104656:usual_factor:default_replication_factor"]
-    pub fn usual_factor(&self) -> i16 {
+    pub fn default_replication_factor(&self) -> i16 {
         let alive = self.image().brokers().filter(|broker| !broker.fenced).count();
         i16::try_from(alive.clamp(1, COPIES_MAX)).unwrap_or(1)
     }

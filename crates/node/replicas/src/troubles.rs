@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
-use metadata::{Image, Operation, Outcome, PartitionAtEpoch, Steer, Trouble};
+use metadata::{Image, Operation, Outcome, PartitionAtEpoch, PlacementCommand, ReplicaProblem};
 use uuid::Uuid;
 
 use crate::log_dirs::ReplicaHealth;
@@ -19,26 +19,29 @@ const REPORT_LINGER: Duration = Duration::from_millis(50);
 
 impl Replicas {
     /// Reports a storage problem of this node to the controller, which then moves leaders or replicas. Returns whether the controller has accepted it.
-    pub(crate) async fn report_to_controller(&self, problem: Trouble) -> bool {
+    pub(crate) async fn report_to_controller(&self, problem: ReplicaProblem) -> bool {
         let image = self.node.image();
         let Some(registration) = image.broker(self.node.id) else { return false };
 
         let outcome = self
             .node
-            .submit(Operation::Steer(Steer::Report(registration.id, registration.epoch, problem)))
+            .submit(Operation::ManagePlacement(PlacementCommand::ReportProblem(
+                registration.id,
+                registration.epoch,
+                problem,
+            )))
             .await;
         matches!(outcome, Ok(Outcome::Noted(Ok(()))))
     }
 
     /// Keeps the metadata's lists of this node's full or failed log directories and damaged replicas up to date, so that the controller moves leadership away from them. Also takes the replicas in offline directories out of the in-sync sets. Runs until the task is aborted, and sleeps on a single node that has reported no problem.
-    #[deprecated = "RN:pub:8339958:watch_disks:report_disk_health"]
-    pub async fn watch_disks(self: Arc<Replicas>) {
-        let mut applied = self.node.applied.subscribe();
+    pub async fn report_disk_health(self: Arc<Replicas>) {
+        let mut applied = self.node.applied_version.subscribe();
         let mut checked_version = 0;
         loop {
             let image = self.node.image();
-            let is_healthy =
-                image.ailing(self.node.id).is_empty() && image.damaged(self.node.id).is_empty();
+            let is_healthy = image.unwritable_directories(self.node.id).is_empty()
+                && image.damaged_replicas(self.node.id).is_empty();
             if image.brokers().nth(1).is_none() && is_healthy {
                 // The sender lives as long as `self`.
                 let _ = applied.changed().await;
@@ -46,15 +49,21 @@ impl Replicas {
             }
 
             let unhealthy_dirs = self.unhealthy_dirs();
-            if unhealthy_dirs != image.ailing(self.node.id) {
-                self.report_to_controller(Trouble::Ailing(unhealthy_dirs)).await;
+            if unhealthy_dirs != image.unwritable_directories(self.node.id) {
+                self.report_to_controller(ReplicaProblem::UnwritableDirectories(unhealthy_dirs))
+                    .await;
             }
 
             let unrepaired = Vec::from_iter(
-                self.mended.unrepaired.lock().iter().copied().take(PARTITIONS_PER_OPERATION_MAX),
+                self.repair_stats
+                    .unrepaired
+                    .lock()
+                    .iter()
+                    .copied()
+                    .take(PARTITIONS_PER_OPERATION_MAX),
             );
-            if unrepaired != image.damaged(self.node.id) {
-                self.report_to_controller(Trouble::Unrepaired(unrepaired)).await;
+            if unrepaired != image.damaged_replicas(self.node.id) {
+                self.report_to_controller(ReplicaProblem::Unrepaired(unrepaired)).await;
             }
 
             // The offline replicas can only change with the metadata.
@@ -72,7 +81,7 @@ impl Replicas {
             dir.measure_space();
         }
         let full_or_failed =
-            self.log_dirs.dirs().filter(|dir| dir.is_full() || dir.fenced().is_some());
+            self.log_dirs.dirs().filter(|dir| dir.is_full() || dir.fatal_error().is_some());
         let offline = self.log_dirs.offline().iter().filter_map(|dir| dir.id);
         full_or_failed.map(|dir| dir.identity().directory_id).chain(offline).collect()
     }
@@ -87,7 +96,8 @@ impl Replicas {
         partitions
             .filter(|(topic, partition_index, partition_image)| {
                 partition_image.isr.contains(&self.node.id)
-                    && self.log_dirs.health(topic, *partition_index) == ReplicaHealth::Offline
+                    && self.log_dirs.replica_health(topic, *partition_index)
+                        == ReplicaHealth::Offline
             })
             .map(|(topic, partition, partition_image)| PartitionAtEpoch {
                 topic: topic.id,
@@ -98,10 +108,10 @@ impl Replicas {
     }
 
     /// Takes this node's followers that cannot store records out of their in-sync sets, until the task is aborted.
-    #[deprecated = "RN:pub:9142031:watch_followers:report_stuck_followers"]
-    pub async fn watch_followers(self: Arc<Replicas>) {
+    pub async fn report_stuck_followers(self: Arc<Replicas>) {
         loop {
-            self.leave_in_sync_sets(self.replicator.context.stuck().await).await;
+            self.leave_in_sync_sets(self.replicator.context.wait_for_unwritable_followers().await)
+                .await;
             env::clock::sleep(REPORT_LINGER).await;
         }
     }
@@ -116,7 +126,7 @@ impl Replicas {
             partition.is_some_and(|partition| partition.isr.contains(&self.node.id))
         });
         for chunk in partitions.chunks(PARTITIONS_PER_OPERATION_MAX) {
-            self.report_to_controller(Trouble::Stuck(chunk.to_vec())).await;
+            self.report_to_controller(ReplicaProblem::Stuck(chunk.to_vec())).await;
         }
     }
 }

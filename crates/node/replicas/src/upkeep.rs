@@ -44,8 +44,7 @@ enum IdleLogs {
 
 /// Requests for log maintenance before it is due.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:6613573:UpkeepRequests:MaintenanceRequests"]
-pub struct UpkeepRequests {
+pub struct MaintenanceRequests {
     /// Whether the pass covers all topics, not only those whose settings have changed.
     all_topics: AtomicBool,
     /// Whether the pass also opens all closed compacted logs for the cleaner.
@@ -53,16 +52,14 @@ pub struct UpkeepRequests {
     requested: Notify,
 }
 
-impl UpkeepRequests {
+impl MaintenanceRequests {
     /// Requests a pass of log maintenance for the topics whose settings have changed.
-    #[deprecated = "RN:pub:6338400:ask_for_topics:request_for_changed_topics"]
-    pub fn ask_for_topics(&self) {
+    pub fn request_for_changed_topics(&self) {
         self.requested.notify_one();
     }
 
     /// Requests a pass of log maintenance for all topics.
-    #[deprecated = "RN:pub:7699095:ask_for_all:request_for_all_topics"]
-    pub fn ask_for_all(&self, closed_logs: ClosedLogs) {
+    pub fn request_for_all_topics(&self, closed_logs: ClosedLogs) {
         self.open_compacted.fetch_or(closed_logs == ClosedLogs::OpenAll, Ordering::AcqRel);
         self.all_topics.store(true, Ordering::Release);
         self.requested.notify_one();
@@ -70,7 +67,7 @@ impl UpkeepRequests {
 }
 
 /// Applies retention and writes checkpoints of the logs, at their intervals and whenever `requests` demands it. Runs until the task is aborted.
-pub async fn run(maintenance: Arc<Upkeep>, requests: Arc<UpkeepRequests>) {
+pub async fn run(maintenance: Arc<LogMaintenance>, requests: Arc<MaintenanceRequests>) {
     let mut since_retention = Duration::ZERO;
     loop {
         let (checkpoint_interval, retention_interval) = maintenance.intervals();
@@ -89,7 +86,7 @@ pub async fn run(maintenance: Arc<Upkeep>, requests: Arc<UpkeepRequests>) {
             } else {
                 ClosedLogs::OpenIfDue
             };
-            let requested_pass = move |maintenance: &Upkeep| {
+            let requested_pass = move |maintenance: &LogMaintenance| {
                 if is_for_all_topics {
                     maintenance.apply_retention_to_all(closed_logs);
                     maintenance.checkpoint_all(IdleLogs::KeepOpen);
@@ -106,7 +103,7 @@ pub async fn run(maintenance: Arc<Upkeep>, requests: Arc<UpkeepRequests>) {
             since_retention = Duration::ZERO;
         }
 
-        let scheduled_pass = move |maintenance: &Upkeep| {
+        let scheduled_pass = move |maintenance: &LogMaintenance| {
             if retention_is_due {
                 maintenance.apply_retention_to_all(ClosedLogs::OpenIfDue);
             }
@@ -117,7 +114,10 @@ pub async fn run(maintenance: Arc<Upkeep>, requests: Arc<UpkeepRequests>) {
 }
 
 /// Runs one pass of log maintenance on a blocking thread, and logs if it is interrupted.
-async fn run_pass(maintenance: &Arc<Upkeep>, work: impl FnOnce(&Upkeep) + Send + 'static) {
+async fn run_pass(
+    maintenance: &Arc<LogMaintenance>,
+    work: impl FnOnce(&LogMaintenance) + Send + 'static,
+) {
     let maintenance = maintenance.clone();
     if let Err(error) = env::blocking(move || work(&maintenance)).await {
         tracing::error!(%error, "retention and checkpoints were interrupted");
@@ -126,8 +126,7 @@ async fn run_pass(maintenance: &Arc<Upkeep>, work: impl FnOnce(&Upkeep) + Send +
 
 /// Applies retention and takes checkpoints.
 #[derive(Debug)]
-#[deprecated = "RN:pub:5106267:Upkeep:LogMaintenance"]
-pub struct Upkeep {
+pub struct LogMaintenance {
     /// The node.
     pub node: Arc<Node>,
     /// Its partitions.
@@ -136,7 +135,7 @@ pub struct Upkeep {
     pub observer: Arc<dyn Observer>,
 }
 
-impl Upkeep {
+impl LogMaintenance {
     /// The intervals between two checkpoints and between two checks of retention, in this order.
     fn intervals(&self) -> (Duration, Duration) {
         let config = self.node.config();
@@ -176,7 +175,7 @@ impl Upkeep {
     /// Applies retention to each local partition of a topic, and logs failures. `closed_logs` says which closed logs are also opened for the cleaner or the key indexer.
     fn apply_retention_to_topic(&self, topic: &Topic, closed_logs: ClosedLogs) {
         let now_ms = self.node.env.clock.wall_ms();
-        for partition in topic.partitions() {
+        for partition in topic.local_partitions() {
             match self.apply_retention_to_partition(&partition, now_ms, closed_logs) {
                 // The topic has been deleted or the log closed in the meantime. A fenced log has reported its failure.
                 Ok(()) | Err(log::LogError::Closed | log::LogError::Fenced { .. }) => {}
@@ -193,9 +192,9 @@ impl Upkeep {
     /// Writes a checkpoint in every working log directory, after closing its idle logs if `idle_logs` says so. A requested pass must not close them, because it may have opened logs for the cleaner.
     fn checkpoint_all(&self, idle_logs: IdleLogs) {
         // Nothing more is written to a fenced directory, and the log already says why.
-        for dir in self.replicas.log_dirs.dirs().filter(|dir| dir.fenced().is_none()) {
+        for dir in self.replicas.log_dirs.dirs().filter(|dir| dir.fatal_error().is_none()) {
             if idle_logs == IdleLogs::Close {
-                dir.rest_unused();
+                dir.close_idle_logs();
             }
             if let Err(error) = dir.checkpoint() {
                 tracing::error!(
@@ -213,17 +212,18 @@ impl Upkeep {
         now_ms: i64,
         closed_logs: ClosedLogs,
     ) -> Result<(), log::LogError> {
-        let log = match partition.open_log() {
+        let log = match partition.log_if_open() {
             Some(log) => log,
             None => {
                 let id = partition.id();
-                let closed_state = partition.storage().dir.resting(id.topic_id.0, id.index);
+                let closed_state =
+                    partition.storage().dir.closed_log_state(id.topic_id.0, id.index);
                 let config = partition.config();
                 let opens_all = closed_logs == ClosedLogs::OpenAll;
                 let needs_opening = |log: log::ClosedLogState| {
                     let may_reopen = || opens_all || self.is_due_for_cleaner(partition, now_ms);
-                    log.may_be_deleted(&config, now_ms)
-                        || (log.bytes > 0 && config.cleanup.compact && may_reopen())
+                    log.may_exceed_retention(&config, now_ms)
+                        || (log.size_bytes > 0 && config.cleanup.compact && may_reopen())
                         || ((opens_all || config.key_index.is_some())
                             && may_reopen()
                             && indexer::needs_key_indexing(partition))
@@ -241,7 +241,11 @@ impl Upkeep {
             // Queues and delayed records may still need the log from this offset on.
             let needed_from = self.observer.retention_limit(partition, &log)?;
             // A tiered partition deletes only local copies of uploaded records, which consumers get from the bucket. So nothing is needed locally.
-            Ok(if partition.remote().is_some() { partition.high_watermark() } else { needed_from })
+            Ok(if partition.remote_log().is_some() {
+                partition.high_watermark()
+            } else {
+                needed_from
+            })
         };
         self.replicas.apply_retention(partition, &log, limit)
     }
@@ -277,7 +281,7 @@ impl Replicas {
             None => self.node.may_apply_retention(partition),
         };
         let limit = if may_delete { limit()? } else { log.log_start() };
-        log.apply_retention_beside(limit, deletable_end)?;
+        log.apply_tiered_retention(limit, deletable_end)?;
         partition.announce_log_start();
         Ok(())
     }

@@ -1,10 +1,12 @@
 //! Removes hidden records from what a consumer is about to get.
 
-use coordinators::delay::{Unreadable, has_hidden, reveal, stand_in};
-use log::{AbortedTransaction, Region, Slice};
+use coordinators::delay::{
+    BatchRewriteError, build_placeholder_batch, has_hidden_records, strip_hidden_records,
+};
+use log::{AbortedTransaction, LogSlice, Region};
 use records::{Batch, BatchHeader, Offset, batches};
 
-use crate::error::ReadRefusal;
+use crate::error::PartitionReadError;
 
 /// The most bytes that one read takes from the log. It holds them in memory, even if they are fresh.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
@@ -14,15 +16,14 @@ const DECOMPRESSED_BYTES_MAX: usize = 8 << 20;
 
 /// What a consumer gets of a slice.
 pub(crate) struct VisibleSlice {
-    pub slice: Slice,
+    pub slice: LogSlice,
     /// No record is visible, and the slice holds only a [`stand_in`].
     pub is_stand_in: bool,
 }
 
 impl VisibleSlice {
     /// A slice that has no hidden records.
-    #[deprecated = "RN:pub:9444360:all_of:from_slice"]
-    pub fn all_of(slice: Slice) -> VisibleSlice {
+    pub fn from_slice(slice: LogSlice) -> VisibleSlice {
         VisibleSlice { slice, is_stand_in: false }
     }
 }
@@ -31,34 +32,35 @@ impl VisibleSlice {
 ///
 /// While all records so far are hidden, `read_next` supplies the slice at the next offset. The result has the first visible records. If none are found, it has a [`stand_in`]: a batch without data, which only moves the consumer past the hidden records.
 pub(crate) fn remove_hidden_records(
-    mut slice: Slice,
+    mut slice: LogSlice,
     from: Offset,
-    find_aborted: impl Fn(&Slice) -> Result<Vec<AbortedTransaction>, ReadRefusal>,
-    read_next: impl Fn(Offset) -> Option<Slice>,
-) -> Result<VisibleSlice, ReadRefusal> {
+    find_aborted: impl Fn(&LogSlice) -> Result<Vec<AbortedTransaction>, PartitionReadError>,
+    read_next: impl Fn(Offset) -> Option<LogSlice>,
+) -> Result<VisibleSlice, PartitionReadError> {
     let damage_error =
-        |error| ReadRefusal::Damaged(format!("a batch from offset {from} on: {error}"));
+        |error| PartitionReadError::Damaged(format!("a batch from offset {from} on: {error}"));
     let mut output = VisibleBatches::default();
     loop {
-        let batch_bytes = slice.load().map_err(|error| ReadRefusal::Storage(error.to_string()))?;
+        let batch_bytes =
+            slice.load().map_err(|error| PartitionReadError::Storage(error.to_string()))?;
         let aborted = find_aborted(&slice)?;
         if aborted.is_empty()
             && batches(&batch_bytes)
-                .all(|batch| batch.is_ok_and(|batch| !has_hidden(&batch.header)))
+                .all(|batch| batch.is_ok_and(|batch| !has_hidden_records(&batch.header)))
         {
-            return Ok(VisibleSlice::all_of(slice));
+            return Ok(VisibleSlice::from_slice(slice));
         }
 
         let copy_result =
             batches(&batch_bytes).try_for_each(|batch| output.add_batch(&batch?, from, &aborted));
         if let Some((start, next)) = output.offsets {
             // The next read reports damage after these records.
-            return Ok(VisibleSlice::all_of(slice_from_bytes(output.bytes, start, next)));
+            return Ok(VisibleSlice::from_slice(slice_from_bytes(output.bytes, start, next)));
         }
 
         copy_result.map_err(damage_error)?;
         let next_slice = if output.decompressed_bytes < DECOMPRESSED_BYTES_MAX {
-            read_next(slice.next)
+            read_next(slice.next_offset)
         } else {
             None
         };
@@ -69,9 +71,9 @@ pub(crate) fn remove_hidden_records(
     }
 
     let Some(last_header) = output.last else {
-        return Ok(VisibleSlice::all_of(Slice::empty(from)));
+        return Ok(VisibleSlice::from_slice(LogSlice::empty(from)));
     };
-    let stand_in_batch = stand_in(&last_header).map_err(damage_error)?;
+    let stand_in_batch = build_placeholder_batch(&last_header).map_err(damage_error)?;
     let slice =
         slice_from_bytes(stand_in_batch, last_header.last_offset(), last_header.next_offset());
     Ok(VisibleSlice { slice, is_stand_in: true })
@@ -95,7 +97,7 @@ impl VisibleBatches {
         batch: &Batch<'_>,
         from: Offset,
         aborted: &[AbortedTransaction],
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), BatchRewriteError> {
         if self.decompressed_bytes >= DECOMPRESSED_BYTES_MAX {
             return Ok(());
         }
@@ -104,8 +106,8 @@ impl VisibleBatches {
         let len_before = self.bytes.len();
         if !header.attributes.is_control() && is_aborted(&header, aborted) {
             self.decompressed_bytes += batch.bytes.len();
-        } else if has_hidden(&header) {
-            let (bytes, decompressed_bytes) = reveal(batch, from)?;
+        } else if has_hidden_records(&header) {
+            let (bytes, decompressed_bytes) = strip_hidden_records(batch, from)?;
             self.bytes.extend_from_slice(&bytes);
             self.decompressed_bytes += decompressed_bytes.max(batch.bytes.len());
         } else {
@@ -122,8 +124,13 @@ impl VisibleBatches {
     }
 }
 
-fn slice_from_bytes(batches: Vec<u8>, start: Offset, next: Offset) -> Slice {
-    Slice { start, next, regions: vec![Region::of(batches.into())], disk_bytes: 0 }
+fn slice_from_bytes(batches: Vec<u8>, start: Offset, next: Offset) -> LogSlice {
+    LogSlice {
+        start_offset: start,
+        next_offset: next,
+        regions: vec![Region::from_bytes(batches.into())],
+        disk_bytes: 0,
+    }
 }
 
 /// Whether the batch belongs to one of the `aborted` transactions, which are sorted by producer id and last offset.
@@ -136,17 +143,17 @@ pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool 
 
     let offset = header.base_offset;
     let index = aborted.partition_point(|transaction| {
-        (transaction.producer_id, transaction.last) < (producer, offset)
+        (transaction.producer_id, transaction.marker_offset) < (producer, offset)
     });
     aborted.get(index).is_some_and(|transaction| {
-        transaction.producer_id == producer && transaction.first <= offset
+        transaction.producer_id == producer && transaction.first_offset <= offset
     })
 }
 
 /// Keeps only the last of each run of batches without records, which moves a consumer as far as the whole run. Some old clients cannot read several empty batches in a row.
 ///
 /// Only the leading regions of the slice that are in memory are examined. Such batches come from compaction, and compacted segments are always read into memory.
-pub(crate) fn collapse_empty_batches(slice: &mut Slice) {
+pub(crate) fn collapse_empty_batches(slice: &mut LogSlice) {
     let buffers = slice
         .regions
         .iter()
@@ -167,7 +174,7 @@ pub(crate) fn collapse_empty_batches(slice: &mut Slice) {
                 .filter(|(is_redundant, _)| !is_redundant)
                 .map(|(_, batch)| batch.bytes),
         );
-        slice.regions.splice(..buffers.len(), [Region::of(retained.concat().into())]);
+        slice.regions.splice(..buffers.len(), [Region::from_bytes(retained.concat().into())]);
     }
 }
 

@@ -34,10 +34,10 @@ pub struct WatermarkTasks {
 
 impl WatermarkTasks {
     /// Saves the high watermarks to disk whenever they have moved, at most once a second. Also resets the log cleaner's progress for replicas whose committed records were truncated. Sleeps on a node without replicated partitions.
-    #[deprecated = "RN:pub:2936661:keep_high_watermarks:run_checkpoint_loop"]
-    pub async fn keep_high_watermarks(self: Arc<WatermarkTasks>) {
+    pub async fn run_checkpoint_loop(self: Arc<WatermarkTasks>) {
         loop {
-            let truncated_partitions = self.replicas.replicator.context.until_committed().await;
+            let truncated_partitions =
+                self.replicas.replicator.context.wait_for_replicated_commit().await;
             let tasks = self.clone();
             let start_time = self.node.env.clock.monotonic();
             let save = move || {
@@ -57,8 +57,8 @@ impl WatermarkTasks {
     /// Tells the quorum whenever this node has committed more records, which raises the version number of its data directory. So the cluster notices if the disk is later rolled back. This does not wait for the saves of the high watermarks, which can be slow and leave out partitions with one replica.
     pub async fn report_progress(self: Arc<WatermarkTasks>) {
         loop {
-            self.replicas.replicator.context.until_progressed().await;
-            self.node.quorum.note_progress();
+            self.replicas.replicator.context.wait_for_any_commit().await;
+            self.node.quorum.record_progress();
             env::clock::sleep(PROGRESS_REPORT_INTERVAL_MIN).await;
         }
     }
@@ -72,7 +72,7 @@ impl WatermarkTasks {
 
         for storage in self.replicas.log_dirs.online().iter() {
             let result = storage.dir.save_high_watermarks(|checkpoint| {
-                checkpoint.run = broker_epoch.or(checkpoint.run);
+                checkpoint.broker_epoch = broker_epoch.or(checkpoint.broker_epoch);
                 checkpoint.offsets = self.high_watermarks_in(storage).collect();
             });
             if let Err(error) = result {
@@ -88,22 +88,26 @@ impl WatermarkTasks {
         storage: &Arc<Storage>,
     ) -> impl Iterator<Item = ((uuid::Uuid, i32), records::Offset)> {
         let replicas =
-            self.replicas.topics.topics().into_iter().flat_map(|topic| topic.partitions());
+            self.replicas.topics.topics().into_iter().flat_map(|topic| topic.local_partitions());
         replicas
-            .filter(|replica| Arc::ptr_eq(replica.storage(), storage) && !replica.is_retired())
-            .map(|replica| ((replica.id().topic_id.0, replica.id().index), replica.committed()))
+            .filter(|replica| Arc::ptr_eq(replica.storage(), storage) && !replica.is_stopped())
+            .map(|replica| {
+                (
+                    (replica.id().topic_id.0, replica.id().index),
+                    replica.high_watermark_to_checkpoint(),
+                )
+            })
             .filter(|(_, committed)| committed.0 > 0)
     }
 
     /// Tells the controller of leaders that lack records which a follower on this node has committed, so that it deposes them. Retries each report until it is accepted, and runs until the task is aborted.
-    #[deprecated = "RN:pub:3452914:report_disputes:report_diverged_leaders"]
-    pub async fn report_disputes(self: Arc<WatermarkTasks>) {
+    pub async fn report_diverged_leaders(self: Arc<WatermarkTasks>) {
         loop {
-            let partitions = self.replicas.replicator.context.disputes().await;
+            let partitions = self.replicas.replicator.context.wait_for_election_requests().await;
             while !partitions.is_empty() {
                 let broker_epoch =
                     self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
-                let dispute = Operation::Dispute {
+                let dispute = Operation::DeposeLeaders {
                     node: self.node.id,
                     broker_epoch,
                     partitions: partitions.clone(),
@@ -117,8 +121,7 @@ impl WatermarkTasks {
     }
 
     /// Periodically records in the metadata how far the partitions that this node leads were compacted while all their replicas were in sync. Compaction may remove tombstones and transaction markers only below that offset, which every replica has passed. It never removes one in the first run that sees it, so waiting for this record does not delay that.
-    #[deprecated = "RN:pub:6619833:settle_compacted:report_compacted_offsets"]
-    pub async fn settle_compacted(self: Arc<WatermarkTasks>) {
+    pub async fn report_compacted_offsets(self: Arc<WatermarkTasks>) {
         loop {
             env::clock::sleep(Duration::from_millis(
                 self.node.config().log_cleaner_backoff_ms.max(100),
@@ -130,7 +133,11 @@ impl WatermarkTasks {
             for offsets in self.unreported_compacted_offsets().chunks(PARTITIONS_PER_OPERATION_MAX)
             {
                 // After a failure, the next iteration tries again.
-                let _ = self.node.quorum.submit(Operation::Settle(offsets.to_vec())).await;
+                let _ = self
+                    .node
+                    .quorum
+                    .submit(Operation::RecordReplicatedOffsets(offsets.to_vec()))
+                    .await;
             }
         }
     }
@@ -146,17 +153,17 @@ impl WatermarkTasks {
             .into_iter()
             .filter(|topic| topic.config().log.cleanup.compact);
 
-        let offsets = topics.flat_map(|topic| topic.partitions()).filter_map(|replica| {
+        let offsets = topics.flat_map(|topic| topic.local_partitions()).filter_map(|replica| {
             let topic = replica.id().topic_id;
             let partition = replica.id().index;
             let partition_image = image.topic_by_id(topic)?.partition(partition)?;
-            let offset = replica.open_log()?.cleaned_end()?.min(replica.high_watermark());
+            let offset = replica.log_if_open()?.cleaned_end()?.min(replica.high_watermark());
             let leads_with_full_isr =
-                partition_image.leader == Some(self.node.id) && partition_image.is_whole();
+                partition_image.leader == Some(self.node.id) && partition_image.is_fully_in_sync();
             let leader_partition =
                 PartitionAtEpoch { topic, partition, leader_epoch: partition_image.leader_epoch.0 };
             // `settled` is the offset that the metadata has so far.
-            (leads_with_full_isr && offset > partition_image.safety.settled())
+            (leads_with_full_isr && offset > partition_image.safety.replicated_offset())
                 .then_some((leader_partition, offset.0))
         });
         offsets.collect()

@@ -18,7 +18,7 @@ use self::dead_letter_queues::DeadLetterContent;
 use crate::agent::AmqpAgent;
 use broker::TopicImage;
 use broker::queues::SHARE_STATE_TOPIC;
-use dead_letters::Consumed;
+use dead_letters::ConsumedDeadLetters;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,13 +32,12 @@ use serde::{Deserialize, Serialize};
 
 use self::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
 use crate::driver::rpc::{Depth, QueueRequest};
-use crate::naming::topic_of;
+use crate::naming::queue_topic_name;
 use crate::permissions::AclTarget;
-use crate::session::connection::{ConnectionKind, DeleteConditions, HostConnection};
+use crate::session::connection::{ConnectionKind, DeleteConditions, VhostConnection};
 
 /// The most queues in one response. It also bounds how many queues are counted concurrently.
-#[deprecated = "RN:pub:2654453:LISTED_MAX:LISTED_QUEUES_MAX"]
-pub const LISTED_MAX: usize = 500;
+pub const LISTED_QUEUES_MAX: usize = 500;
 /// How long a listing waits for the leader of a queue.
 const QUEUE_STATS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -64,7 +63,7 @@ pub struct QueueView {
 /// Parses a virtual host's default queue type, and returns whether it is `quorum`.
 pub(crate) fn parse_is_quorum(default_type: &str) -> Result<bool> {
     let is_valid = ["classic", "quorum", "undefined"].contains(&default_type);
-    gateway::Kind::Invalid.unless(is_valid, "the default type of queues is classic or quorum")?;
+    gateway::Kind::Invalid.ensure(is_valid, "the default type of queues is classic or quorum")?;
     Ok(default_type == "quorum")
 }
 
@@ -76,7 +75,7 @@ pub(crate) fn default_queue_type_name(topology: &Topology, vhost: &str) -> &'sta
 /// The lists leave out the virtual hosts, exchanges, bindings and queues that the caller may not describe.
 impl AmqpAgent {
     /// Opens a connection to a virtual host for an operator's request.
-    pub(crate) fn connect_as_operator(&self, vhost: &str) -> Result<HostConnection> {
+    pub(crate) fn connect_as_operator(&self, vhost: &str) -> Result<VhostConnection> {
         self.clone().connect_as(vhost, ConnectionKind::Operator)
     }
 
@@ -92,15 +91,14 @@ impl AmqpAgent {
     pub(crate) fn require_vhost_exists(&self, vhost: Option<&str>) -> Result<()> {
         let exists = vhost.is_none_or(|name| self.gateway().image().topology().has_host(name));
         gateway::Kind::NotFound
-            .unless(exists, format_args!("vhost {} not found", vhost.unwrap_or_default()))
+            .ensure(exists, format_args!("vhost {} not found", vhost.unwrap_or_default()))
     }
 
     /// Lists the virtual hosts that the caller may describe.
     #[must_use]
-    #[deprecated = "RN:pub:1305820:hosts:list_vhosts"]
-    pub fn hosts(&self) -> Vec<Arc<str>> {
+    pub fn list_vhosts(&self) -> Vec<Arc<str>> {
         let image = self.gateway().image();
-        let can_describe_cluster = self.may(Action::Describe, Resource::CLUSTER);
+        let can_describe_cluster = self.is_allowed(Action::Describe, Resource::CLUSTER);
         // The default exchange, whose name is empty, stands for its virtual host in ACLs.
         image
             .topology()
@@ -111,8 +109,7 @@ impl AmqpAgent {
     }
 
     /// Adds a virtual host. Returns false if it exists already, in which case the caller needs no permission.
-    #[deprecated = "RN:pub:6327860:add_host:add_vhost"]
-    pub async fn add_host(&self, vhost: &str) -> Result<bool> {
+    pub async fn add_vhost(&self, vhost: &str) -> Result<bool> {
         if self.gateway().image().topology().has_host(vhost) {
             return Ok(false);
         }
@@ -125,8 +122,7 @@ impl AmqpAgent {
     }
 
     /// Sets the type that a virtual host gives to new queues which specify none. Returns whether the setting has changed.
-    #[deprecated = "RN:pub:9090526:set_default_type:set_default_queue_type"]
-    pub async fn set_default_type(&self, vhost: &str, queue_type: &str) -> Result<bool> {
+    pub async fn set_default_queue_type(&self, vhost: &str, queue_type: &str) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let request = TopologyRequest::SetQuorumDefault(vhost.into(), parse_is_quorum(queue_type)?);
         if !self.gateway().image().topology().is_changed_by(&request)? {
@@ -140,8 +136,7 @@ impl AmqpAgent {
     }
 
     /// Deletes a virtual host that has no queues, with its exchanges. Returns whether the topology has changed.
-    #[deprecated = "RN:pub:9049026:delete_host:delete_vhost"]
-    pub async fn delete_host(&self, vhost: &str) -> Result<bool> {
+    pub async fn delete_vhost(&self, vhost: &str) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         self.require_vhost_exists(Some(vhost))?;
         self.audit(
@@ -152,8 +147,7 @@ impl AmqpAgent {
     }
 
     /// Lists the exchanges that the caller may describe, in one virtual host or (with `None`) in all.
-    #[deprecated = "RN:pub:5406594:exchanges:list_exchanges"]
-    pub fn exchanges(&self, vhost: Option<&str>) -> Result<Vec<ExchangeDefinition>> {
+    pub fn list_exchanges(&self, vhost: Option<&str>) -> Result<Vec<ExchangeDefinition>> {
         self.require_vhost_exists(vhost)?;
         let image = self.gateway().image();
         let is_visible = |name: &Name| {
@@ -169,8 +163,7 @@ impl AmqpAgent {
     }
 
     /// Lists the bindings whose source and destination the caller may describe, in one virtual host or (with `None`) in all.
-    #[deprecated = "RN:pub:9956034:bindings:list_bindings"]
-    pub fn bindings(&self, vhost: Option<&str>) -> Result<Vec<BindingDefinition>> {
+    pub fn list_bindings(&self, vhost: Option<&str>) -> Result<Vec<BindingDefinition>> {
         self.require_vhost_exists(vhost)?;
         let image = self.gateway().image();
         let bindings = image
@@ -190,8 +183,7 @@ impl AmqpAgent {
     }
 
     /// Lists up to `count` queues that the caller may describe and whose names begin with `prefix`, with their message counts. `after` is the paging cursor: the virtual host and the name of the last queue on the previous page.
-    #[deprecated = "RN:pub:9367344:queues:list_queues"]
-    pub async fn queues(
+    pub async fn list_queues(
         &self,
         vhost: Option<&str>,
         prefix: &str,
@@ -210,18 +202,17 @@ impl AmqpAgent {
         let page = image
             .topology()
             .queues()
-            .filter(|queue| is_listed(&queue.declared.name))
+            .filter(|queue| is_listed(&queue.declaration.name))
             // One more than a full page tells the caller that another page follows.
-            .take(count.min(LISTED_MAX + 1));
+            .take(count.min(LISTED_QUEUES_MAX + 1));
         let pending_views: Vec<_> =
             page.map(|queue| self.build_queue_view(queue.clone())).collect();
-        Ok(stream::iter(pending_views).buffered(LISTED_MAX + 1).collect().await)
+        Ok(stream::iter(pending_views).buffered(LISTED_QUEUES_MAX + 1).collect().await)
     }
 
     /// Describes one queue with its message counts, if the caller has permission.
-    #[deprecated = "RN:pub:2738827:queue:describe_queue"]
-    pub async fn queue(&self, vhost: &str, name: &str) -> Result<QueueView> {
-        let queue = self.connect_as_operator(vhost)?.queue(name, Action::Describe)?;
+    pub async fn describe_queue(&self, vhost: &str, name: &str) -> Result<QueueView> {
+        let queue = self.connect_as_operator(vhost)?.authorized_queue(name, Action::Describe)?;
         Ok(self.build_queue_view(queue).await)
     }
 
@@ -232,11 +223,11 @@ impl AmqpAgent {
             self.queue_manager.sum_depth(&queue, QueueRequest::Count { is_client_use: false }),
         )
         .await;
-        let declaration = &queue.declared;
+        let declaration = &queue.declaration;
         QueueView {
             definition: declaration.into(),
             is_exclusive: declaration.owner.is_some(),
-            topic: topic_of(&declaration.name.host, &declaration.name.local),
+            topic: queue_topic_name(&declaration.name.host, &declaration.name.local),
             owns_topic: queue.owns_topic,
             policy: queue.policy.as_ref().map(|policy| policy.name.local.to_string()),
             depth: depth.and_then(Result::ok),
@@ -245,14 +236,14 @@ impl AmqpAgent {
 
     /// Drops the messages of a queue that wait for a consumer. Returns their number.
     pub async fn purge_queue(&self, vhost: &str, name: &str) -> Result<i64> {
-        self.connect_as_operator(vhost)?.purge(name).await
+        self.connect_as_operator(vhost)?.purge_queue(name).await
     }
 
     /// Deletes a queue. Returns how many ready messages it had.
     pub async fn delete_queue(&self, vhost: &str, name: &str) -> Result<i64> {
         let connection = self.connect_as_operator(vhost)?;
         // The deletion itself accepts a missing queue, but an operator should get an error.
-        connection.queue(name, Action::Delete)?;
+        connection.authorized_queue(name, Action::Delete)?;
         connection.delete_queue_with(name, DeleteConditions::NONE).await
     }
 
@@ -260,16 +251,19 @@ impl AmqpAgent {
     pub async fn delete_exchange(&self, vhost: &str, name: &str) -> Result<()> {
         let connection = self.connect_as_operator(vhost)?;
         // The deletion itself accepts a missing exchange, but an operator should get an error.
-        connection.exchange(name, Action::Delete)?;
+        connection.authorized_exchange(name, Action::Delete)?;
         connection.delete_exchange(name, DeleteConditions::NONE).await
     }
 
     /// Returns the offset ranges of `topic` that its AMQP queue has finished consuming, so that the dead-letter tools do not treat those records as open. The result is empty if the topic has no queue. The gateway has already checked the caller's permission.
-    pub(crate) async fn consumed_offsets(self, topic: Arc<TopicImage>) -> Result<Consumed> {
+    pub(crate) async fn consumed_offsets(
+        self,
+        topic: Arc<TopicImage>,
+    ) -> Result<ConsumedDeadLetters> {
         let topic_holds = |content| {
             self.topics_by_dead_letter_content(|other| other == content).contains(&*topic.name)
         };
-        let mut consumed = Consumed {
+        let mut consumed = ConsumedDeadLetters {
             offsets: Vec::new(),
             includes_expired: topic_holds(DeadLetterContent::Delayed),
         };
@@ -310,8 +304,7 @@ impl AmqpAgent {
 
     /// The topics of the queues whose dead letters an operator can redrive.
     #[must_use]
-    #[deprecated = "RN:pub:6220518:topics_of_dead_letters:redrivable_dead_letter_topics"]
-    pub fn topics_of_dead_letters(&self) -> BTreeSet<String> {
+    pub fn redrivable_dead_letter_topics(&self) -> BTreeSet<String> {
         self.topics_by_dead_letter_content(|content| {
             matches!(content, DeadLetterContent::Expired | DeadLetterContent::Failed)
         })
@@ -338,6 +331,6 @@ impl AmqpAgent {
         let visible_queues = dead_letter_queues.filter(|((vhost, name), content)| {
             matches_content(*content) && self.can_describe_queue(vhost, name)
         });
-        visible_queues.map(|((vhost, name), _)| topic_of(vhost, name)).collect()
+        visible_queues.map(|((vhost, name), _)| queue_topic_name(vhost, name)).collect()
     }
 }

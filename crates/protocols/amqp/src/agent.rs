@@ -25,6 +25,6 @@ impl AmqpAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> AmqpAgent {
-        AmqpAgent { queue_manager: agent.gateway().part(), agent }
+        AmqpAgent { queue_manager: agent.gateway().extension(), agent }
     }
 }

@@ -6,22 +6,19 @@ use std::sync::Arc;
 
 use broker::security::{Caller, Entrance};
 use gateway::Gateway;
-use listeners::{Counts, Duplex, Serving};
+use listeners::{Counts, DuplexConnection, Serving};
 
 /// A connection that has not authenticated.
 pub(crate) struct UnauthenticatedClient {
     pub gateway: Arc<Gateway>,
-    #[deprecated = "RN:pub:2431948:counts:connection_counts"]
-    pub counts: Arc<Counts>,
-    pub duplex: Duplex,
-    #[deprecated = "RN:pub:6602396:entrance:connection_info"]
-    pub entrance: Entrance,
+    pub connection_counts: Arc<Counts>,
+    pub duplex: DuplexConnection,
+    pub connection_info: Entrance,
     /// The address of its listener.
     pub listener: Option<SocketAddr>,
     pub has_tls: bool,
     /// The identity from its TLS client certificate, if that authenticates it.
-    #[deprecated = "RN:pub:3825980:certified:certificate_identity"]
-    pub certified: Option<Caller>,
+    pub certificate_identity: Option<Caller>,
 }
 
 impl UnauthenticatedClient {
@@ -32,7 +29,7 @@ impl UnauthenticatedClient {
                 self.duplex.input.take(header.len());
                 return Ok(header);
             }
-            self.duplex.fill().await?;
+            self.duplex.flush_and_read().await?;
         }
     }
 
@@ -44,7 +41,7 @@ impl UnauthenticatedClient {
     ) -> Option<Caller> {
         listeners::log_in(
             self.gateway.guard(),
-            (self.entrance, self.certified.take()),
+            (self.connection_info, self.certificate_identity.take()),
             user,
             password,
         )

@@ -35,8 +35,8 @@ use std::sync::Arc;
 use env::clock::timeout;
 use env::net::Listener;
 use futures_util::FutureExt;
-use gateway::limits::OBSTACLE_TIME_MAX;
-use gateway::{Eviction, Gateway, LetterQueues};
+use gateway::limits::UNAVAILABLE_TIME_MAX;
+use gateway::{DeadLetterQueueHooks, Eviction, Gateway};
 use listeners::Tls;
 
 #[cfg(feature = "http")]
@@ -53,46 +53,45 @@ pub use self::server::{listen, service};
 
 /// Starts what every node runs for AMQP queues, and registers it with the gateway: request handlers, maintenance, diagnostics and metrics. Any node may lead a queue's partition, so that does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
-    let internal_client = gateway.remote();
+    let internal_client = gateway.internal_client();
     let queue_manager =
         Arc::new(QueueManager::new(internal_client.clone(), gateway.connections().clone()));
     queue_manager.register_rpc_handlers();
     internal_client.spawn(queue_manager.clone().run_maintenance());
-    gateway.attach(&queue_manager);
-    insight::add(
+    gateway.attach_extension(&queue_manager);
+    insight::register_protocol(
         gateway,
         Arc::new(driver::inspect::QueueInspector { queue_manager: queue_manager.clone() }),
     );
 
     // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
-    internal_client.when_given_up(move || {
+    internal_client.on_fenced(move || {
         _ = queue_manager.close_all_connections(Eviction::Lost).now_or_never();
     });
-    gateway.attach(&Arc::new(LetterQueues {
-        topics: |agent| AmqpAgent::new(agent).topics_of_dead_letters(),
+    gateway.attach_extension(&Arc::new(DeadLetterQueueHooks {
+        topics: |agent| AmqpAgent::new(agent).redrivable_dead_letter_topics(),
         final_topics: |agent| AmqpAgent::new(agent).failed_message_topics(),
         consumed: |agent, topic| AmqpAgent::new(agent).consumed_offsets(topic).boxed(),
     }));
-    gateway.administer::<admin::request::AmqpRequest>();
+    gateway.register_admin_handler::<admin::request::AmqpRequest>();
     gateway.add_metrics(METRICS);
 }
 
 /// Records a listener, so that RabbitMQ's management API can list it. `protocol` is RabbitMQ's name for it without TLS, such as `amqp` or `http`.
-#[deprecated = "RN:pub:6163386:note_listener:register_listener"]
-pub fn note_listener(gateway: &Gateway, protocol: &str, listener: &Listener, tls: Tls) {
+pub fn register_listener(gateway: &Gateway, protocol: &str, listener: &Listener, tls: Tls) {
     let Ok(address) = listener.local_address() else { return };
     let tls_protocol =
         if protocol == "http" { "https".to_owned() } else { format!("{protocol}/ssl") };
     let protocol = if tls == Tls::Required { tls_protocol } else { protocol.to_owned() };
-    gateway.part::<QueueManager>().listeners.lock().push(ListenerInfo { protocol, address });
+    gateway.extension::<QueueManager>().listeners.lock().push(ListenerInfo { protocol, address });
 }
 
 /// Closes all AMQP and STOMP connections because the node stops. Returns once they have ended, or after some seconds.
-#[deprecated = "RN:pub:4507230:end_connections:close_connections"]
-pub async fn end_connections(gateway: &Gateway) {
-    let queue_manager = gateway.part::<QueueManager>();
+pub async fn close_connections(gateway: &Gateway) {
+    let queue_manager = gateway.extension::<QueueManager>();
     // A node without its cluster cannot store anything, so its connections get only the time to send a close frame.
-    let close_timeout = gateway.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
+    let close_timeout =
+        gateway.unavailable_reason().map_or(UNAVAILABLE_TIME_MAX, |_| UNAVAILABLE_TIME_MAX / 16);
     timeout(close_timeout, queue_manager.close_all_connections(Eviction::Stopping)).await;
     timeout(LAST_READS_WAIT, queue_manager.wait_for_no_ack_sockets()).await;
 }

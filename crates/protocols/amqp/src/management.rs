@@ -17,12 +17,12 @@ mod topology;
 
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use broker::access::{Action, MANAGEMENT, Resource};
+use broker::access::{Action, MANAGEMENT_ACL_TOPIC, Resource};
 use bytes::Bytes;
 use http::call::Call;
 use http::error::{Code, Error, Result, invalid};
 use http::response::json;
-use http::routes::{Additions, Need, Route};
+use http::routes::{Additions, RequiredAccess, Route};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
 
@@ -33,15 +33,24 @@ use crate::agent::AmqpAgent;
 /// Returns what an HTTP server needs to serve only RabbitMQ's management API: its routes, and its format of errors.
 #[must_use]
 pub fn additions() -> Additions {
-    Additions { foreign_routes: vec![routes], alone: Some(error_response), ..Additions::default() }
+    Additions {
+        compat_routes: vec![routes],
+        standalone_error_formatter: Some(error_response),
+        ..Additions::default()
+    }
 }
 
 /// Returns one catch-all route under `/api` for each HTTP method.
 fn routes() -> Vec<Route> {
     let route = |method| {
         let handler = Box::new(|call, body| Box::pin(handle_request(call, body)) as _);
-        let route =
-            Route::new(&format!("{method} /api/{{*path}}"), Need::Login, "", |_| {}, handler);
+        let route = Route::new(
+            &format!("{method} /api/{{*path}}"),
+            RequiredAccess::Authenticated,
+            "",
+            |_| {},
+            handler,
+        );
         Route { body_bytes_max: http::limits::RECORDS_BYTES_MAX, ..route }
     };
     ["GET", "PUT", "POST", "DELETE"].map(route).into()
@@ -67,9 +76,9 @@ fn error_response(Error { code, message, .. }: Error) -> Response {
 async fn handle_request(call: Call, body: Bytes) -> Result<Response> {
     if ![Action::Describe, Action::Alter]
         .into_iter()
-        .any(|action| call.may(action, Resource::CLUSTER))
+        .any(|action| call.is_allowed(action, Resource::CLUSTER))
     {
-        call.require(Action::Describe, Resource::topic(MANAGEMENT))?;
+        call.require(Action::Describe, Resource::topic(MANAGEMENT_ACL_TOPIC))?;
     }
 
     // The router has decoded the path as a whole, so `%2F` would be a separator there.
@@ -93,7 +102,7 @@ async fn handle_request(call: Call, body: Bytes) -> Result<Response> {
 
     let request = ManagementRequest {
         agent: AmqpAgent::new(call.agent.clone()),
-        query: http::exchange::query(&call.head)?,
+        query: http::exchange::parse_query(&call.head)?,
         body,
     };
     let method = if call.head.method == Method::HEAD { "GET" } else { call.head.method.as_str() };

@@ -14,22 +14,21 @@ use gateway::filter::{Selector, Source, Value as Operand};
 use gateway::limits::{FOREIGN_HEADERS_BYTES_MAX, HEADERS_MAX};
 use gateway::{Kind, Result};
 use messages::{
-    AMQP_ESCAPE, CONTENT_TYPE, CORRELATION_ID, EXCHANGE, FIRST_ID, GZIP_HEADER, ID_HEADER,
-    MESSAGE_ID, REPLY_TO, shared_headers,
+    AMQP_ESCAPE_PREFIX, CONTENT_TYPE, CORRELATION_ID, EXCHANGE_HEADER, GZIP_HEADER, ID_HEADER,
+    MESSAGE_ID, ORIGINAL_ID_HEADER, REPLY_TO, protocol_neutral_headers,
 };
 use records::{BatchBuilder, Record, Timestamp};
 
 /// The argument of a binding with a selector, which a message has to pass too.
-#[deprecated = "RN:pub:6568819:SELECTOR:SELECTOR_ARGUMENT"]
-pub const SELECTOR: &str = "x-jms-selector";
+pub const SELECTOR_ARGUMENT: &str = "x-jms-selector";
 
 /// Milliseconds since 1970.
 const EXPIRES_HEADER: &str = "amqp.expires";
 /// In decimal.
 const PRIORITY_HEADER: &str = "amqp.priority";
-/// See [`Message::deaths`].
+/// See [`Message::broker_death_count`].
 const DEATHS_HEADER: &str = records::stamps::AMQP_DEATHS;
-/// See [`Message::blind_keys`].
+/// See [`Message::encrypted_bcc`].
 const BCC_HEADER: &str = "amqp.bcc";
 /// See [`Jms`].
 const GROUP_HEADER: &str = "amqp.group";
@@ -64,11 +63,9 @@ pub struct Message<'a> {
     /// What JMS has beyond the properties.
     pub jms: Jms<'a>,
     /// How many of the first entries of `x-death` the broker has added since a client published the message.
-    #[deprecated = "RN:pub:8337367:deaths:broker_death_count"]
-    pub deaths: usize,
+    pub broker_death_count: usize,
     /// Encrypted [`Properties`] with only the header `BCC`, which consumers do not get. It routes the dead letter.
-    #[deprecated = "RN:pub:2771508:blind_keys:encrypted_bcc"]
-    pub blind_keys: Option<&'a [u8]>,
+    pub encrypted_bcc: Option<&'a [u8]>,
     /// The broker has derived the `message-id`, so `sections` lack it.
     pub has_derived_id: bool,
     /// A program has changed the headers of the record, so `sections` are outdated where they differ from `properties`.
@@ -91,11 +88,9 @@ pub struct Jms<'a> {
 pub(crate) struct DispatchInfo {
     pub priority: u8,
     pub expires_ms: Option<i64>,
-    #[deprecated = "RN:pub:4019702:bytes:body_bytes"]
-    pub bytes: i64,
+    pub body_bytes: i64,
     /// A hash of its group. Groups that collide share a consumer, which bounds the memory for them.
-    #[deprecated = "RN:pub:3169769:group:group_hash"]
-    pub group: Option<u16>,
+    pub group_hash: Option<u16>,
 }
 
 fn parse_number<T: std::str::FromStr>(bytes: Option<&[u8]>) -> Option<T> {
@@ -106,7 +101,7 @@ impl DispatchInfo {
     /// Reads what dispatching needs from a record: the size of its body, its expiry, its priority and the hash of its group.
     pub(crate) fn from_record(record: &Record<'_>) -> DispatchInfo {
         let mut info = DispatchInfo {
-            bytes: record.value.map_or(0, <[u8]>::len).try_into().unwrap_or(0),
+            body_bytes: record.value.map_or(0, <[u8]>::len).try_into().unwrap_or(0),
             ..DispatchInfo::default()
         };
         // The header with the encoded properties comes after all that are read here.
@@ -121,7 +116,7 @@ impl DispatchInfo {
                 info.priority = parse_number(value).unwrap_or(0);
             } else if name == GROUP_HEADER.as_bytes() {
                 let hash = value.map(|group| client::partition_for_key(group, 1 << 16));
-                info.group = hash.and_then(|hash| hash.try_into().ok());
+                info.group_hash = hash.and_then(|hash| hash.try_into().ok());
             }
         }
         info
@@ -138,14 +133,13 @@ pub(crate) fn expiration_ms(properties: &Properties<'_>) -> Result<Option<i64>> 
         None => "no_integer".to_owned(),
     };
     Err(Kind::Invalid
-        .because(format_args!("invalid expiration '{}': {reason}", String::from_utf8_lossy(text))))
+        .error(format_args!("invalid expiration '{}': {reason}", String::from_utf8_lossy(text))))
 }
 
 impl<'a> Message<'a> {
     /// Parses the message's properties. Malformed ones count as none.
     #[must_use]
-    #[deprecated = "RN:pub:1648306:parsed:parsed_properties"]
-    pub fn parsed(&self) -> Properties<'_> {
+    pub fn parsed_properties(&self) -> Properties<'_> {
         Properties::parse(&self.properties).unwrap_or_default()
     }
 
@@ -154,7 +148,7 @@ impl<'a> Message<'a> {
         self,
         derive_id: impl FnOnce() -> Cow<'i, str>,
     ) -> Message<'a> {
-        let properties = self.parsed();
+        let properties = self.parsed_properties();
         if properties.message_id.is_some_and(|existing| !existing.is_empty()) {
             return self;
         }
@@ -185,7 +179,7 @@ impl<'a> Message<'a> {
             .filter(|priority| *priority > 0)
             .map(|priority| priority.to_string());
         let due = self.due_ms.map(|ms| ms.to_string());
-        let deaths = (self.deaths > 0).then(|| self.deaths.to_string());
+        let deaths = (self.broker_death_count > 0).then(|| self.broker_death_count.to_string());
         let Jms { group, sequence, created_ms } = self.jms;
 
         // Clients of STOMP name a group by this header.
@@ -193,11 +187,11 @@ impl<'a> Message<'a> {
         let sequence = sequence.map(|number| number.to_string());
         let created = created_ms.map(|ms| ms.to_string());
         let broker_headers = [
-            (EXCHANGE, Some(self.exchange.as_bytes()).filter(|name| !name.is_empty())),
+            (EXCHANGE_HEADER, Some(self.exchange.as_bytes()).filter(|name| !name.is_empty())),
             (EXPIRES_HEADER, expires.as_ref().map(String::as_bytes)),
             (PRIORITY_HEADER, priority.as_ref().map(String::as_bytes)),
             (DEATHS_HEADER, deaths.as_ref().map(String::as_bytes)),
-            (BCC_HEADER, self.blind_keys),
+            (BCC_HEADER, self.encrypted_bcc),
             (GROUP_HEADER, group.map(str::as_bytes)),
             (GROUP_SEQUENCE_HEADER, sequence.as_ref().map(String::as_bytes)),
             (CREATED_HEADER, created.as_ref().map(String::as_bytes)),
@@ -234,14 +228,14 @@ impl<'a> Message<'a> {
 
         let unusable_key = if short_string(record.key).is_none() { record.key } else { None };
         for (name, value) in record.headers.take(HEADERS_MAX) {
-            if name == EXCHANGE.as_bytes() {
+            if name == EXCHANGE_HEADER.as_bytes() {
                 message.exchange = short_string(value).unwrap_or_default();
             } else if name == SECTIONS_HEADER.as_bytes() {
                 message.sections = value;
             } else if name == BCC_HEADER.as_bytes() {
-                message.blind_keys = value;
+                message.encrypted_bcc = value;
             } else if name == DEATHS_HEADER.as_bytes() {
-                message.deaths = parse_number(value).unwrap_or(0);
+                message.broker_death_count = parse_number(value).unwrap_or(0);
             } else if name == GROUP_HEADER.as_bytes() {
                 message.jms.group = value.and_then(|bytes| str::from_utf8(bytes).ok());
             } else if name == GROUP_SEQUENCE_HEADER.as_bytes() {
@@ -272,7 +266,7 @@ impl<'a> Message<'a> {
         Message {
             properties: derive_properties(record, timestamp, unusable_key).into(),
             sections: None,
-            blind_keys: None,
+            encrypted_bcc: None,
             ..message
         }
     }
@@ -292,7 +286,7 @@ fn derive_properties(
         ..Properties::default()
     };
     let mut table = TableBuilder::default();
-    let record_headers = shared_headers(record).enumerate();
+    let record_headers = protocol_neutral_headers(record).enumerate();
 
     // A table has each name once. As in Kafka's clients, the last header of a name counts.
     let last_index_by_name: HashMap<&[u8], usize> =
@@ -314,13 +308,13 @@ fn derive_properties(
             }
             Ok(REPLY_TO) if short_string.is_some() => properties.reply_to = short_string,
             Ok(MESSAGE_ID) if short_string.is_some() => properties.message_id = short_string,
-            Ok(ID_HEADER) if last_index_by_name.contains_key(FIRST_ID.as_bytes()) => {}
+            Ok(ID_HEADER) if last_index_by_name.contains_key(ORIGINAL_ID_HEADER.as_bytes()) => {}
             Ok(ID_HEADER) => properties.message_id = properties.message_id.or(short_string),
             Ok(GZIP_HEADER) => properties.content_encoding = Some(b"gzip"),
             // A delivery has the first id as its `message-id`.
-            Ok(FIRST_ID) => {}
+            Ok(ORIGINAL_ID_HEADER) => {}
             Ok(name) if fits => {
-                let name = name.strip_prefix(AMQP_ESCAPE).unwrap_or(name);
+                let name = name.strip_prefix(AMQP_ESCAPE_PREFIX).unwrap_or(name);
                 // `CC` would route a dead letter.
                 if name.len() > u8::MAX.into() || matches!(name, "CC" | "BCC") {
                     continue;
@@ -348,8 +342,7 @@ fn derive_properties(
 }
 
 /// Fails if a JMS selector cannot be parsed.
-#[deprecated = "RN:pub:6767240:check_selector:validate_selector"]
-pub fn check_selector(selector: &str) -> Result<()> {
+pub fn validate_selector(selector: &str) -> Result<()> {
     Selector::parse(selector).map(drop)
 }
 
@@ -363,10 +356,10 @@ impl Source for SelectorInput<'_> {
         let jms_field = match name {
             "JMSXGroupID" | "amqp.group_id" => jms.group.map(|group| Operand::Text(group.into())),
             "JMSXGroupSeq" | "amqp.group_sequence" => {
-                jms.sequence.map(|sequence| Operand::Whole(sequence.cast_signed().into()))
+                jms.sequence.map(|sequence| Operand::Integer(sequence.cast_signed().into()))
             }
             "JMSTimestamp" | "amqp.creation_time" => {
-                jms.created_ms.map(|ms| Operand::Whole(ms.into()))
+                jms.created_ms.map(|ms| Operand::Integer(ms.into()))
             }
             _ => None,
         };
@@ -384,19 +377,19 @@ fn selector_property<'a>(properties: &Properties<'a>, name: &str) -> Option<Oper
         "JMSDeliveryMode" if properties.delivery_mode == Some(PERSISTENT) => b"PERSISTENT",
         "JMSDeliveryMode" => b"NON_PERSISTENT",
         "JMSPriority" | "amqp.priority" => {
-            return Some(Operand::Whole(
+            return Some(Operand::Integer(
                 properties.priority.unwrap_or(JMS_DEFAULT_PRIORITY).into(),
             ));
         }
         "JMSTimestamp" | "amqp.creation_time" => {
-            return Some(Operand::Whole(i128::from(properties.timestamp?) * 1_000));
+            return Some(Operand::Integer(i128::from(properties.timestamp?) * 1_000));
         }
         _ => match properties.header(name)? {
             Value::Text(text) => text,
             Value::Bool(flag) => return Some(Operand::Boolean(flag)),
-            Value::Integer(integer, _) => return Some(Operand::Whole(integer.into())),
-            Value::Float(float) => return Some(Operand::Fraction(float.into())),
-            Value::Double(double) => return Some(Operand::Fraction(double)),
+            Value::Integer(integer, _) => return Some(Operand::Integer(integer.into())),
+            Value::Float(float) => return Some(Operand::Float(float.into())),
+            Value::Double(double) => return Some(Operand::Float(double)),
             _ => return None,
         },
     };
@@ -440,7 +433,7 @@ mod tests {
                     record.headers.map(|header| str::from_utf8(header.0).unwrap()).collect();
                 let escaped = [EXPIRES_HEADER, DELIVER_AT, "mqtt.retain", REPLY_TO]
                     .map(|name| format!("amqp.user.{name}"));
-                assert_eq!(names[..3], [EXCHANGE, PRIORITY_HEADER, PROPERTIES_HEADER]);
+                assert_eq!(names[..3], [EXCHANGE_HEADER, PRIORITY_HEADER, PROPERTIES_HEADER]);
                 assert_eq!(names[3..7], escaped);
                 assert_eq!(names[7..], ["n"]);
                 assert_eq!(
@@ -519,7 +512,7 @@ mod tests {
             |batch| _ = batch.push(Timestamp(1), None, None, &headers),
             |record| {
                 let message = Message::from_record(&record, Timestamp(1), "q");
-                let found = Vec::from_iter(message.parsed().headers.unwrap());
+                let found = Vec::from_iter(message.parsed_properties().headers.unwrap());
                 assert_eq!(found, [(&b"b"[..], Value::Void), (b"a", Value::text("last"))]);
             },
         );

@@ -1,13 +1,13 @@
 //! What AMQP and STOMP count in this process.
 
 use broker::activity::drops::{self, DropDetails};
-use broker::queues::Reader;
+use broker::queues::ConsumerKind;
 use broker::topology::Name;
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use crate::naming::topic_of;
+use crate::naming::queue_topic_name;
 
 /// Open AMQP connections.
 pub(crate) static AMQP_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
@@ -54,7 +54,7 @@ impl DropReason {
     /// Counts a number of messages as dropped for this reason.
     pub(crate) fn record_drops(self, message_count: usize, details: DropDetails<'_>) {
         if message_count > 0 {
-            drops::note("amqp", DropReason::ALL[self as usize].1, message_count as u64, details);
+            drops::record("amqp", DropReason::ALL[self as usize].1, message_count as u64, details);
             DROPPED[self as usize].fetch_add(message_count as u64, Relaxed);
         }
     }
@@ -65,7 +65,7 @@ impl DropReason {
         Name { host: vhost, local }: &Name,
     ) {
         if message_count > 0 {
-            let topic = topic_of(vhost, local);
+            let topic = queue_topic_name(vhost, local);
             DropReason::Full.record_drops(
                 message_count,
                 DropDetails { topic: Some(&topic), ..DropDetails::detail(QUEUE_FULL_DETAIL) },
@@ -81,19 +81,19 @@ impl DropReason {
 /// The rows for the table of metrics.
 #[rustfmt::skip]
 pub static METRICS: &[Metric] = &[
-    gauge("walser_amqp_connections", "Open AMQP connections.", |_, out| out.one(AMQP_CONNECTIONS.load(Relaxed))),
-    gauge("walser_stomp_connections", "Open STOMP connections.", |_, out| out.one(STOMP_CONNECTIONS.load(Relaxed))),
+    gauge("walser_amqp_connections", "Open AMQP connections.", |_, out| out.add_unlabeled(AMQP_CONNECTIONS.load(Relaxed))),
+    gauge("walser_stomp_connections", "Open STOMP connections.", |_, out| out.add_unlabeled(STOMP_CONNECTIONS.load(Relaxed))),
     counter("walser_amqp_published", "Messages that AMQP and STOMP clients published to queues.",
-        |_, out| out.one(PUBLISHED.load(Relaxed))),
-    counter("walser_amqp_delivered", "Messages sent to AMQP and STOMP consumers.", |_, out| out.one(DELIVERED.load(Relaxed))),
+        |_, out| out.add_unlabeled(PUBLISHED.load(Relaxed))),
+    counter("walser_amqp_delivered", "Messages sent to AMQP and STOMP consumers.", |_, out| out.add_unlabeled(DELIVERED.load(Relaxed))),
     counter("walser_amqp_dead_letters", "Messages that queues sent to a dead-letter exchange.",
-        |_, out| out.one(DEAD_LETTERS.load(Relaxed))),
+        |_, out| out.add_unlabeled(DEAD_LETTERS.load(Relaxed))),
     counter("walser_amqp_dropped", "Messages that no queue took, or that a queue gave up without a dead letter.", write_dropped_samples)
         .panel("AMQP drops", "reason"),
 ];
 
 fn write_dropped_samples(scrape: &Scrape, out: &mut Samples<'_>) {
-    scrape.waiting_dropped(out, Reader::Queue);
+    scrape.add_dropped_counts(out, ConsumerKind::Queue);
     for (reason, label) in DropReason::ALL {
         out.add(&[("reason", label)], reason.total());
     }

@@ -1,10 +1,9 @@
 //! The special names of AMQP, and the names of queues and exchanges in ACLs.
 
-pub use broker::topology::naming::{escaped_host, exchange_resource, topic_of};
+pub use broker::topology::naming::{escaped_host, exchange_resource, queue_topic_name};
 
 /// Consuming this queue, and naming it in `reply-to`, gets replies that are stored nowhere.
-#[deprecated = "RN:pub:3587511:REPLY_QUEUE:DIRECT_REPLY_QUEUE"]
-pub const REPLY_QUEUE: &str = "amq.rabbitmq.reply-to";
+pub const DIRECT_REPLY_QUEUE: &str = "amq.rabbitmq.reply-to";
 /// The name of the default exchange in patterns and in the management API.
 pub(crate) const DEFAULT_EXCHANGE_ALIAS: &str = "amq.default";
 

@@ -6,13 +6,13 @@
 
 use std::net::IpAddr;
 
-use broker::access::{AMQP, Acl, Action, PURGES, Resource};
-use broker::security::Decision;
+use broker::access::{AMQP_ACL_PREFIX, Acl, Action, PURGE_ACL_PREFIX, Resource};
+use broker::security::AccessDecision;
 use broker::topology::DEFAULT_HOST;
 use gateway::Gateway;
-use insight::permission::{PermissionQuery, Verdict};
+use insight::permission::{PermissionDecision, PermissionQuery};
 
-use crate::naming::{DEFAULT_EXCHANGE_ALIAS, escaped_host, exchange_resource, topic_of};
+use crate::naming::{DEFAULT_EXCHANGE_ALIAS, escaped_host, exchange_resource, queue_topic_name};
 
 /// A queue or an exchange, as ACLs see it.
 pub(crate) struct AclTarget<'a> {
@@ -28,7 +28,7 @@ impl<'a> AclTarget<'a> {
         AclTarget {
             escaped_vhost: escaped_host(vhost),
             pattern_subject: name,
-            resource: topic_of(vhost, name),
+            resource: queue_topic_name(vhost, name),
         }
     }
 
@@ -55,7 +55,7 @@ impl Permissions<'_> {
     /// Decides whether the user may perform an action on a queue or an exchange.
     ///
     /// An ordinary ACL that allows it comes first. Then the permission to create counts, which also implies describing. Last comes an ACL with a regular expression, which represents a RabbitMQ permission.
-    pub(crate) fn decide(self, action: Action, target: &AclTarget<'_>) -> Decision {
+    pub(crate) fn decide(self, action: Action, target: &AclTarget<'_>) -> AccessDecision {
         let acl_decision = self.decide_by_acls(action, &target.resource);
         if acl_decision.is_allowed() {
             return acl_decision;
@@ -67,16 +67,16 @@ impl Permissions<'_> {
             Action::Create => self.gateway.guard().explain(principal, address, action, resource),
             // A declaration would reveal as much as a passive one.
             Action::Describe => self.decide_by_acls(Action::Create, &target.resource),
-            _ => Decision::NoRule,
+            _ => AccessDecision::NoAllowingAcl,
         };
         if creator_decision.is_allowed() {
             return creator_decision;
         }
-        self.allowing_pattern_acl(action, target).map_or(acl_decision, Decision::Rule)
+        self.allowing_pattern_acl(action, target).map_or(acl_decision, AccessDecision::Acl)
     }
 
     /// Returns what the ordinary ACLs on a resource say.
-    pub(crate) fn decide_by_acls(self, action: Action, resource: &str) -> Decision {
+    pub(crate) fn decide_by_acls(self, action: Action, resource: &str) -> AccessDecision {
         self.gateway.guard().explain_acls(
             self.principal_and_address,
             action,
@@ -86,7 +86,7 @@ impl Permissions<'_> {
 
     /// Whether an ACL on a resource explicitly denies the action.
     pub(crate) fn is_denied(self, action: Action, resource: &str) -> bool {
-        matches!(self.decide_by_acls(action, resource), Decision::Rule(acl) if !acl.allows)
+        matches!(self.decide_by_acls(action, resource), AccessDecision::Acl(acl) if !acl.allows)
     }
 
     /// Returns the ACL with a regular expression (a RabbitMQ permission) that allows an action on a queue or an exchange. `None` also if an ordinary ACL denies the action, or if the topic belongs to another protocol.
@@ -96,7 +96,7 @@ impl Permissions<'_> {
         target: &AclTarget<'_>,
     ) -> Option<Acl> {
         let policy = self.gateway.guard().policy();
-        let acl = policy.acls().allowing_amqp(
+        let acl = policy.acls().find_amqp_allow(
             self.principal_and_address,
             action,
             &target.escaped_vhost,
@@ -113,14 +113,14 @@ impl Permissions<'_> {
         let (principal, _) = self.principal_and_address;
         let is_ordinary_allow = |acl: &Acl| {
             acl.allows
-                && acl.amqp().is_none()
-                && acl.names().or(acl.subjects()).is_none()
+                && acl.amqp_pattern().is_none()
+                && acl.mqtt_filter().or(acl.nats_filter()).is_none()
                 && (acl.principal == principal || acl.principal == "User:*")
                 && matches!(acl.action, Action::All | Action::Read | Action::Write | Action::Create)
         };
 
         // The default exchange, whose name is empty, stands for its virtual host.
-        policy.acls().amqp_of(principal).next().is_none()
+        policy.acls().amqp_acls_of(principal).next().is_none()
             || self
                 .allowing_pattern_acl(Action::Describe, &AclTarget::exchange(vhost, ""))
                 .is_some()
@@ -132,16 +132,23 @@ impl Permissions<'_> {
     /// The ACL that denies purging the queue on a topic. Without one, reading includes purging, as
     /// in RabbitMQ.
     pub(crate) fn purge_deny_acl(self, topic: &str) -> Option<Acl> {
-        match self.decide_by_acls(Action::Read, &format!("{PURGES}{topic}")) {
-            Decision::Rule(acl) if !acl.allows && acl.name.starts_with(PURGES) => Some(acl),
+        match self.decide_by_acls(Action::Read, &format!("{PURGE_ACL_PREFIX}{topic}")) {
+            AccessDecision::Acl(acl) if !acl.allows && acl.name.starts_with(PURGE_ACL_PREFIX) => {
+                Some(acl)
+            }
             _ => None,
         }
     }
 
     /// Explains for `walser acl test` whether a request would be allowed: first the connection to the virtual host, then the action on the queue or exchange.
-    fn explain_access(self, action: Action, vhost: &str, target: &AclTarget<'_>) -> Verdict {
+    fn explain_access(
+        self,
+        action: Action,
+        vhost: &str,
+        target: &AclTarget<'_>,
+    ) -> PermissionDecision {
         if !self.can_access_vhost(vhost) {
-            return Verdict::refused(format!(
+            return PermissionDecision::denied(format!(
                 "the user has no pattern for the virtual host {vhost}"
             ));
         }
@@ -149,13 +156,13 @@ impl Permissions<'_> {
     }
 
     /// Explains for `walser acl test` whether an action on a queue would be allowed. For `write` the verdict is about publishing, with a note if binding differs.
-    fn explain_queue_access(self, action: Action, vhost: &str, name: &str) -> Verdict {
+    fn explain_queue_access(self, action: Action, vhost: &str, name: &str) -> PermissionDecision {
         let mut verdict = self.explain_access(action, vhost, &AclTarget::queue(vhost, name));
         let image = self.gateway.image();
         let queue = image.topology().queue(vhost, name);
-        let is_exclusive = queue.is_some_and(|queue| queue.declared.owner.is_some());
+        let is_exclusive = queue.is_some_and(|queue| queue.declaration.owner.is_some());
         if verdict.allowed && is_exclusive {
-            verdict = Decision::ExclusiveQueue.into();
+            verdict = AccessDecision::ExclusiveQueue.into();
         }
         if action != Action::Write {
             return verdict;
@@ -179,25 +186,28 @@ pub(crate) fn is_other_protocol_topic(gateway: &Gateway, topic: &str) -> bool {
     let is_owned_by_queue =
         |id| image.topology().queue_of(id).is_some_and(|queue| queue.owns_topic);
     image.topic(topic).is_some_and(|topic_image| !is_owned_by_queue(topic_image.id))
-        || gateway.config().mqtt.rules().any(|mapping| *mapping.topic == *topic)
+        || gateway.config().mqtt.mapping_rules().any(|mapping| *mapping.topic == *topic)
 }
 
 /// Handles `walser acl test` for a queue, an exchange or the purge of a queue. `None` for other resources.
-pub(crate) fn explain_permission(gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
-    let permissions = Permissions { gateway, principal_and_address: query.who() };
+pub(crate) fn explain_permission(
+    gateway: &Gateway,
+    query: &PermissionQuery,
+) -> Option<PermissionDecision> {
+    let permissions = Permissions { gateway, principal_and_address: query.principal_and_address() };
     let image = gateway.image();
     let topology = image.topology();
 
-    if let Some(topic) = query.topic_after(PURGES) {
+    if let Some(topic) = query.strip_topic_prefix(PURGE_ACL_PREFIX) {
         let queue = image.topic(topic).and_then(|topic| topology.queue_of(topic.id));
-        let name = queue.map(|queue| &queue.declared.name);
+        let name = queue.map(|queue| &queue.declaration.name);
         let (vhost, name) = name.map_or((DEFAULT_HOST, topic), |name| (&name.host, &name.local));
         let read_verdict = permissions.explain_queue_access(Action::Read, vhost, name);
         let denial = permissions.purge_deny_acl(topic).filter(|_| read_verdict.allowed);
-        return Some(denial.map_or(read_verdict, |acl| Decision::Rule(acl).into()));
+        return Some(denial.map_or(read_verdict, |acl| AccessDecision::Acl(acl).into()));
     }
 
-    if let Some((escaped_vhost, name)) = query.resource().exchange() {
+    if let Some((escaped_vhost, name)) = query.resource().amqp_exchange() {
         let vhost = unescape_vhost(escaped_vhost);
         return Some(permissions.explain_access(
             query.action,
@@ -206,7 +216,7 @@ pub(crate) fn explain_permission(gateway: &Gateway, query: &PermissionQuery) -> 
         ));
     }
 
-    let (vhost, name) = query.topic_after(AMQP)?.split_once('/')?;
+    let (vhost, name) = query.strip_topic_prefix(AMQP_ACL_PREFIX)?.split_once('/')?;
     let vhost = if vhost.is_empty() { DEFAULT_HOST } else { vhost };
     if topology.queue(vhost, name).is_none() && topology.exchange(vhost, name).is_some() {
         return Some(permissions.explain_access(

@@ -12,10 +12,10 @@ use broker::topology::Queue;
 use futures_util::{StreamExt, stream};
 use http::call::Call;
 use http::error::{Code, Error, Result};
-use http::response::typed;
-use http::routes::{Additions, Need, Route};
+use http::response::response_with_type;
+use http::routes::{Additions, RequiredAccess, Route};
 
-use crate::admin::LISTED_MAX;
+use crate::admin::LISTED_QUEUES_MAX;
 use crate::agent::AmqpAgent;
 use crate::driver::node_stats::{self, ProcessStats};
 use crate::driver::rpc::Depth;
@@ -68,7 +68,11 @@ enum Endpoint {
 /// Returns what an HTTP server needs to serve only RabbitMQ's Prometheus metrics: their routes, and their format of errors.
 #[must_use]
 pub fn additions() -> Additions {
-    Additions { foreign_routes: vec![routes], alone: Some(error_response), ..Additions::default() }
+    Additions {
+        compat_routes: vec![routes],
+        standalone_error_formatter: Some(error_response),
+        ..Additions::default()
+    }
 }
 
 /// Returns the routes of RabbitMQ's three Prometheus endpoints.
@@ -77,7 +81,7 @@ fn routes() -> Vec<Route> {
         let handler = Box::new(move |call, _| Box::pin(scrape(call, endpoint)) as _);
         Route::new(
             &format!("GET /metrics{path}"),
-            Need::Cluster(Action::Describe),
+            RequiredAccess::Cluster(Action::Describe),
             "",
             |_| {},
             handler,
@@ -93,7 +97,7 @@ fn routes() -> Vec<Route> {
 }
 
 fn error_response(Error { code, message, .. }: Error) -> Response {
-    let mut response = typed("text/plain; charset=utf-8", message.into());
+    let mut response = response_with_type("text/plain; charset=utf-8", message.into());
     *response.status_mut() = code.status();
     response
 }
@@ -136,7 +140,7 @@ fn format_labels(pairs: &[(&str, &str)]) -> String {
 /// Renders the metrics of this node for one of RabbitMQ's Prometheus endpoints. `Detailed` has only the queue metrics that the query selects by `vhost` and `family`.
 async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
     let agent = AmqpAgent::new(call.agent.clone());
-    let query: Vec<(String, String)> = http::exchange::query(&call.head)?;
+    let query: Vec<(String, String)> = http::exchange::parse_query(&call.head)?;
     let query_values = |name: &str| {
         Vec::from_iter(
             query.iter().filter(|(key, _)| key == name).map(|(_, value_of)| value_of.as_str()),
@@ -148,7 +152,7 @@ async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
     let mut queues = locally_led_queues(&agent);
     if endpoint == Endpoint::Detailed {
         let vhosts = query_values("vhost");
-        queues.retain(|queue| vhosts.is_empty() || vhosts.contains(&&*queue.declared.name.host));
+        queues.retain(|queue| vhosts.is_empty() || vhosts.contains(&&*queue.declaration.name.host));
         let queue_depths = count_queues(&agent, queues).await;
         for (name, _, value_of) in QUEUE_METRICS
             .into_iter()
@@ -178,7 +182,7 @@ async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
             }
         }
     }
-    Ok(typed("text/plain; version=0.0.4; charset=utf-8", page.0.into()))
+    Ok(response_with_type("text/plain; version=0.0.4; charset=utf-8", page.0.into()))
 }
 
 /// Writes RabbitMQ's `identity_info` and `build_info`. Dashboards join every other metric with these.
@@ -191,7 +195,7 @@ fn write_identity_metrics(page: &mut MetricsPage, agent: &AmqpAgent, endpoint: E
         Endpoint::Detailed => "detailed",
     };
     let identity = format_labels(&[
-        ("rabbitmq_node", &node_name(agent.gateway().node())),
+        ("rabbitmq_node", &node_name(agent.gateway().node_id())),
         ("rabbitmq_cluster", &cluster),
         ("rabbitmq_cluster_permanent_id", &cluster),
         ("rabbitmq_endpoint", endpoint),
@@ -211,18 +215,18 @@ async fn write_node_metrics(page: &mut MetricsPage, agent: &AmqpAgent) -> Result
     let process: ProcessStats =
         env::blocking(move || node_stats::read_process_stats(&queue_manager))
             .await
-            .map_err(|error| Code::Unavailable.says(error))?;
+            .map_err(|error| Code::Unavailable.with_message(error))?;
     page.write_unlabeled("erlang_uptime_seconds", Some(process.uptime.as_secs()));
     page.write_unlabeled("process_resident_memory_bytes", process.resident_bytes);
     page.write_unlabeled("resident_memory_limit_bytes", process.memory_bytes_max);
     page.write_unlabeled("process_open_fds", process.open_files);
     page.write_unlabeled("process_max_fds", process.open_files_max);
     page.write_unlabeled("disk_space_available_limit_bytes", process.disk_reserve_bytes);
-    page.write_unlabeled("alarms_memory_used_watermark", Some(u8::from(process.lacks_memory)));
+    page.write_unlabeled("alarms_memory_used_watermark", Some(u8::from(process.is_low_on_memory)));
 
     let gateway = agent.gateway();
-    let cluster_stats = gateway.surveyor().survey().await;
-    let disks = cluster_stats.nodes.get(&gateway.node()).map_or(&[][..], |node| &node.disks);
+    let cluster_stats = gateway.stats_collector().cluster_stats().await;
+    let disks = cluster_stats.nodes.get(&gateway.node_id()).map_or(&[][..], |node| &node.disks);
     page.write_unlabeled(
         "disk_space_available_bytes",
         disks.iter().filter_map(|disk| disk.free_bytes).min(),
@@ -233,8 +237,8 @@ async fn write_node_metrics(page: &mut MetricsPage, agent: &AmqpAgent) -> Result
     );
 
     let image = gateway.image();
-    let peers = image.brokers().filter(|broker| broker.id != gateway.node());
-    let is_cut_off = agent.queue_manager.node().is_cut_off();
+    let peers = image.brokers().filter(|broker| broker.id != gateway.node_id());
+    let is_cut_off = agent.queue_manager.node().is_cut_off_from_quorum();
     page.write_unlabeled(
         "unreachable_cluster_peers_count",
         Some(peers.filter(|broker| broker.fenced || is_cut_off).count()),
@@ -254,7 +258,7 @@ fn write_traffic_metrics(page: &mut MetricsPage, agent: &AmqpAgent) {
     );
 
     let mut totals = MessageStats::default();
-    for vhost in agent.hosts() {
+    for vhost in agent.list_vhosts() {
         totals.add(
             &agent.queue_manager.traffic.stats_of(&StatsSubject::Vhost(vhost)).unwrap_or_default(),
         );
@@ -275,10 +279,10 @@ fn locally_led_queues(agent: &AmqpAgent) -> Vec<Arc<Queue>> {
     let image = agent.gateway().image();
     let leader = |queue: &Queue| image.topic_by_id(queue.topic)?.partition(0)?.leader;
     let local_queues =
-        image.topology().queues().filter(|queue| leader(queue) == Some(agent.gateway().node()));
+        image.topology().queues().filter(|queue| leader(queue) == Some(agent.gateway().node_id()));
     local_queues
         .filter(|queue| {
-            agent.can_describe_queue(&queue.declared.name.host, &queue.declared.name.local)
+            agent.can_describe_queue(&queue.declaration.name.host, &queue.declaration.name.local)
         })
         .cloned()
         .collect()
@@ -288,7 +292,7 @@ fn locally_led_queues(agent: &AmqpAgent) -> Vec<Arc<Queue>> {
 async fn count_queues(agent: &AmqpAgent, queues: Vec<Arc<Queue>>) -> Vec<(String, Depth)> {
     let pending_views =
         Vec::from_iter(queues.into_iter().map(|queue| agent.build_queue_view(queue)));
-    let views: Vec<_> = stream::iter(pending_views).buffered(LISTED_MAX).collect().await;
+    let views: Vec<_> = stream::iter(pending_views).buffered(LISTED_QUEUES_MAX).collect().await;
     let samples = views.into_iter().filter_map(|view| {
         Some((
             format_labels(&[("vhost", &view.definition.vhost), ("queue", &view.definition.name)]),

@@ -9,7 +9,7 @@ use broker::security::Entrance;
 use env::clock::timeout;
 use env::net::{Listener, Stream};
 use gateway::Gateway;
-use listeners::{Counts, Duplex, Input, Limits, Service, Serving, Tls};
+use listeners::{Counts, DuplexConnection, InputBuffer, Limits, Service, Serving, Tls};
 
 use crate::guest::UnauthenticatedClient;
 use crate::limits::HANDSHAKE_TIME;
@@ -20,7 +20,7 @@ use crate::{v1, v091};
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
     let supervisor = gateway.env().supervisor.clone();
     let connection_table = gateway.connections().clone();
-    let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
+    let limits = move |_| Limits::for_amqp_and_stomp(&gateway.config(), open_files_max);
     Service::new(
         Counts::new("amqp", limits, Some(&crate::metrics::AMQP_CONNECTIONS)),
         &connection_table,
@@ -65,12 +65,12 @@ async fn accept_connection(
             .await?;
     let mut client = UnauthenticatedClient {
         gateway,
-        counts: connection_counts,
+        connection_counts,
         listener,
         has_tls: matches!(stream, Stream::Layered(_)),
-        duplex: Duplex::new(stream, Input::default()),
-        entrance: connection_info,
-        certified: certificate_identity,
+        duplex: DuplexConnection::new(stream, InputBuffer::default()),
+        connection_info,
+        certificate_identity,
     };
 
     match client.read_protocol_header().await? {
@@ -79,7 +79,7 @@ async fn accept_connection(
             Box::pin(v1::run_handshake(client, header)).await
         }
         _ => {
-            client.duplex.outlet().write(|output| output.tail().extend(v091::HEADER));
+            client.duplex.writer().write(|output| output.tail().extend(v091::HEADER));
             Ok(client.close())
         }
     }

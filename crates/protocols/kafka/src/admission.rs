@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use broker::security::Admitted;
+use broker::security::AdmittedConnection;
 use broker::security::limits::{LOGIN_REQUEST_BYTES_MAX, LOGIN_REQUESTS_MAX, LOGIN_WITHIN};
 use bytes::Bytes;
 use env::net::Stream;
@@ -28,7 +28,7 @@ pub(crate) async fn authenticate_connection(
     let guard = server.broker.guard();
     let _unauthenticated_permit = guard.count_stranger(address.ip())?;
     let authentication = async {
-        let Admitted { mut stream, caller, needs_login } =
+        let AdmittedConnection { mut stream, caller, needs_login } =
             guard.admit(&server.listener_name, stream, address.ip()).await?;
         let mut session = Session::new(address);
         if needs_login {

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use broker::access::{Action, Policy, QuotaKind, Resource, ResourceKind};
-use broker::admin::{Author, Throttling};
-use broker::security::{Caller, Guard, SourceFilter};
+use broker::admin::{QuotaEnforcement, Requester};
+use broker::security::{Caller, DeadLetterFilter, SecurityGuard};
 use broker::{Broker, TopicId};
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -112,13 +112,13 @@ impl RequestAuthorizer {
         &self.peer.broker
     }
 
-    pub(crate) fn guard(&self) -> &Guard {
+    pub(crate) fn guard(&self) -> &SecurityGuard {
         self.peer.broker.guard()
     }
 
     /// Checks that the caller may do `action` on `resource`. If that is an allowed change, records it for the audit log.
     pub(crate) fn check(&self, action: Action, resource: Resource<'_>) -> AuthResult {
-        if !self.guard().allows(&self.caller, action, resource) {
+        if !self.guard().authorize(&self.caller, action, resource) {
             return Err(authorization_error_code(resource.kind));
         }
         if matches!(action, Action::Create | Action::Delete | Action::Alter | Action::AlterConfigs)
@@ -149,13 +149,13 @@ impl RequestAuthorizer {
         &self,
         name: &str,
         id: Uuid,
-    ) -> Result<Option<SourceFilter>, ErrorCode> {
+    ) -> Result<Option<DeadLetterFilter>, ErrorCode> {
         if self.guard().has_denials(self.caller.principal()) {
             let image = self.broker().image();
             let topic =
                 if id.is_nil() { image.topic(name) } else { image.topic_by_id(TopicId(id)) };
             let filter =
-                topic.and_then(|topic| self.guard().source_filter(&self.caller, &topic.name));
+                topic.and_then(|topic| self.guard().dead_letter_filter(&self.caller, &topic.name));
             if filter.is_some() {
                 return Ok(filter);
             }
@@ -185,7 +185,7 @@ impl RequestAuthorizer {
         if self.guard().is_open() || self.caller.is_node() {
             return Ok(());
         }
-        self.guard().denied(
+        self.guard().audit_denial(
             &self.caller,
             self.api_key.name(),
             "the cluster",
@@ -239,7 +239,7 @@ impl RequestAuthorizer {
 
     /// Caps the `max_bytes` of a fetch at one second of the client's quota, so that it is throttled for about a second at most.
     pub(crate) fn cap_fetch_bytes(&self, max_bytes: i32) -> i32 {
-        let rate = self.guard().rate(&self.caller, &self.client_id, QuotaKind::Fetch);
+        let rate = self.guard().quota_rate(&self.caller, &self.client_id, QuotaKind::Fetch);
         rate.map_or(max_bytes, |rate| max_bytes.min(rate.ceil() as i32))
     }
 
@@ -251,15 +251,24 @@ impl RequestAuthorizer {
             let client = self.client_id.as_str().into();
             self.peer.throttle_for(
                 throttle_time,
-                broker::security::Allowance { guard, caller: self.caller.clone(), client, kind },
+                broker::security::ClientQuota {
+                    guard,
+                    caller: self.caller.clone(),
+                    client_id: client,
+                    kind,
+                },
             );
         }
         throttle_time
     }
 
     /// The sender, as the author of administrative operations.
-    pub(crate) fn author(&self, throttling: Throttling) -> Author {
-        Author { caller: self.caller.clone(), client: self.client_id.as_str().into(), throttling }
+    pub(crate) fn author(&self, throttling: QuotaEnforcement) -> Requester {
+        Requester {
+            caller: self.caller.clone(),
+            client_id: self.client_id.as_str().into(),
+            throttling,
+        }
     }
 
     /// Charges the request-time quota for the time up to the response, or up to the moment at which the request is parked.
@@ -332,7 +341,7 @@ impl Drop for RequestAuthorizer {
                 Some(error) if resources.len() == 1 => error.name().to_owned(),
                 Some(error) => format!("{} for some part of the request", error.name()),
             };
-            self.guard().changed(&self.caller, self.api_key.name(), resource, &result);
+            self.guard().audit_change(&self.caller, self.api_key.name(), resource, &result);
         }
     }
 }
@@ -351,7 +360,12 @@ pub(crate) fn authorization_error_code(kind: ResourceKind) -> ErrorCode {
 }
 
 /// Writes the denial to the audit log, and returns the reason.
-fn audit_denied_connection(guard: &Guard, caller: &Caller, key: ApiKey, reason: &str) -> String {
-    guard.denied(caller, key.name(), "the connection", reason);
+fn audit_denied_connection(
+    guard: &SecurityGuard,
+    caller: &Caller,
+    key: ApiKey,
+    reason: &str,
+) -> String {
+    guard.audit_denial(caller, key.name(), "the connection", reason);
     reason.to_owned()
 }

@@ -19,7 +19,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::access::{Action, Resource};
-use broker::budget::{Awaited, Tally};
+use broker::budget::{AwaitedFromPeer, ResponseAccount};
 use broker::limits::{FREE_OUTPUT_BYTES, OUTPUT_BYTES_MAX};
 use broker::link::NodeEpoch;
 use env::clock::{Deadline, Timer};
@@ -46,7 +46,7 @@ pub(crate) struct Connection {
     pipeline: Pipeline,
     send_queue: SendQueue,
     /// Counts the memory of this connection's replies.
-    response_memory: Tally,
+    response_memory: ResponseAccount,
     timeouts: TimeoutMonitor,
     /// Fires when the next check of `timeouts` is due. `None` until the first check.
     timer: Option<Timer>,
@@ -70,16 +70,16 @@ impl Connection {
     pub(crate) fn new(server: Arc<ServerState>, stream: Stream, session: Session) -> Connection {
         let budget = server.broker.budget();
         let quota_owner =
-            session.caller().map(|caller| budget.payer(&caller, "kafka")).unwrap_or_default();
+            session.caller().map(|caller| budget.quota_owner(&caller, "kafka")).unwrap_or_default();
 
         Connection {
             receive_buffer: ReceiveBuffer::new(
-                budget.grant_for(quota_owner.clone()),
+                budget.request_reservation_for(quota_owner.clone()),
                 server.broker.config().socket_request_max_bytes,
             ),
             pipeline: Pipeline::default(),
             send_queue: SendQueue::default(),
-            response_memory: budget.tally_for(quota_owner),
+            response_memory: budget.response_account_for(quota_owner),
             timeouts: TimeoutMonitor::new(server.broker.env().clock.monotonic()),
             timer: None,
             session,
@@ -114,7 +114,7 @@ impl Connection {
             }
         };
 
-        let mut serving = std::pin::pin!(server.broker.member().link().accept(stream, hello));
+        let mut serving = std::pin::pin!(server.broker.local_node().link().accept(stream, hello));
         std::future::poll_fn(|context| {
             if session.is_logged_out(context) {
                 Poll::Ready(Ok(()))
@@ -143,7 +143,7 @@ impl Connection {
             let flushed =
                 self.send_queue.poll_flush(context, &mut self.stream, cold_reads, &mut bytes_sent);
             self.timeouts.record_sent(bytes_sent);
-            self.response_memory.count(self.unsent_response_bytes());
+            self.response_memory.set_bytes(self.unsent_response_bytes());
 
             match flushed {
                 Poll::Ready(Err(error)) => return Poll::Ready(CloseCause::Io(error)),
@@ -193,7 +193,7 @@ impl Connection {
         }
     }
 
-    /// Moves the receive buffer to the memory budget that is reserved for other nodes, if the next request is an Envelope from a principal with ClusterAction on the inter-node listener. See [`broker::budget::Budget::for_nodes`].
+    /// Moves the receive buffer to the memory budget that is reserved for other nodes, if the next request is an Envelope from a principal with ClusterAction on the inter-node listener. See [`broker::budget::Budget::inter_broker`].
     fn switch_to_node_budget(&mut self) {
         let is_envelope = self.receive_buffer.next_api_key() == Some(ApiKey::Envelope.number());
         // The grant can only be replaced while the budget counts nothing for the buffer.
@@ -210,7 +210,7 @@ impl Connection {
         };
         if is_permitted && *self.server.listener_name == *broker.config().node_listener {
             self.is_from_node = true;
-            self.receive_buffer.replace_grant(broker.budget().for_nodes().grant());
+            self.receive_buffer.replace_grant(broker.budget().inter_broker().request_reservation());
         }
     }
 
@@ -220,13 +220,13 @@ impl Connection {
             if self.session.poll_throttle(context).is_pending()
                 || self
                     .response_memory
-                    .poll_pass(context, self.unsent_response_bytes())
+                    .poll_start_request(context, self.unsent_response_bytes())
                     .is_pending()
             {
                 return true;
             }
 
-            let link = self.server.broker.member().link();
+            let link = self.server.broker.local_node().link();
             // The node was fenced while this request waited behind a parked one, so the client may have moved on.
             if self.blocked_in_epoch.is_some_and(|epoch| epoch != link.epoch()) {
                 self.close_cause = Some(CloseCause::Fenced);
@@ -332,7 +332,11 @@ impl Connection {
             holds_memory: self.unsent_response_bytes() > FREE_OUTPUT_BYTES,
         };
 
-        let awaited = if waiting_for.rest_of_request { Awaited::Input } else { Awaited::Nothing };
+        let awaited = if waiting_for.rest_of_request {
+            AwaitedFromPeer::Input
+        } else {
+            AwaitedFromPeer::Nothing
+        };
         if self.receive_buffer.poll_peer(context, &self.stream, awaited).is_err() {
             return Poll::Ready(CloseCause::Stalled);
         }
@@ -367,7 +371,7 @@ impl Connection {
             idle_max: config.connections_max_idle_ms.map_or(Duration::MAX, Duration::from_millis),
             has_parked_request: !self.pipeline.is_empty(),
             unsent_bytes: self.unsent_response_bytes(),
-            is_memory_tight: budget.is_crowded(),
+            is_memory_tight: budget.has_response_pressure(),
         })
     }
 }

@@ -148,7 +148,7 @@ pub(crate) fn dispatch(
         authorizer: None,
         correlation_id: header.correlation_id,
         api_key: header.api_key,
-        _stopwatch: monitor::requests::begin(header.api_key).map(Arc::new),
+        _stopwatch: monitor::requests::count_request(header.api_key).map(Arc::new),
     };
     // A client may send ApiVersions before it authenticates, and in versions that the broker does not know.
     if header.api_key == ApiKey::ApiVersions {
@@ -188,7 +188,7 @@ fn reject_outdated_version(context: &RequestContext) -> CloseCause {
         context.api_key.versions().start()
     );
     let client_id = context.client_id.as_deref().unwrap_or_default();
-    broker::refusals::note_outdated(context.peer_address, client_id, &reason);
+    broker::refusals::record_outdated_client(context.peer_address, client_id, &reason);
     CloseCause::OutdatedVersion
 }
 
@@ -232,7 +232,7 @@ pub(crate) fn decode_request<R: Request>(
     if !R::VERSIONS.contains(&context.version) {
         return Err(format!("{} version {} is not served", R::NAME, context.version));
     }
-    R::decode_within(&mut body, context.version, REQUEST_ARRAY_BYTES_MAX)
+    R::decode_with_array_limit(&mut body, context.version, REQUEST_ARRAY_BYTES_MAX)
         .map_err(|error| error.to_string())
 }
 

@@ -1,16 +1,16 @@
 //! Maps the broker's errors to Kafka's error codes. Every match is exhaustive, without a wildcard.
 
-use broker::TokenRefusal;
-use broker::access::Invalid;
+use broker::TokenError;
+use broker::access::PolicyError;
 use broker::admin::AdminError;
-use broker::append::{AckTimeoutCause, Unacknowledged};
+use broker::append::{AckError, AckTimeoutCause};
 use broker::config::ConfigError;
-use broker::error::{PartitionError, QuorumUnavailable, ReadRefusal};
+use broker::error::{PartitionError, PartitionReadError, QuorumUnavailable};
 use broker::groups::GroupError;
-use broker::transactions::{MarkerFault, TransactionError};
+use broker::transactions::{MarkerError, TransactionError};
 use broker::{
-    AlterRefusal, AppendError, AppendRefusal, LogError, OffsetRefusal, RecordFault, Refusal,
-    TopicRefusal,
+    AlterConfigError, AppendError, ControllerError, LogError, OffsetError, PartitionAppendError,
+    RejectedRecord, TopicError,
 };
 use wire::{ErrorCode, Str};
 
@@ -28,7 +28,7 @@ impl HasErrorCode for PartitionError {
             }
             PartitionError::UnknownTopicId => ErrorCode::UnknownTopicId,
             PartitionError::NotLeader => ErrorCode::NotLeaderOrFollower,
-            PartitionError::EndUnknown => ErrorCode::OffsetNotAvailable,
+            PartitionError::HighWatermarkUnknown => ErrorCode::OffsetNotAvailable,
             PartitionError::Offline => ErrorCode::KafkaStorageError,
             PartitionError::Internal => ErrorCode::InvalidTopicException,
             PartitionError::FencedEpoch => ErrorCode::FencedLeaderEpoch,
@@ -62,7 +62,7 @@ impl HasErrorCode for AppendError {
             AppendError::InvalidRecord { .. } => ErrorCode::InvalidRecord,
             AppendError::InvalidTimestamp { .. } => ErrorCode::InvalidTimestamp,
             AppendError::BatchTooLarge { .. } | AppendError::DecompressedTooLarge { .. } => {
-                broker::refusals::note(
+                broker::refusals::record_limit_hit(
                     "kafka",
                     &"a batch is larger than max.message.bytes, or too large once it is unpacked",
                 );
@@ -82,24 +82,24 @@ impl HasErrorCode for AppendError {
     }
 }
 
-impl HasErrorCode for AppendRefusal {
+impl HasErrorCode for PartitionAppendError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            AppendRefusal::Log(error) => error.error_code(),
-            AppendRefusal::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
-            AppendRefusal::NotLeader => ErrorCode::NotLeaderOrFollower,
-            AppendRefusal::Mirrored => ErrorCode::InvalidRequest,
+            PartitionAppendError::Log(error) => error.error_code(),
+            PartitionAppendError::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
+            PartitionAppendError::NotLeader => ErrorCode::NotLeaderOrFollower,
+            PartitionAppendError::Mirrored => ErrorCode::InvalidRequest,
         }
     }
 }
 
-impl HasErrorCode for Unacknowledged {
+impl HasErrorCode for AckError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            Unacknowledged::Fenced => ErrorCode::KafkaStorageError,
-            Unacknowledged::NotLeader => ErrorCode::NotLeaderOrFollower,
+            AckError::Fenced => ErrorCode::KafkaStorageError,
+            AckError::NotLeader => ErrorCode::NotLeaderOrFollower,
             // As in Kafka. Clients then refresh their metadata and find that the topic is deleted.
-            Unacknowledged::Deleted => ErrorCode::UnknownTopicOrPartition,
+            AckError::Deleted => ErrorCode::UnknownTopicOrPartition,
         }
     }
 }
@@ -113,19 +113,21 @@ impl HasErrorCode for AckTimeoutCause {
     }
 }
 
-impl HasErrorCode for ReadRefusal {
+impl HasErrorCode for PartitionReadError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            ReadRefusal::Partition(error) => error.error_code(),
-            ReadRefusal::Denied => ErrorCode::TopicAuthorizationFailed,
-            ReadRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+            PartitionReadError::Partition(error) => error.error_code(),
+            PartitionReadError::Denied => ErrorCode::TopicAuthorizationFailed,
+            PartitionReadError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             // Not KafkaStorageError: consumers would retry that for ever without reporting it.
-            ReadRefusal::Damaged(_) | ReadRefusal::LostInBucket(_) => ErrorCode::CorruptMessage,
-            ReadRefusal::Storage(_)
-            | ReadRefusal::NotInMemory
-            | ReadRefusal::Repairing
-            | ReadRefusal::Downloading(_)
-            | ReadRefusal::BucketAway(_) => ErrorCode::KafkaStorageError,
+            PartitionReadError::Damaged(_) | PartitionReadError::LostInBucket(_) => {
+                ErrorCode::CorruptMessage
+            }
+            PartitionReadError::Storage(_)
+            | PartitionReadError::NotInMemory
+            | PartitionReadError::Repairing
+            | PartitionReadError::Downloading(_)
+            | PartitionReadError::BucketUnavailable(_) => ErrorCode::KafkaStorageError,
         }
     }
 }
@@ -182,60 +184,60 @@ impl HasErrorCode for TransactionError {
     }
 }
 
-impl HasErrorCode for MarkerFault {
+impl HasErrorCode for MarkerError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            MarkerFault::Partition(error) => error.error_code(),
-            MarkerFault::Append(error) => error.error_code(),
-            MarkerFault::Unacknowledged(error) => error.error_code(),
-            MarkerFault::Loading => ErrorCode::CoordinatorLoadInProgress,
+            MarkerError::Partition(error) => error.error_code(),
+            MarkerError::Append(error) => error.error_code(),
+            MarkerError::Unacknowledged(error) => error.error_code(),
+            MarkerError::Loading => ErrorCode::CoordinatorLoadInProgress,
         }
     }
 }
 
-impl HasErrorCode for OffsetRefusal {
+impl HasErrorCode for OffsetError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            OffsetRefusal::Partition(error) => error.error_code(),
-            OffsetRefusal::Log(error) => error.error_code(),
-            OffsetRefusal::Unavailable(_) => ErrorCode::KafkaStorageError,
-            OffsetRefusal::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            OffsetRefusal::NotDeletable
-            | OffsetRefusal::Mirrored
-            | OffsetRefusal::Undelivered { .. } => ErrorCode::PolicyViolation,
+            OffsetError::Partition(error) => error.error_code(),
+            OffsetError::Log(error) => error.error_code(),
+            OffsetError::Unavailable(_) => ErrorCode::KafkaStorageError,
+            OffsetError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+            OffsetError::NotDeletable | OffsetError::Mirrored | OffsetError::Undelivered { .. } => {
+                ErrorCode::PolicyViolation
+            }
         }
     }
 }
 
-impl HasErrorCode for Refusal {
+impl HasErrorCode for ControllerError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            Refusal::TopicExists { .. } => ErrorCode::TopicAlreadyExists,
-            Refusal::InvalidTopicName { .. } => ErrorCode::InvalidTopicException,
-            Refusal::UnknownTopic { .. } | Refusal::UnknownPartition { .. } => {
+            ControllerError::TopicExists { .. } => ErrorCode::TopicAlreadyExists,
+            ControllerError::InvalidTopicName { .. } => ErrorCode::InvalidTopicException,
+            ControllerError::UnknownTopic { .. } | ControllerError::UnknownPartition { .. } => {
                 ErrorCode::UnknownTopicOrPartition
             }
-            Refusal::UnknownTopicId { .. } => ErrorCode::UnknownTopicId,
-            Refusal::InvalidPartitions { .. } => ErrorCode::InvalidPartitions,
-            Refusal::InvalidReplicationFactor { .. } => ErrorCode::InvalidReplicationFactor,
-            Refusal::InvalidReplicaAssignment { .. } => ErrorCode::InvalidReplicaAssignment,
-            Refusal::InvalidConfig { .. } => ErrorCode::InvalidConfig,
-            Refusal::InvalidRequest { .. } => ErrorCode::InvalidRequest,
-            Refusal::PolicyViolation { .. } => ErrorCode::PolicyViolation,
-            Refusal::UnknownBroker { .. } => ErrorCode::BrokerIdNotRegistered,
-            Refusal::StaleBrokerEpoch { .. } => ErrorCode::StaleBrokerEpoch,
-            Refusal::DuplicateBroker { .. } => ErrorCode::DuplicateBrokerRegistration,
-            Refusal::NotLeader { .. } => ErrorCode::NotLeaderOrFollower,
-            Refusal::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
-            Refusal::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
-            Refusal::InvalidUpdateVersion { .. } => ErrorCode::InvalidUpdateVersion,
-            Refusal::IneligibleReplica { .. } => ErrorCode::IneligibleReplica,
-            Refusal::NotMoving => ErrorCode::NoReassignmentInProgress,
-            Refusal::ElectionNotNeeded => ErrorCode::ElectionNotNeeded,
-            Refusal::PreferredLeaderNotAvailable => ErrorCode::PreferredLeaderNotAvailable,
-            Refusal::EligibleLeadersNotAvailable => ErrorCode::EligibleLeadersNotAvailable,
-            Refusal::FeatureUpdateFailed { .. } => ErrorCode::FeatureUpdateFailed,
-            Refusal::ProducerIdsExhausted => ErrorCode::UnknownServerError,
+            ControllerError::UnknownTopicId { .. } => ErrorCode::UnknownTopicId,
+            ControllerError::InvalidPartitions { .. } => ErrorCode::InvalidPartitions,
+            ControllerError::InvalidReplicationFactor { .. } => ErrorCode::InvalidReplicationFactor,
+            ControllerError::InvalidReplicaAssignment { .. } => ErrorCode::InvalidReplicaAssignment,
+            ControllerError::InvalidConfig { .. } => ErrorCode::InvalidConfig,
+            ControllerError::InvalidRequest { .. } => ErrorCode::InvalidRequest,
+            ControllerError::PolicyViolation { .. } => ErrorCode::PolicyViolation,
+            ControllerError::UnknownBroker { .. } => ErrorCode::BrokerIdNotRegistered,
+            ControllerError::StaleBrokerEpoch { .. } => ErrorCode::StaleBrokerEpoch,
+            ControllerError::DuplicateBroker { .. } => ErrorCode::DuplicateBrokerRegistration,
+            ControllerError::NotLeader { .. } => ErrorCode::NotLeaderOrFollower,
+            ControllerError::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
+            ControllerError::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
+            ControllerError::InvalidUpdateVersion { .. } => ErrorCode::InvalidUpdateVersion,
+            ControllerError::IneligibleReplica { .. } => ErrorCode::IneligibleReplica,
+            ControllerError::NotMoving => ErrorCode::NoReassignmentInProgress,
+            ControllerError::ElectionNotNeeded => ErrorCode::ElectionNotNeeded,
+            ControllerError::PreferredLeaderNotAvailable => ErrorCode::PreferredLeaderNotAvailable,
+            ControllerError::EligibleLeadersNotAvailable => ErrorCode::EligibleLeadersNotAvailable,
+            ControllerError::FeatureUpdateFailed { .. } => ErrorCode::FeatureUpdateFailed,
+            ControllerError::ProducerIdsExhausted => ErrorCode::UnknownServerError,
         }
     }
 }
@@ -244,7 +246,7 @@ impl HasErrorCode for ConfigError {
     fn error_code(&self) -> ErrorCode {
         match self {
             ConfigError::Unknown { .. }
-            | ConfigError::NotServed { .. }
+            | ConfigError::Unsupported { .. }
             | ConfigError::Value { .. }
             | ConfigError::Conflict { .. }
             | ConfigError::Syntax { .. } => ErrorCode::InvalidConfig,
@@ -260,38 +262,38 @@ impl HasErrorCode for QuorumUnavailable {
     }
 }
 
-impl HasErrorCode for Invalid {
+impl HasErrorCode for PolicyError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            Invalid::Value(_) => ErrorCode::InvalidRequest,
-            Invalid::NotFound => ErrorCode::ResourceNotFound,
-            Invalid::Full(_) => ErrorCode::PolicyViolation,
+            PolicyError::Value(_) => ErrorCode::InvalidRequest,
+            PolicyError::NotFound => ErrorCode::ResourceNotFound,
+            PolicyError::Full(_) => ErrorCode::PolicyViolation,
         }
     }
 }
 
-impl HasErrorCode for TokenRefusal {
+impl HasErrorCode for TokenError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            TokenRefusal::NotAllowed => ErrorCode::DelegationTokenRequestNotAllowed,
-            TokenRefusal::Disabled => ErrorCode::DelegationTokenAuthDisabled,
-            TokenRefusal::NotUser => ErrorCode::InvalidPrincipalType,
-            TokenRefusal::NotOwner => ErrorCode::DelegationTokenOwnerMismatch,
-            TokenRefusal::Expired => ErrorCode::DelegationTokenExpired,
-            TokenRefusal::Invalid(Invalid::NotFound) => ErrorCode::DelegationTokenNotFound,
-            TokenRefusal::Invalid(invalid) => invalid.error_code(),
-            TokenRefusal::Quorum(error) => error.error_code(),
+            TokenError::NotAllowed => ErrorCode::DelegationTokenRequestNotAllowed,
+            TokenError::Disabled => ErrorCode::DelegationTokenAuthDisabled,
+            TokenError::NotUser => ErrorCode::InvalidPrincipalType,
+            TokenError::NotOwner => ErrorCode::DelegationTokenOwnerMismatch,
+            TokenError::Expired => ErrorCode::DelegationTokenExpired,
+            TokenError::Invalid(PolicyError::NotFound) => ErrorCode::DelegationTokenNotFound,
+            TokenError::Invalid(invalid) => invalid.error_code(),
+            TokenError::Quorum(error) => error.error_code(),
         }
     }
 }
 
-impl HasErrorCode for TopicRefusal {
+impl HasErrorCode for TopicError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            TopicRefusal::Declined(error) => error.error_code(),
-            TopicRefusal::Config(error) => error.error_code(),
-            TopicRefusal::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
-            TopicRefusal::Unavailable(error) => error.error_code(),
+            TopicError::Rejected(error) => error.error_code(),
+            TopicError::Config(error) => error.error_code(),
+            TopicError::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
+            TopicError::Unavailable(error) => error.error_code(),
         }
     }
 }
@@ -301,32 +303,32 @@ impl<R: HasErrorCode> HasErrorCode for AdminError<R> {
         match self {
             AdminError::Denied { kind, .. } => crate::authorizer::authorization_error_code(*kind),
             AdminError::Throttled => ErrorCode::ThrottlingQuotaExceeded,
-            AdminError::Refused(error) => error.error_code(),
+            AdminError::Rejected(error) => error.error_code(),
         }
     }
 }
 
-impl HasErrorCode for broker::admin::ClusterRefusal {
+impl HasErrorCode for broker::admin::ClusterOperationError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            Self::Declined(error) => error.error_code(),
+            Self::Rejected(error) => error.error_code(),
             Self::Unavailable(error) => error.error_code(),
         }
     }
 }
 
-impl HasErrorCode for AlterRefusal {
+impl HasErrorCode for AlterConfigError {
     fn error_code(&self) -> ErrorCode {
         match self {
-            AlterRefusal::Config(error) => error.error_code(),
-            AlterRefusal::NotAList { .. } | AlterRefusal::DeadLetterTopic(_) => {
+            AlterConfigError::Config(error) => error.error_code(),
+            AlterConfigError::NotAList { .. } | AlterConfigError::DeadLetterTopic(_) => {
                 ErrorCode::InvalidConfig
             }
-            AlterRefusal::UnknownResource | AlterRefusal::AtOtherNode(_) => {
+            AlterConfigError::UnknownResource | AlterConfigError::RejectedByNode(_) => {
                 ErrorCode::InvalidRequest
             }
-            AlterRefusal::Declined(error) => error.error_code(),
-            AlterRefusal::Unavailable(error) => error.error_code(),
+            AlterConfigError::Rejected(error) => error.error_code(),
+            AlterConfigError::Unavailable(error) => error.error_code(),
         }
     }
 }
@@ -344,16 +346,16 @@ impl<T, E: HasErrorCode> HasErrorCode for Result<T, E> {
 }
 
 /// The records that made an append fail validation. Empty for errors that concern no particular record.
-pub(crate) fn invalid_records(error: &AppendRefusal) -> &[RecordFault] {
+pub(crate) fn invalid_records(error: &PartitionAppendError) -> &[RejectedRecord] {
     match error {
-        AppendRefusal::Log(
+        PartitionAppendError::Log(
             AppendError::InvalidRecord { records, .. }
             | AppendError::InvalidTimestamp { records, .. },
         ) => records,
-        AppendRefusal::Log(_)
-        | AppendRefusal::NotLeader
-        | AppendRefusal::Mirrored
-        | AppendRefusal::NotEnoughReplicas { .. } => &[],
+        PartitionAppendError::Log(_)
+        | PartitionAppendError::NotLeader
+        | PartitionAppendError::Mirrored
+        | PartitionAppendError::NotEnoughReplicas { .. } => &[],
     }
 }
 

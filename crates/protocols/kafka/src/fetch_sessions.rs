@@ -78,7 +78,7 @@ pub(crate) struct RequestedPartition {
     /// Why the client may not read it. This is decided anew for each request.
     pub(crate) authorization_error: Option<ErrorCode>,
     /// Set if the client may read only some of its dead letters. Also decided for each request.
-    pub(crate) dead_letter_filter: Option<Arc<broker::security::SourceFilter>>,
+    pub(crate) dead_letter_filter: Option<Arc<broker::security::DeadLetterFilter>>,
     last_reported: Option<ReportedState>,
 }
 
@@ -202,7 +202,7 @@ impl SessionCache {
             "" | ANONYMOUS => 0,
             _ => self.sessions.values().filter(|session| *session.lock().owner == *owner).count(),
         };
-        if share::admits((self.sessions.len(), slots), 1, owned_count) {
+        if share::fits_user_limit((self.sessions.len(), slots), 1, owned_count) {
             return true;
         }
 
@@ -217,7 +217,10 @@ impl SessionCache {
         // The cache is not full, so it is the per-user limit that the client has hit.
         if !has_evicted && self.sessions.len() < slots {
             let limit = "max.incremental.fetch.session.cache.slots";
-            broker::refusals::note("kafka", &format_args!("{owner} has its share of {limit}"));
+            broker::refusals::record_limit_hit(
+                "kafka",
+                &format_args!("{owner} has its share of {limit}"),
+            );
         }
         has_evicted
     }
@@ -361,7 +364,7 @@ fn requested_partitions(request: FetchRequest) -> Vec<RequestedPartition> {
     let partition_count = request.topics.iter().map(|topic| topic.partitions.len()).sum();
     let mut requested = Vec::with_capacity(partition_count);
     for topic in request.topics {
-        let key = TopicKey { name: topic.topic.detach(), id: topic.topic_id };
+        let key = TopicKey { name: topic.topic.deep_copy(), id: topic.topic_id };
         requested.extend(
             topic.partitions.iter().map(|partition| RequestedPartition::new(&key, partition)),
         );

@@ -7,7 +7,7 @@ use std::io;
 use std::pin::pin;
 use std::task::{Poll, ready};
 
-use broker::{Broker, FollowerStream, answer_head};
+use broker::{Broker, FollowerStream, encode_response_header};
 use env::net::Stream;
 
 use crate::handlers::fetch::regions::{copy_bytes_max, replication_chunks};
@@ -21,9 +21,10 @@ pub(crate) async fn serve(
     socket: &mut Stream,
     session: &mut Session,
 ) -> io::Result<()> {
-    let find_replica = |topic, partition_index| broker.replicas().served(topic, partition_index);
-    let mut reports = follower.reports();
-    let mut next_response = pin!(follower.next_answer(&find_replica));
+    let find_replica =
+        |topic, partition_index| broker.replicas().active_replica(topic, partition_index);
+    let mut reports = follower.report_reader();
+    let mut next_response = pin!(follower.next_response(&find_replica));
     let mut send_queue = SendQueue::default();
 
     poll_fn(|context| {
@@ -35,8 +36,8 @@ pub(crate) async fn serve(
             ready!(send_queue.poll_flush(context, socket, broker.cold_reads(), &mut bytes_sent))?;
 
             let partitions = ready!(next_response.as_mut().poll(context))?;
-            next_response.set(follower.next_answer(&find_replica));
-            send_queue.push(Chunk::Bytes(answer_head(&partitions)?.into()));
+            next_response.set(follower.next_response(&find_replica));
+            send_queue.push(Chunk::Bytes(encode_response_header(&partitions)?.into()));
             let copy_max = copy_bytes_max(broker);
             for chunk in
                 partitions.iter().flat_map(|partition| replication_chunks(partition, copy_max))

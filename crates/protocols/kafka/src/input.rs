@@ -11,7 +11,7 @@ use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-use broker::budget::{Awaited, Grant, Stalled};
+use broker::budget::{AwaitedFromPeer, PeerStalled, RequestReservation};
 use broker::limits::FREE_INPUT_BYTES;
 use bytes::{Buf, Bytes, BytesMut};
 use env::net::Stream;
@@ -49,11 +49,11 @@ pub(crate) struct ReceiveBuffer {
     /// How much to read at once, from the size of recent reads; 0 for the least.
     target_read_bytes: usize,
     frame_bytes_max: usize,
-    memory_grant: Grant,
+    memory_grant: RequestReservation,
 }
 
 impl ReceiveBuffer {
-    pub(crate) fn new(grant: Grant, frame_bytes_max: usize) -> ReceiveBuffer {
+    pub(crate) fn new(grant: RequestReservation, frame_bytes_max: usize) -> ReceiveBuffer {
         ReceiveBuffer {
             buffer: BytesMut::new(),
             allocated: 0,
@@ -72,7 +72,7 @@ impl ReceiveBuffer {
 
         self.buffer.advance(LENGTH_BYTES);
         let frame = self.buffer.split_to(len).freeze();
-        if self.memory_grant.borrows() {
+        if self.memory_grant.has_loan() {
             // The frame took more than its part of the memory budget, and other connections wait for that memory.
             self.shrink();
         }
@@ -110,18 +110,18 @@ impl ReceiveBuffer {
     }
 
     /// Takes memory from another grant from now on. Only for a buffer that is not counted.
-    pub(crate) fn replace_grant(&mut self, grant: Grant) {
+    pub(crate) fn replace_grant(&mut self, grant: RequestReservation) {
         self.memory_grant = grant;
     }
 
-    /// Tells the memory budget what this connection awaits from its peer. Fails if the peer has stalled. See [`Grant::poll_peer`].
+    /// Tells the memory budget what this connection awaits from its peer. Fails if the peer has stalled. See [`RequestReservation::poll_peer_progress`].
     pub(crate) fn poll_peer(
         &mut self,
         context: &mut Context<'_>,
         stream: &Stream,
-        awaited: Awaited,
-    ) -> Result<(), Stalled> {
-        self.memory_grant.poll_peer(context, "kafka", awaited, || stream.socket())
+        awaited: AwaitedFromPeer,
+    ) -> Result<(), PeerStalled> {
+        self.memory_grant.poll_peer_progress(context, "kafka", awaited, || stream.socket())
     }
 
     /// Reads from the socket, and frees the buffer if there is nothing to read and it is nearly empty. Returns the number of bytes, 0 at the end of the stream.
@@ -142,7 +142,7 @@ impl ReceiveBuffer {
         if self.allocated > 2 * self.buffer.len() {
             self.reallocate(0);
         }
-        self.memory_grant.leave_line();
+        self.memory_grant.leave_queue();
         self.memory_grant.shrink(budgeted_bytes(self.allocated));
     }
 
@@ -157,7 +157,7 @@ impl ReceiveBuffer {
 
         let free_bytes = self.buffer.capacity() - self.buffer.len();
         let received = ready!(pin!(stream.read_buf(&mut self.buffer)).poll(context))?;
-        self.memory_grant.note_received(received);
+        self.memory_grant.record_received(received);
 
         // Adapts the size of the next read to the traffic.
         if received == free_bytes {
@@ -198,12 +198,12 @@ impl ReceiveBuffer {
 
         // Take the preferred size only if the budget has it right away. Wait only for the size that is needed.
         let new_size = if preferred > needed
-            && self.memory_grant.try_hold(budgeted_bytes(buffered + preferred))
+            && self.memory_grant.try_reserve_optional(budgeted_bytes(buffered + preferred))
         {
             buffered + preferred
         } else {
             let new_size = buffered + needed;
-            ready!(self.memory_grant.poll_hold(
+            ready!(self.memory_grant.poll_reserve(
                 context,
                 budgeted_bytes(new_size),
                 budgeted_bytes(buffered + missing_bytes)
@@ -212,7 +212,7 @@ impl ReceiveBuffer {
         };
 
         self.reallocate(new_size - buffered);
-        if !self.memory_grant.borrows() {
+        if !self.memory_grant.has_loan() {
             self.memory_grant.shrink(budgeted_bytes(self.allocated));
         }
         Poll::Ready(())

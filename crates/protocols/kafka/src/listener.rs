@@ -6,7 +6,7 @@ use std::sync::Arc;
 use broker::Broker;
 use env::net::{Listener, Stream};
 use listeners::{ConnectionPermit, Counts, Limits, Tasks};
-use monitor::requests::CONNECTIONS;
+use monitor::requests::KAFKA_CONNECTIONS;
 
 use crate::admission::authenticate_connection;
 use crate::connection::Connection;
@@ -26,7 +26,7 @@ impl Server {
     #[must_use]
     pub fn new(broker: Arc<Broker>) -> Server {
         let slots = broker.config().max_incremental_fetch_session_cache_slots;
-        let node = broker.member().clone();
+        let node = broker.local_node().clone();
         Server {
             state: Arc::new(ServerState {
                 broker,
@@ -39,7 +39,7 @@ impl Server {
             connection_counts: Counts::new(
                 "kafka",
                 move |_| Limits::of(&node.config()),
-                Some(&CONNECTIONS),
+                Some(&KAFKA_CONNECTIONS),
             ),
         }
     }
@@ -61,11 +61,11 @@ impl Server {
         let tasks = self.tasks.clone();
         let counts = self.connection_counts.clone();
         let serve = move |stream, peer, permit| {
-            serve_connection(tasks.hold(), server.clone(), stream, peer, permit)
+            serve_connection(tasks.stop_guard(), server.clone(), stream, peer, permit)
         };
         let connection_table = self.state.broker.connections().clone();
         self.tasks.spawn_supervised(&self.state.broker.env().supervisor, async move {
-            listeners::accept(&mut listener, &counts, Some(&connection_table), serve).await
+            listeners::accept_loop(&mut listener, &counts, Some(&connection_table), serve).await
         });
     }
 
@@ -94,7 +94,9 @@ async fn serve_connection(
     // Boxed, so that an idle connection does not keep the memory of a handshake.
     let connection = match Box::pin(authenticate_connection(&server, stream, peer)).await {
         // The user has reached its limit on connections.
-        Some((_, session)) if session.caller().is_some_and(|caller| !permit.assign(&caller)) => {
+        Some((_, session))
+            if session.caller().is_some_and(|caller| !permit.assign_user(&caller)) =>
+        {
             return;
         }
         Some((stream, session)) => Connection::new(server.clone(), stream, session),
@@ -108,7 +110,7 @@ async fn serve_connection(
         CloseCause::Fenced => tracing::debug!(%peer, "connection closed: the node was fenced"),
         CloseCause::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
         CloseCause::BadLength(len) => {
-            broker::refusals::count("kafka", "socket.request.max.bytes");
+            broker::refusals::count_limit_hit("kafka", "socket.request.max.bytes");
             tracing::warn!(%peer, len, limit = "socket.request.max.bytes", "connection closed: invalid frame length");
         }
         CloseCause::Malformed(what) => {

@@ -22,22 +22,30 @@ impl RequestContext {
     /// Registers a cleanup that removes this member from its classic group if an operator ends the caller's session. Otherwise the member would keep its partitions until its session timeout.
     pub(crate) fn leave_group_on_logout(&self, broker: &Arc<Broker>, group: &str, member: &str) {
         let Some(authorizer) = &self.authorizer else { return };
-        broker.guard().hold(&authorizer.caller, ("member", group, member), MEMBER_TTL, || {
-            let members = vec![LeavingMember { member_id: member.to_owned(), instance_id: None }];
-            let broker = Arc::downgrade(broker);
-            let leave = LeaveRequest { group_id: group.to_owned(), members };
-            async move {
-                if let Some(broker) = broker.upgrade() {
-                    broker.groups().request(GroupRequest::Leave(leave)).await;
+        broker.guard().release_on_revocation(
+            &authorizer.caller,
+            ("member", group, member),
+            MEMBER_TTL,
+            || {
+                let members =
+                    vec![LeavingMember { member_id: member.to_owned(), instance_id: None }];
+                let broker = Arc::downgrade(broker);
+                let leave = LeaveRequest { group_id: group.to_owned(), members };
+                async move {
+                    if let Some(broker) = broker.upgrade() {
+                        broker.groups().request(GroupRequest::Leave(leave)).await;
+                    }
                 }
-            }
-        });
+            },
+        );
     }
 
     /// Cancels the cleanup that [`RequestContext::leave_group_on_logout`] has registered, as the member has left its group.
     pub(crate) fn cancel_leave_on_logout(&self, broker: &Broker, group: &str, member: &str) {
         if let Some(authorizer) = &self.authorizer {
-            broker.guard().let_go(&authorizer.caller, ("member", group, member));
+            broker
+                .guard()
+                .cancel_release_on_revocation(&authorizer.caller, ("member", group, member));
         }
     }
 
@@ -49,7 +57,7 @@ impl RequestContext {
         producer: Producer,
     ) {
         let Some(authorizer) = &self.authorizer else { return };
-        broker.guard().hold(
+        broker.guard().release_on_revocation(
             &authorizer.caller,
             ("producer", transactional_id),
             PRODUCER_TTL,
@@ -58,13 +66,16 @@ impl RequestContext {
                 let init = InitRequest {
                     transactional_id: transactional_id.to_owned(),
                     timeout_ms: 1_000,
-                    known: Some(producer),
-                    fresh: None,
+                    current_producer: Some(producer),
+                    unused_producer_id: None,
                 };
 
                 async move {
                     if let Some(broker) = broker.upgrade() {
-                        broker.transactions().transaction(TransactionRequest::Init(init)).await;
+                        broker
+                            .transactions()
+                            .handle_client_request(TransactionRequest::Init(init))
+                            .await;
                     }
                 }
             },

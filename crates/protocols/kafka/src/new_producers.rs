@@ -12,8 +12,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use broker::access::share::{self, Holdings};
-use broker::{AppendError, AppendRefusal, Broker, Partition};
+use broker::access::share::{self, UsageByOwner};
+use broker::{AppendError, Broker, Partition, PartitionAppendError};
 use parking_lot::Mutex;
 use records::BatchHeader;
 
@@ -32,7 +32,7 @@ pub(crate) struct NewProducerLimiter {
 
 #[derive(Default)]
 struct ProducerCounts {
-    by_user: Holdings,
+    by_user: UsageByOwner,
     /// The counts of `alterations_by_user`, split by the period in which the producers began. The oldest period is first.
     periods: VecDeque<Period>,
 }
@@ -51,7 +51,7 @@ impl NewProducerLimiter {
         context: &RequestContext,
         partition: &Arc<Partition>,
         batch: &[u8],
-    ) -> Option<AppendRefusal> {
+    ) -> Option<PartitionAppendError> {
         if self.is_near_limit.load(Relaxed) {
             self.limit_error_slow(broker, context, partition, batch)
         } else {
@@ -67,20 +67,20 @@ impl NewProducerLimiter {
         context: &RequestContext,
         partition: &Arc<Partition>,
         batch: &[u8],
-    ) -> Option<AppendRefusal> {
+    ) -> Option<PartitionAppendError> {
         let user = context.user()?;
         let id = BatchHeader::parse(batch).ok()?.producer_id?;
         let log = partition.log().ok().filter(|log| !log.knows_producer(id))?;
         let expiration = Duration::from_millis(log.config().producer_id_expiration_ms);
 
         let is_within_limit = self.update_counts(broker, expiration, |counts, _, max| {
-            counts.by_user.admit(Some(user), 1, max)
+            counts.by_user.has_capacity_for(Some(user), 1, max)
         });
         if is_within_limit {
             return None;
         }
         let message = format!("{user} has its share of max.new.producers");
-        broker::refusals::note("kafka", &message);
+        broker::refusals::record_limit_hit("kafka", &message);
         Some(AppendError::InvalidRecord { message, records: Vec::new() }.into())
     }
 
@@ -111,7 +111,7 @@ impl NewProducerLimiter {
         counts.expire(now, expiration);
         let outcome = update(&mut counts, now, max);
         let used = counts.by_user.total();
-        self.is_near_limit.store(!share::admits((used, max), 1, || used), Relaxed);
+        self.is_near_limit.store(!share::fits_user_limit((used, max), 1, || used), Relaxed);
         outcome
     }
 }
@@ -153,7 +153,7 @@ mod tests {
         }
         let left = [23, 24, 29].map(|at| {
             counts.expire(hours(at), hours(24));
-            counts.by_user.of("a")
+            counts.by_user.usage_of("a")
         });
         assert_eq!(left, [3, 1, 0]);
     }

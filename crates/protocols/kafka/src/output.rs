@@ -131,7 +131,7 @@ impl FileChunk {
         }
 
         let count = self.cached_bytes.min(self.region.len).min(YIELD_BYTES);
-        let sent = match self.region.fresh_file() {
+        let sent = match self.region.zero_copy_file() {
             Some(file) => {
                 stream.poll_send_file(context, &CachedOnly(file), self.region.position, count)
             }

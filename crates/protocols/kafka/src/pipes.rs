@@ -23,7 +23,7 @@ impl Server {
             let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
             let mut session = Session::new((Ipv4Addr::LOCALHOST, 0).into());
             *session.peer(&server.broker).auth_state.lock() =
-                AuthState::Authenticated(server.broker.guard().own_node());
+                AuthState::Authenticated(server.broker.guard().local_node_caller());
             let connection =
                 Connection::new(server.clone(), Stream::Simulated(server_end), session);
             tasks.spawn(connection.serve());

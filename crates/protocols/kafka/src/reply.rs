@@ -86,7 +86,7 @@ impl EncodedResponse {
 
     /// Closes the connection after this response if the node cannot reach its cluster. A client that stays connected asks only this node for the leaders, and would never learn of the new ones.
     pub(crate) fn close_if_isolated(mut self, broker: &Broker) -> EncodedResponse {
-        if broker.member().is_isolated() && self.close_after.is_none() {
+        if broker.local_node().is_isolated() && self.close_after.is_none() {
             self.close_after = Some(CloseAfter::Isolated);
         }
         self

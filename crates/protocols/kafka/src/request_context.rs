@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use broker::Broker;
 use broker::access::QuotaKind;
-use broker::admin::{AdminOperation, Author, Mode, Outcome, Throttling};
+use broker::admin::{AdminOperation, AdminResult, ExecutionMode, QuotaEnforcement, Requester};
 use broker::security::Caller;
 use wire::{ApiKey, Response, Str, frame};
 
@@ -38,12 +38,13 @@ impl RequestContext {
         &self,
         broker: &Arc<Broker>,
         operations: Vec<O>,
-        mode: Mode,
-    ) -> Vec<Outcome<O>> {
+        mode: ExecutionMode,
+    ) -> Vec<AdminResult<O>> {
         let Some(authorizer) = &self.authorizer else {
             // Without authorization and quotas there is nothing to throttle.
             let caller = self.caller(broker);
-            let author = Author { caller, client: "".into(), throttling: Throttling::Exempt };
+            let author =
+                Requester { caller, client_id: "".into(), throttling: QuotaEnforcement::Exempt };
             return broker.administration().execute(author, operations, mode).await;
         };
 
@@ -51,15 +52,15 @@ impl RequestContext {
         let throttling = match (self.api_key, self.version) {
             (ApiKey::CreateTopics, 6..)
             | (ApiKey::DeleteTopics, 5..)
-            | (ApiKey::CreatePartitions, 3..) => Throttling::Refuse,
+            | (ApiKey::CreatePartitions, 3..) => QuotaEnforcement::Reject,
             (ApiKey::CreateTopics | ApiKey::DeleteTopics | ApiKey::CreatePartitions, _) => {
-                Throttling::Pause
+                QuotaEnforcement::Pause
             }
-            _ => Throttling::Exempt,
+            _ => QuotaEnforcement::Exempt,
         };
         let outcomes =
             broker.administration().execute(authorizer.author(throttling), operations, mode).await;
-        if throttling != Throttling::Exempt {
+        if throttling != QuotaEnforcement::Exempt {
             // Charging zero only pauses the connection for any quota debt that the operations have left.
             authorizer.charge_quota(QuotaKind::Mutations, 0.0);
         }
@@ -71,8 +72,8 @@ impl RequestContext {
         &self,
         broker: &Arc<Broker>,
         operation: O,
-        mode: Mode,
-    ) -> Outcome<O> {
+        mode: ExecutionMode,
+    ) -> AdminResult<O> {
         self.execute_admin(broker, vec![operation], mode).await.swap_remove(0)
     }
 

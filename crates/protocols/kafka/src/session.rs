@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use broker::Broker;
-use broker::security::Allowance;
-use broker::security::{Caller, Login, Logout};
+use broker::security::ClientQuota;
+use broker::security::{Caller, LogoutWatcher, SaslExchange};
 use parking_lot::Mutex;
 use wire::Str;
 
@@ -21,8 +21,8 @@ pub(crate) struct Session {
     pub(crate) address: SocketAddr,
     client_id: Option<Str>,
     peer: Option<Arc<PeerState>>,
-    throttle: Option<broker::security::Pause>,
-    logout: Logout,
+    throttle: Option<broker::security::ClientThrottle>,
+    logout: LogoutWatcher,
     /// The last request may change users. It gets its response even if it ends the connection's own authentication.
     pub(crate) is_changing_users: bool,
 }
@@ -33,9 +33,9 @@ pub(crate) struct PeerState {
     pub(crate) broker: Arc<Broker>,
     pub(crate) auth_state: Mutex<AuthState>,
     /// A SASL exchange that is under way.
-    pub(crate) sasl_exchange: Mutex<Option<Box<Login>>>,
+    pub(crate) sasl_exchange: Mutex<Option<Box<SaslExchange>>>,
     /// The end of the longest pause, and the quota that demands it.
-    throttled_until: Mutex<Option<(Duration, Allowance)>>,
+    throttled_until: Mutex<Option<(Duration, ClientQuota)>>,
 }
 
 /// Whether a peer has authenticated.
@@ -56,7 +56,7 @@ impl Session {
             client_id: None,
             peer: None,
             throttle: None,
-            logout: Logout::default(),
+            logout: LogoutWatcher::default(),
             is_changing_users: false,
         }
     }
@@ -64,12 +64,12 @@ impl Session {
     /// Returns a copy of a request's client id that does not keep the frame in memory while the request is parked. The copy is cached, as clients repeat the same id, unless it is very long.
     pub(crate) fn intern_client_id(&mut self, client_id: Option<Str>) -> Option<Str> {
         if client_id != self.client_id {
-            let detached = client_id.map(|name| name.detach());
+            let detached = client_id.map(|name| name.deep_copy());
             if detached.as_ref().is_some_and(|name| name.len() > CACHED_CLIENT_ID_BYTES_MAX) {
                 return detached;
             }
             if let Some(name) = &detached {
-                broker::activity::note_client(name);
+                broker::activity::record_client_id(name);
             }
             self.client_id = detached;
         }
@@ -108,7 +108,7 @@ impl Session {
             && !self.logout.covers(caller)
         {
             // The client has authenticated again, so watch the new authentication.
-            self.logout = Logout::of(peer.broker.guard(), caller);
+            self.logout = LogoutWatcher::for_caller(peer.broker.guard(), caller);
         }
         self.logout.poll(context).is_ready()
     }
@@ -131,7 +131,7 @@ impl Session {
 
 impl PeerState {
     /// Holds back further requests for at least `duration`. `quota` is the one that was exceeded.
-    pub(crate) fn throttle_for(&self, duration: Duration, quota: Allowance) {
+    pub(crate) fn throttle_for(&self, duration: Duration, quota: ClientQuota) {
         let end = self.broker.env().clock.monotonic() + duration;
         let mut until = self.throttled_until.lock();
         if until.as_ref().is_none_or(|(current_end, _)| *current_end < end) {
@@ -140,16 +140,16 @@ impl PeerState {
     }
 
     /// What is left of the pause, if anything.
-    fn start_throttle(&self) -> Option<broker::security::Pause> {
+    fn start_throttle(&self) -> Option<broker::security::ClientThrottle> {
         let length = Some(self.remaining_throttle_time()).filter(|length| !length.is_zero())?;
         let (_, allowance) = self.throttled_until.lock().clone()?;
-        Some(broker::security::Pause::new(allowance, length))
+        Some(broker::security::ClientThrottle::new(allowance, length))
     }
 
     /// Ends the pause earlier if its quota was raised or removed.
     fn shorten_throttle(&self) {
         if let Some((end, allowance)) = &mut *self.throttled_until.lock() {
-            *end = (self.broker.env().clock.monotonic() + allowance.debt()).min(*end);
+            *end = (self.broker.env().clock.monotonic() + allowance.throttle_time()).min(*end);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Share sessions (KIP-932): one [`Consumer`] for each member of a share group that reads from this broker.
+//! Share sessions (KIP-932): one [`QueueConsumer`] for each member of a share group that reads from this broker.
 //!
 //! A session ends when its member closes it, or with the connection that used it last. Its records are
 //! released then. The lock is held for the table only.
@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use broker::Broker;
-use broker::queues::{Consumer, NAME_BYTES_MAX, keyed};
-use broker::security::{Pool, Portion};
+use broker::queues::{NAME_BYTES_MAX, QueueConsumer, keyed};
+use broker::security::{PoolReservation, ResourcePool};
 use parking_lot::Mutex;
 use wire::ErrorCode;
 
@@ -27,15 +27,15 @@ type Key = (Arc<str>, Arc<str>);
 #[derive(Default)]
 pub(crate) struct ShareSessions {
     sessions: Mutex<HashMap<Key, ShareSession>>,
-    session_permits: Pool,
+    session_permits: ResourcePool,
 }
 
 struct ShareSession {
-    consumer: Arc<Consumer>,
+    consumer: Arc<QueueConsumer>,
     /// The epoch of the next request.
     next_epoch: i32,
     peer: SocketAddr,
-    _permit: Portion,
+    _permit: PoolReservation,
 }
 
 impl ShareSessions {
@@ -47,9 +47,9 @@ impl ShareSessions {
         member: Option<&str>,
         epoch: i32,
         context: &RequestContext,
-    ) -> Result<Arc<Consumer>, ApiError> {
+    ) -> Result<Arc<QueueConsumer>, ApiError> {
         let key = (validate_id("group", group)?, validate_id("member", member)?);
-        if !keyed::may_name_group(&key.0) {
+        if !keyed::is_valid_group_id(&key.0) {
             return Err(ApiError::new(
                 ErrorCode::InvalidGroupId,
                 "The group id cannot have the byte 0x1F.",
@@ -64,11 +64,11 @@ impl ShareSessions {
                 self.session_permits.take_for(user, 1, broker.config().share_sessions_max)
             else {
                 let message = "The broker has reached group.share.max.share.sessions, or the user has its share.";
-                broker::refusals::note("kafka", &message);
+                broker::refusals::record_limit_hit("kafka", &message);
                 return Err(ApiError::new(ErrorCode::ShareSessionLimitReached, message));
             };
             let consumer =
-                Arc::new(Consumer::new(broker.queues().clone(), key.0.clone(), key.1.clone()));
+                Arc::new(QueueConsumer::new(broker.queues().clone(), key.0.clone(), key.1.clone()));
             sessions.insert(
                 key.clone(),
                 ShareSession { consumer, next_epoch: epoch, peer, _permit: permit },

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use broker::link::Hello;
 use broker::security::limits::LOGIN_WITHIN;
-use broker::security::{Admitted, Guard};
-use broker::{NodeMessages, WaitingNode};
+use broker::security::{AdmittedConnection, SecurityGuard};
+use broker::{NodeInStartup, NodeMessageHandler};
 use bytes::BytesMut;
 use env::net::{Listener, Stream};
 use listeners::{Counts, Limits};
@@ -38,10 +38,10 @@ pub struct StartupServer {
 impl StartupServer {
     /// Serves the connections of `listener`.
     #[must_use]
-    pub fn open(waiting: &WaitingNode, listener: Listener) -> StartupServer {
+    pub fn open(waiting: &NodeInStartup, listener: Listener) -> StartupServer {
         let (close, closed) = oneshot::channel();
         let node = StartingNode {
-            messages: NodeMessages::Starting(waiting.clone()),
+            messages: NodeMessageHandler::Starting(waiting.clone()),
             guard: waiting.guard().clone(),
             listener: waiting.config().node_listener.as_str().into(),
         };
@@ -58,8 +58,8 @@ impl StartupServer {
 /// The node that starts.
 #[derive(Clone)]
 struct StartingNode {
-    messages: NodeMessages,
-    guard: Arc<Guard>,
+    messages: NodeMessageHandler,
+    guard: Arc<SecurityGuard>,
     listener: Arc<str>,
 }
 
@@ -72,7 +72,7 @@ async fn serve(
     // No limit here, because the guard already limits unauthenticated connections.
     let unlimited = (usize::MAX, "none");
     let counts =
-        Counts::new("kafka", move |_| Limits { total: unlimited, of_address: unlimited }, None);
+        Counts::new("kafka", move |_| Limits { total: unlimited, per_ip: unlimited }, None);
     let serve = |stream, peer: SocketAddr, _| {
         let serving = serve_startup_connection(node.clone(), stream, peer.ip());
         async { _ = serving.await }
@@ -80,13 +80,13 @@ async fn serve(
     tokio::select! {
         biased;
         _ = closed => {}
-        never = listeners::accept(&mut listener, &counts, None, serve) => match never {},
+        never = listeners::accept_loop(&mut listener, &counts, None, serve) => match never {},
     }
     listener
 }
 
 /// The client ids of nodes that exchange metadata, and of the command line when it asks about recovery.
-const INTERNAL_CLIENT_IDS: [&str; 2] = ["walser-node", broker::questions::CLIENT_ID];
+const INTERNAL_CLIENT_IDS: [&str; 2] = ["walser-node", broker::questions::OPERATOR_CLIENT_ID];
 
 /// Serves one connection while the node starts. Other nodes get responses to ApiVersions and to Envelope, which carries quorum messages and recovery queries. Ordinary clients get none until the start is complete. The result only serves to end the connection with `?`.
 async fn serve_startup_connection(
@@ -96,7 +96,7 @@ async fn serve_startup_connection(
 ) -> Option<()> {
     let StartingNode { messages, guard, listener } = node;
     let _unauthenticated_permit = guard.count_stranger(address)?;
-    let Admitted { mut stream, caller, .. } =
+    let AdmittedConnection { mut stream, caller, .. } =
         env::clock::timeout(LOGIN_WITHIN, guard.admit(&listener, stream, address)).await??;
     if !guard.is_open() && !caller.is_node() {
         env::clock::sleep(LOGIN_WITHIN).await;
@@ -131,7 +131,7 @@ async fn serve_startup_connection(
                         stream.write_all(&upgrade_response.to_bytes()?).await.ok()?;
                         return link.accept(&mut stream, &hello).await.ok();
                     }
-                    let payload = messages.answer(&request.request_data).await;
+                    let payload = messages.handle_message(&request.request_data).await;
                     frame::encode_response(
                         version,
                         correlation_id,
@@ -160,7 +160,7 @@ fn startup_api_versions() -> ApiVersionsResponse {
     };
     let walser = wire::messages::api_versions::FinalizedFeatureKey {
         name: wire::Str::from_static(wire::WALSER),
-        max_version_level: broker::read::STORED_SINCE,
+        max_version_level: broker::read::STORED_ISOLATION_FEATURE_LEVEL,
         min_version_level: 1,
     };
     ApiVersionsResponse {

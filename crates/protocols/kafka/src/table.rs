@@ -207,13 +207,13 @@ trait DetachedCopy<Copy = Self> {
 
 impl<T: From<Str>> DetachedCopy<T> for Str {
     fn detached_copy(&self) -> T {
-        self.detach().into()
+        self.deep_copy().into()
     }
 }
 
 impl DetachedCopy for Option<Str> {
     fn detached_copy(&self) -> Self {
-        self.as_ref().map(Str::detach)
+        self.as_ref().map(Str::deep_copy)
     }
 }
 

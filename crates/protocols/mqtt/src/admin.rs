@@ -7,9 +7,9 @@ mod subscribing;
 
 use crate::agent::MqttAgent;
 use broker::access::{Action, QuotaKind};
-use gateway::{Eviction, Kind, Result, incomplete, no_such};
+use gateway::{Eviction, Kind, Result, incomplete_response, not_found};
 
-use crate::machine::{Branch, Census, Message, Page, Reply, Request, Subscription, Summary};
+use crate::machine::{Branch, Message, Page, Reply, Request, ShardStats, Subscription, Summary};
 use crate::record;
 
 /// The most times that a deletion evicts a client that keeps reconnecting.
@@ -19,46 +19,46 @@ const LISTED_SESSIONS_MAX: usize = 1_001;
 
 impl MqttAgent {
     /// Counts the sessions and the retained messages of the cluster.
-    pub async fn count_sessions(&self) -> Result<Census> {
-        self.require_for_cluster(Action::Describe)?;
+    pub async fn count_sessions(&self) -> Result<ShardStats> {
+        self.require_cluster_permission(Action::Describe)?;
         let replies = self.fanout.shard_client.call_all_shards(Request::Census).await?.into_iter();
         replies
-            .map(
-                |reply| {
-                    if let Reply::Census(census) = reply { Ok(census) } else { Err(incomplete()) }
-                },
-            )
+            .map(|reply| {
+                if let Reply::Census(census) = reply {
+                    Ok(census)
+                } else {
+                    Err(incomplete_response())
+                }
+            })
             .sum()
     }
 
     /// The topic mappings of this node. Each is a prefix of MQTT topic names, with the topic that stores their messages.
-    #[deprecated = "RN:pub:3986407:rules:topic_mappings"]
-    pub fn rules(&self) -> Result<Vec<(String, String)>> {
-        self.require_for_cluster(Action::Describe)?;
+    pub fn topic_mappings(&self) -> Result<Vec<(String, String)>> {
+        self.require_cluster_permission(Action::Describe)?;
         Ok(self
             .gateway()
             .config()
             .mqtt
-            .rules()
+            .mapping_rules()
             .map(|mapping| (mapping.prefix.to_string(), mapping.topic.to_string()))
             .collect())
     }
 
     /// Whether this node has a listener for MQTT.
-    #[deprecated = "RN:pub:5301569:is_served:has_listener"]
-    pub fn is_served(&self) -> Result<bool> {
-        self.require_for_cluster(Action::Describe)?;
+    pub fn has_listener(&self) -> Result<bool> {
+        self.require_cluster_permission(Action::Describe)?;
         Ok(!self.gateway().config().mqtt.listeners.is_empty())
     }
 
     /// Lists up to `count` sessions whose client ids begin with `prefix` and sort after `after`.
     pub async fn sessions(&self, prefix: &str, after: &str, count: usize) -> Result<Vec<Summary>> {
-        self.require_for_cluster(Action::Describe)?;
+        self.require_cluster_permission(Action::Describe)?;
         let count = count.min(LISTED_SESSIONS_MAX);
         let request = Request::List { prefix: prefix.to_owned(), after: after.to_owned(), count };
         let mut sessions = Vec::new();
         for reply in self.fanout.shard_client.call_all_shards(request).await? {
-            let Reply::Listed(shard_sessions) = reply else { return Err(incomplete()) };
+            let Reply::Listed(shard_sessions) = reply else { return Err(incomplete_response()) };
             sessions.extend(shard_sessions);
         }
 
@@ -69,27 +69,27 @@ impl MqttAgent {
 
     /// One session with its subscriptions.
     pub async fn session(&self, client_id: &str) -> Result<(Summary, Vec<Subscription>)> {
-        self.require_for_cluster(Action::Describe)?;
+        self.require_cluster_permission(Action::Describe)?;
         match self.call_session_shard(client_id, Request::Describe(client_id.into())).await? {
             Reply::Described(summary, subscriptions) => Ok((*summary, subscriptions)),
-            _ => Err(incomplete()),
+            _ => Err(incomplete_response()),
         }
     }
 
     /// Ends the connection of a client. Its will is published.
     pub async fn disconnect(&self, client_id: &str) -> Result<()> {
-        self.require_for_cluster(Action::Alter)?;
+        self.require_cluster_permission(Action::Alter)?;
         let (summary, _) = self.session(client_id).await?;
-        let holder = summary.holder.ok_or_else(|| {
-            Kind::Conflict.because("The client has a session, but no connection.")
-        })?;
+        let holder = summary
+            .holder
+            .ok_or_else(|| Kind::Conflict.error("The client has a session, but no connection."))?;
         self.fanout.shard_client.evict(holder, Eviction::Operator).await;
         self.audit("DisconnectMqttClient", client_id, Ok(()))
     }
 
     /// Ends the connection and the session of a client.
     pub async fn delete_session(&self, client_id: &str) -> Result<()> {
-        self.require_for_cluster(Action::Alter)?;
+        self.require_cluster_permission(Action::Alter)?;
         for evictions in 0..EVICTIONS_MAX {
             match self.call_session_shard(client_id, Request::Delete(client_id.into())).await {
                 Ok(Reply::Held(holder)) => {
@@ -100,24 +100,24 @@ impl MqttAgent {
                 _ => return self.audit("DeleteMqttSession", client_id, Ok(())),
             }
         }
-        Err(Kind::Conflict.because("The client keeps coming back, or its node does not answer."))
+        Err(Kind::Conflict.error("The client keeps coming back, or its node does not answer."))
     }
 
     /// Lists the next page of retained messages that match `filter`, after the MQTT topic `after`. It omits those that have expired or that the caller may not read.
     pub async fn retained(&self, filter: &str, after: &str) -> Result<Page> {
-        Kind::Invalid.unless(
-            names::is_filter(filter),
+        Kind::Invalid.ensure(
+            names::is_valid_filter(filter),
             "A filter has levels between slashes. + and a final # are whole levels.",
         )?;
 
         let shard_client = &self.fanout.shard_client;
         let config = self.gateway().config();
         self.authorize(Action::Read, filter, &config.mqtt.rule_for(filter).topic)?;
-        self.require_service()?;
+        self.require_node_available()?;
 
         // The barrier makes the page include what the caller has published before.
         let partitions = crate::driver::mapping::mapped_partitions(shard_client.node(), |prefix| {
-            names::reaches(filter, prefix)
+            names::overlaps_prefix(filter, prefix)
         });
         let mut page = shard_client
             .fetch_retained(filter, after, shard_client.end_offsets(&partitions).await?)
@@ -127,7 +127,7 @@ impl MqttAgent {
             retained.message.expires_ms.is_none_or(|expires_ms| expires_ms > now_ms)
                 && self.may_read_retained(retained)
         });
-        self.pay(
+        self.charge_quota_and_wait(
             QuotaKind::Fetch,
             page.found.iter().map(|retained| retained.message.payload.len()).sum(),
         )
@@ -137,20 +137,20 @@ impl MqttAgent {
 
     /// Lists the topic levels directly below `prefix` that have retained messages. Also returns whether the list is truncated.
     pub async fn branches(&self, prefix: &str) -> Result<(Vec<Branch>, bool)> {
-        self.require_for_cluster(Action::Describe)?;
+        self.require_cluster_permission(Action::Describe)?;
         // The caller sees what it has published before: each shard waits for the barrier.
         let shard_client = &self.fanout.shard_client;
         let barrier = shard_client
             .end_offsets(&crate::driver::mapping::mapped_partitions(shard_client.node(), |_| true))
             .await?;
-        shard_client.call_all_shards(Request::after(barrier)).await?;
+        shard_client.call_all_shards(Request::wait_for_scan(barrier)).await?;
         let mut branches = Vec::new();
         let mut has_more = false;
         for reply in
             self.fanout.shard_client.call_all_shards(Request::Branches(prefix.to_owned())).await?
         {
             let Reply::Branches(shard_branches, is_truncated) = reply else {
-                return Err(incomplete());
+                return Err(incomplete_response());
             };
             branches.extend(shard_branches);
             has_more |= is_truncated;
@@ -166,29 +166,29 @@ impl MqttAgent {
 
     /// Validates one message, checks the caller's permission and quota, and publishes it.
     pub async fn publish(&self, message: &Message) -> Result<()> {
-        Kind::Invalid.unless(
-            names::is_name(&message.name),
+        Kind::Invalid.ensure(
+            names::is_valid_topic(&message.name),
             "A name is not empty, and has no +, # or control character.",
         )?;
-        Kind::Invalid.unless(message.qos <= 2, "The QoS is 0, 1 or 2.")?;
+        Kind::Invalid.ensure(message.qos <= 2, "The QoS is 0, 1 or 2.")?;
 
         let shard_client = &self.fanout.shard_client;
         let config = self.gateway().config();
         self.authorize_publish(&config.mqtt, &message.name)?;
-        self.require_service()?;
+        self.require_node_available()?;
         if message.is_retained {
             shard_client.ensure_shards().await?;
         }
 
-        self.pay(QuotaKind::Produce, record::size_of(message)).await;
-        shard_client.publish(message, self.client(), self.caller().who()).await
+        self.charge_quota_and_wait(QuotaKind::Produce, record::size_of(message)).await;
+        shard_client.publish(message, self.client_id(), self.caller().principal_and_address()).await
     }
 
     /// Sends a request to the shard of a client's session. Fails with "no such session" if the session or the state topic is missing.
     async fn call_session_shard(&self, client_id: &str, request: Request) -> Result<Reply> {
         match self.fanout.shard_client.call(client_id, request).await {
-            Ok(Reply::Gone) => Err(no_such("MQTT session", client_id)),
-            Err(error) if error.is(Kind::NoTopic) => Err(no_such("MQTT session", client_id)),
+            Ok(Reply::Gone) => Err(not_found("MQTT session", client_id)),
+            Err(error) if error.is(Kind::NoTopic) => Err(not_found("MQTT session", client_id)),
             outcome => outcome,
         }
     }

@@ -7,7 +7,7 @@ use crate::driver::fanout::Fanout;
 use crate::special::published_name;
 use broker::access::Action;
 use broker::config::MqttConfig;
-use broker::security::Decision;
+use broker::security::AccessDecision;
 use gateway::Agent;
 use gateway::limits::ID_BYTES_MAX;
 use gateway::{Kind, Result};
@@ -31,13 +31,13 @@ impl MqttAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> MqttAgent {
-        MqttAgent { fanout: agent.gateway().part(), agent }
+        MqttAgent { fanout: agent.gateway().extension(), agent }
     }
 
     /// Whether the ACLs allow the caller `action` on the MQTT topic `mqtt_topic`, whose records are stored in `topic`.
     pub(crate) fn is_authorized(&self, action: Action, mqtt_topic: &str, topic: &str) -> bool {
-        let identity = (self.caller().principal(), self.caller().address(), &**self.client());
-        self.gateway().guard().permits_names(identity, action, (mqtt_topic, topic))
+        let identity = (self.caller().principal(), self.caller().address(), &**self.client_id());
+        self.gateway().guard().permits_mqtt_topic(identity, action, (mqtt_topic, topic))
     }
 
     /// Fails unless the caller may publish to the MQTT topic `mqtt_topic`. For `$delayed/SECONDS/NAME`, it checks `NAME`.
@@ -50,7 +50,7 @@ impl MqttAgent {
     pub(crate) fn has_any_mqtt_permission(&self) -> bool {
         let config = self.gateway().config();
         let policy = self.gateway().guard().policy();
-        Decision::may_use_names(
+        AccessDecision::may_use_any_mqtt_topic(
             &config.security,
             &config.mqtt,
             policy.acls(),
@@ -68,13 +68,13 @@ impl MqttAgent {
         let action = action.name();
         // A line of the audit log must not grow with what a client sends.
         let mqtt_topic = &mqtt_topic[..mqtt_topic.floor_char_boundary(ID_BYTES_MAX)];
-        self.gateway().guard().denied(
+        self.gateway().guard().audit_denial(
             self.caller(),
             action,
             &format!("MQTT name {mqtt_topic}"),
             "no rule allows it, or one denies it",
         );
-        Err(Kind::Denied.because(format_args!(
+        Err(Kind::Denied.error(format_args!(
             "{user} lacks the permission '{action}' on the MQTT name {mqtt_topic}."
         )))
     }

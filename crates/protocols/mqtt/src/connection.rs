@@ -20,11 +20,11 @@ mod window;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
-use broker::security::Logout;
+use broker::security::LogoutWatcher;
 use env::clock::Deadline;
 use env::net::Stream;
 use gateway::Eviction;
-use listeners::{Backlog, Decoded, Input, Output, Reading, linger};
+use listeners::{DecodedMemory, InputBuffer, OutputBuffer, ReadState, SlowConsumerMonitor, linger};
 
 use self::framing::{next_frame, record_limit_error};
 use self::intake::{Request, RequestQueue};
@@ -56,12 +56,12 @@ pub(crate) struct Negotiated {
 /// The state of one connection.
 pub(crate) struct Connection {
     stream: Stream,
-    input: Input,
-    output: Output,
+    input: InputBuffer,
+    output: OutputBuffer,
     negotiated: Negotiated,
     session: Session,
-    logout: Logout,
-    backlog: Backlog,
+    logout: LogoutWatcher,
+    backlog: SlowConsumerMonitor,
     request_queue: RequestQueue,
     send_window: SendWindow,
     saves: SessionSaves,
@@ -173,8 +173,8 @@ impl Connection {
     /// Creates the connection for an accepted client. A resumed session brings its unacknowledged messages in both directions.
     pub(crate) fn new(
         stream: Stream,
-        input: Input,
-        output: Output,
+        input: InputBuffer,
+        output: OutputBuffer,
         negotiated: Negotiated,
         session: Session,
         resumed: Option<ResumedProgress>,
@@ -187,8 +187,8 @@ impl Connection {
             output,
             negotiated,
             request_queue: RequestQueue::new(unreleased, outbox_count, session.is_recovered()),
-            logout: session.agent().logout(),
-            backlog: Backlog::default(),
+            logout: session.agent().watch_logout(),
+            backlog: SlowConsumerMonitor::default(),
             session,
             send_window: SendWindow::new(sent, last_id, is_stale),
             saves: SessionSaves::new(negotiated.expiry_seconds > 0),
@@ -225,7 +225,7 @@ impl Connection {
     async fn run_blocking(&mut self, request: BlockingRequest) -> Result<(), CloseReason> {
         match request {
             BlockingRequest::Subscribe { id, requests } => self.subscribe(id, requests).await?,
-            BlockingRequest::CreateTopicFor(name) => self.session.prepare(&name).await?,
+            BlockingRequest::CreateTopicFor(name) => self.session.prepare_topic(&name).await?,
             BlockingRequest::ReserveRetainedSpace(name, bytes) => {
                 self.request_queue.has_retained_space =
                     Some(self.session.reserve_retained_space(&name, bytes).await?);
@@ -249,8 +249,8 @@ impl Connection {
         let blocking_request = self.poll_requests(context)?;
 
         // The last requests may wait for a disk for a long time, so other members take the shared messages over.
-        if self.phase.is_ending() && self.session.is_held() {
-            self.session.stop_sharing();
+        if self.phase.is_ending() && self.session.is_waiting_for_disk() {
+            self.session.leave_shared_subscriptions();
             self.send_window.return_leases();
         }
 
@@ -262,7 +262,7 @@ impl Connection {
         self.flush_output(context);
 
         let reading =
-            if blocking_request.is_some() { Reading::PausedByNode } else { self.read_state() };
+            if blocking_request.is_some() { ReadState::PausedByNode } else { self.read_state() };
         self.release_input_memory(context, reading);
         if let Phase::Ending(end) = self.phase
             && self.request_queue.is_idle()
@@ -325,14 +325,14 @@ impl Connection {
         }
 
         let unsent = if is_socket_full { self.output.unsent() } else { None };
-        let is_evicted_for_memory = self.backlog.is_in_the_way(
+        let is_evicted_for_memory = self.backlog.should_disconnect(
             context,
             (self.session.agent().gateway().budget(), "mqtt"),
             unsent,
         );
         self.is_write_closed |= is_evicted_for_memory;
         if self.is_write_closed {
-            self.output = Output::default();
+            self.output = OutputBuffer::default();
         }
 
         if is_evicted_for_memory {
@@ -345,36 +345,39 @@ impl Connection {
     }
 
     /// Whether the connection reads, or else whether the broker or the client has caused the pause.
-    fn read_state(&self) -> Reading {
+    fn read_state(&self) -> ReadState {
         if self.request_queue.is_full() {
-            Reading::PausedByNode
+            ReadState::PausedByNode
         } else if self.may_read() {
-            Reading::Active
+            ReadState::Active
         } else {
-            Reading::PausedByPeer
+            ReadState::PausedByPeer
         }
     }
 
-    fn decoded_bytes(&self) -> Decoded {
-        Decoded { requests: self.request_queue.bytes, partial: 0 }
+    fn decoded_bytes(&self) -> DecodedMemory {
+        DecodedMemory { requests: self.request_queue.bytes, partial: 0 }
     }
 
     /// Frees unneeded input buffers. Ends the connection if its client stalls while other connections wait for that memory.
-    fn release_input_memory(&mut self, context: &mut Context<'_>, reading: Reading) {
+    fn release_input_memory(&mut self, context: &mut Context<'_>, reading: ReadState) {
         let decoded = self.decoded_bytes();
         if !self.phase.is_ending()
-            && self.input.settle(context, "mqtt", &self.stream, decoded, reading).is_err()
+            && self
+                .input
+                .release_and_check_stall(context, "mqtt", &self.stream, decoded, reading)
+                .is_err()
         {
             self.phase = Phase::Ending(CloseReason::Closed);
         }
         if self.phase.is_ending() {
-            self.input.abandon(decoded.requests);
+            self.input.discard(decoded.requests);
         }
     }
 
     /// Whether the request queue and the buffer of responses are both below their limits.
     fn may_read(&self) -> bool {
-        !self.request_queue.is_full() && self.output.own_len() < RESPONSE_BYTES_MAX
+        !self.request_queue.is_full() && self.output.unshared_len() < RESPONSE_BYTES_MAX
     }
 
     /// Reads from the socket, and handles each complete packet.
@@ -395,7 +398,7 @@ impl Connection {
             let next_len = codec::frame_len(self.input.bytes())?.unwrap_or(0);
             let budget = self.session.agent().gateway().budget();
             let decoded = self.decoded_bytes();
-            if self.input.poll_room(context, budget, decoded, next_len).is_pending() {
+            if self.input.poll_reserve_memory(context, budget, decoded, next_len).is_pending() {
                 return Ok(ReadStop::Paused);
             }
 
@@ -416,7 +419,7 @@ impl Connection {
     fn handle_packet(&mut self, packet: Packet, bytes: usize) -> Result<(), CloseReason> {
         match packet {
             Packet::Publish(publish) => self.queue_publish(publish, bytes)?,
-            Packet::Ack(Ack::Released, id, _) => {
+            Packet::Ack(Ack::PubRel, id, _) => {
                 self.request_queue.push(Request::PubRel(id), bytes);
             }
             Packet::Ack(kind, id, reason) => self.handle_ack(kind, id, reason),
@@ -452,7 +455,7 @@ impl Connection {
 
     /// Releases the session, sends the last packets, and closes the socket.
     async fn close(self: Box<Connection>, end: CloseReason) {
-        tracing::debug!(client = &**self.session.agent().client(), ?end, "MQTT connection ends");
+        tracing::debug!(client = &**self.session.agent().client_id(), ?end, "MQTT connection ends");
         if let CloseReason::Fault(error) = end {
             record_limit_error(error.reason, error.text);
         }
@@ -474,7 +477,7 @@ impl Connection {
         session
             .release(progress, Release { keeps_will, expiry_seconds: negotiated.expiry_seconds });
 
-        output.drop_held(saving.last_completed);
+        output.drop_unsaved(saving.last_completed);
         intake.abandon();
         drop((window, saving));
 

@@ -33,19 +33,21 @@ pub use self::metrics::METRICS;
 
 /// Starts what every node runs for MQTT. Any node may lead its partitions, so that does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
-    let internal_client = gateway.remote();
+    let internal_client = gateway.internal_client();
     let shard_client = Arc::new(ShardClient::new(internal_client.clone()));
     let fanout = Arc::new(Fanout::new(shard_client.clone()));
     driver::serving::serve(&shard_client, &fanout.shares);
-    internal_client.run(&shard_client.local_shards.coordinator);
-    insight::add(gateway, Arc::new(driver::inspect::SessionInspector(shard_client.clone())));
+    internal_client.run_coordinator(&shard_client.local_shards.coordinator);
+    insight::register_protocol(
+        gateway,
+        Arc::new(driver::inspect::SessionInspector(shard_client.clone())),
+    );
     internal_client.spawn(fanout.clone().maintain_fetchers());
     internal_client.spawn(driver::session_driver::run(shard_client.clone()));
 
     // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
-    internal_client
-        .when_given_up(move || _ = shard_client.evict_all(Eviction::Lost).now_or_never());
-    gateway.attach(&fanout);
-    gateway.administer::<admin::request::MqttRequest>();
+    internal_client.on_fenced(move || _ = shard_client.evict_all(Eviction::Lost).now_or_never());
+    gateway.attach_extension(&fanout);
+    gateway.register_admin_handler::<admin::request::MqttRequest>();
     gateway.add_metrics(METRICS);
 }

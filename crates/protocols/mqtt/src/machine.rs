@@ -6,7 +6,7 @@
 //! messages and note where each filter has matched.
 //!
 //! Invariants:
-//! - a session has at most one [`Holder`], and only that one changes it;
+//! - a session has at most one [`SessionHolder`], and only that one changes it;
 //! - a session is not handed out while it has a [`SessionTask`], so a will precedes whatever its client publishes next;
 //! - every offset belongs to a leader epoch, so that it can be moved back if the log loses its end;
 //! - each record stands for itself, so every prefix of the log can be replayed.
@@ -33,14 +33,14 @@ mod view;
 
 pub use self::kept::RetainedMessage;
 pub use changes::{Changes, Work};
-pub use index::{Backlog, Prefixes, Retainable, ScanStart, ScannedRecord, Waiting};
-pub use message::{Epochs, Marks, Message, Properties, mark_of};
+pub use index::{Backlog, PendingMessages, Prefixes, Retainable, ScanStart, ScannedRecord};
+pub use message::{Epochs, Message, PartitionOffsets, Properties, partition_value};
 pub use promises::ALLOWANCE_MS;
-pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
+pub use request::{Claim, Limits, Release, Reply, Request, Resumed, Save, ShardStats, Summary};
 pub use retained::{Branch, Page, retained_bytes};
 pub use session::{
-    Holder, Membership, PackedBatch, Peer, PendingRetained, Progress, SentMessage, SessionTask,
-    Source, Subscription, Will,
+    Membership, PackedBatch, Peer, PendingRetained, Progress, SentMessage, SessionHolder,
+    SessionTask, Source, Subscription, Will,
 };
 pub use shard::SessionShard;
 pub use shares::{Generation, LastConnection, MemberLogin};

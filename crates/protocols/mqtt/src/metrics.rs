@@ -1,8 +1,8 @@
 //! What MQTT counts in this process.
 
-use crate::machine::{Census, SessionShard};
+use crate::machine::{SessionShard, ShardStats};
 use broker::activity::drops::{self, DropDetails};
-use broker::queues::Reader;
+use broker::queues::ConsumerKind;
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -84,7 +84,7 @@ impl Dropped {
     pub(crate) fn add_with_details(self, count: u64, details: DropDetails<'_>) {
         // The authorizer logs its own denials.
         if self != Dropped::Denied {
-            drops::note("mqtt", Dropped::ALL[self as usize].1, count, details);
+            drops::record("mqtt", Dropped::ALL[self as usize].1, count, details);
         }
         DROPPED[self as usize].fetch_add(count, Relaxed);
     }
@@ -101,19 +101,19 @@ pub(crate) fn total_dropped() -> u64 {
 /// The rows for the table of metrics.
 #[rustfmt::skip]
 pub static METRICS: &[Metric] = &[
-    gauge("walser_mqtt_connections", "Open MQTT connections.", |_, out| out.one(CONNECTIONS.load(Relaxed)))
+    gauge("walser_mqtt_connections", "Open MQTT connections.", |_, out| out.add_unlabeled(CONNECTIONS.load(Relaxed)))
         .panel("MQTT connections", "instance"),
     gauge("walser_mqtt_sessions", "MQTT sessions that this node coordinates, with and without a connection.",
-        |scrape, out| out.one(node_stats(scrape).sessions)),
+        |scrape, out| out.add_unlabeled(node_stats(scrape).sessions)),
     gauge("walser_mqtt_retained", "Retained messages that this node holds.",
-        |scrape, out| out.one(node_stats(scrape).retained)),
+        |scrape, out| out.add_unlabeled(node_stats(scrape).retained)),
     gauge("walser_mqtt_retained_bytes", "The memory of those messages.",
-        |scrape, out| out.one(node_stats(scrape).retained_bytes)),
-    counter("walser_mqtt_published", "Messages that MQTT clients published.", |_, out| out.one(PUBLISHED.load(Relaxed))),
-    counter("walser_mqtt_delivered", "Messages sent to MQTT subscribers.", |_, out| out.one(DELIVERED.load(Relaxed)))
+        |scrape, out| out.add_unlabeled(node_stats(scrape).retained_bytes)),
+    counter("walser_mqtt_published", "Messages that MQTT clients published.", |_, out| out.add_unlabeled(PUBLISHED.load(Relaxed))),
+    counter("walser_mqtt_delivered", "Messages sent to MQTT subscribers.", |_, out| out.add_unlabeled(DELIVERED.load(Relaxed)))
         .panel("MQTT deliveries", "instance"),
     counter("walser_mqtt_fell_behind", "Times that an MQTT subscriber fell behind, and went on from the log.",
-        |_, out| out.one(FELL_BEHIND.load(Relaxed))),
+        |_, out| out.add_unlabeled(FELL_BEHIND.load(Relaxed))),
     counter("walser_mqtt_dropped", "MQTT messages that were not stored, delivered or retained.", dropped)
         .panel("MQTT drops", "reason")
         .alert(["WalserMqttDrops", "warning", r#"increase(${reason=~"overtaken|not_retained"}[15m]) > 0"#, "0m"],
@@ -121,14 +121,14 @@ pub static METRICS: &[Metric] = &[
 ];
 
 fn dropped(scrape: &Scrape, out: &mut Samples<'_>) {
-    scrape.waiting_dropped(out, Reader::Share);
+    scrape.add_dropped_counts(out, ConsumerKind::Share);
     for (reason, label) in Dropped::ALL {
         out.add(&[("reason", label)], reason.total());
     }
 }
 
-fn node_stats(scrape: &Scrape) -> Census {
+fn node_stats(scrape: &Scrape) -> ShardStats {
     let mut shard_stats = Vec::new();
-    scrape.look(|shard: &SessionShard| shard_stats.push(shard.census()));
+    scrape.for_each_machine(|shard: &SessionShard| shard_stats.push(shard.stats()));
     shard_stats.into_iter().sum()
 }

@@ -6,7 +6,7 @@ mod settings;
 
 use std::collections::BTreeSet;
 
-use broker::access::{Acl, Action, Credential, NAMES, Resource, WILDCARD, principal_of};
+use broker::access::{Acl, Action, Credential, MQTT_ACL_PREFIX, Resource, WILDCARD, principal_of};
 use gateway::Accounts;
 
 use self::settings::Limits;
@@ -279,7 +279,7 @@ impl Translation {
                 let name = name.trim();
                 let hash = hash.split(':').next().unwrap_or_default().trim();
                 Accounts::check_name(name)?;
-                let credential = Credential::of_mosquitto(hash)?;
+                let credential = Credential::from_mosquitto_hash(hash)?;
                 names
                     .insert(name.to_owned())
                     .then(|| (name.to_owned(), credential))
@@ -304,7 +304,7 @@ impl Translation {
                 both => both,
             };
             let is_acl = ["read", "write", "readwrite", "deny"].contains(&access)
-                && names::is_filter(filter);
+                && names::is_valid_filter(filter);
 
             let mut note = |text: &str| self.notes.push(format!("line {number} of {path} {text}"));
             match (word, user) {
@@ -319,7 +319,7 @@ impl Translation {
                 ("topic", Some(name)) if !filter.contains("%u") && !filter.contains("%c") => {
                     self.add_acls(name, access, filter);
                 }
-                ("pattern", _) if names::Pattern::is_valid(filter) => {
+                ("pattern", _) if names::AclPattern::is_valid(filter) => {
                     if access == "deny" && has_users {
                         note("counts for all users; in Mosquitto, a user's own ACLs come first");
                     }
@@ -327,7 +327,7 @@ impl Translation {
                 }
                 ("pattern", _)
                     if !filter.contains("%c")
-                        || names::Pattern::is_valid(&filter.replace("%u", "u")) =>
+                        || names::AclPattern::is_valid(&filter.replace("%u", "u")) =>
                 {
                     note(
                         "has %u inside a level, so it counts only for the users of the password file",
@@ -337,7 +337,7 @@ impl Translation {
                         users.iter().filter(|user| !user.contains(['+', '#', '/', '%']));
                     let filters = eligible_users
                         .map(|user| (user, filter.replace("%u", user)))
-                        .filter(|(_, filter)| names::Pattern::is_valid(filter));
+                        .filter(|(_, filter)| names::AclPattern::is_valid(filter));
                     filters.for_each(|(name, filter)| self.add_acls(name, access, &filter));
                 }
                 _ if access == "deny" => {
@@ -373,7 +373,7 @@ impl Translation {
     /// Adds denials for `$SYS` and the other `$` topics in the ACLs, because a leading wildcard covers them in Walser but not in Mosquitto. Where an explicit ACL rules a denial out, it adds a note instead.
     fn deny_dollar_topics(&mut self) {
         fn first_level(acl: &Acl) -> &str {
-            acl.names().and_then(|pattern| pattern.split('/').next()).unwrap_or_default()
+            acl.mqtt_filter().and_then(|pattern| pattern.split('/').next()).unwrap_or_default()
         }
         let allow_acls = self.accounts.rules.iter().filter(|acl| acl.allows);
         let everybody = principal_of(WILDCARD);
@@ -385,7 +385,7 @@ impl Translation {
         for level in
             BTreeSet::from_iter(dollar_acls.iter().map(|acl| first_level(acl)).chain(["$SYS"]))
         {
-            let name = format!("{NAMES}{level}/#");
+            let name = format!("{MQTT_ACL_PREFIX}{level}/#");
             for wildcard_acl in
                 allow_acls.clone().filter(|acl| matches!(first_level(acl), "#" | "+"))
             {
@@ -428,7 +428,7 @@ impl Translation {
 
     /// Adds the ACLs for one rule of Mosquitto. `access` is `read`, `write`, `readwrite` or `deny`.
     fn add_acls(&mut self, user: &str, access: &str, filter: &str) {
-        let name = format!("{NAMES}{filter}");
+        let name = format!("{MQTT_ACL_PREFIX}{filter}");
         let allows = access != "deny";
         let actions = [Action::Read, Action::Write]
             .into_iter()

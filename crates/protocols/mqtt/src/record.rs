@@ -4,10 +4,12 @@
 
 use std::borrow::Cow;
 
-use broker::config::Rule;
+use broker::config::MqttMappingRule;
 use bytes::Bytes;
 use gateway::limits::HEADERS_MAX;
-use messages::{CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved, shared_headers};
+use messages::{
+    CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved_header, protocol_neutral_headers,
+};
 use records::{Batch, BatchBuilder, Record, Timestamp};
 
 use crate::machine::{Message, Properties};
@@ -39,13 +41,13 @@ pub(crate) fn size_of(message: &Message) -> usize {
 }
 
 /// The record key for an MQTT topic name: the name without the prefix of its mapping.
-pub(crate) fn key_of<'a>(mapping: &Rule, mqtt_topic: &'a str) -> &'a [u8] {
+pub(crate) fn key_of<'a>(mapping: &MqttMappingRule, mqtt_topic: &'a str) -> &'a [u8] {
     mqtt_topic.strip_prefix(&*mapping.prefix).unwrap_or(mqtt_topic).as_bytes()
 }
 
 /// The header name for a user property.
 fn escape_if_reserved(name: &str) -> Cow<'_, str> {
-    if is_reserved(name) { format!("{ESCAPE}{name}").into() } else { name.into() }
+    if is_reserved_header(name) { format!("{ESCAPE}{name}").into() } else { name.into() }
 }
 
 /// Adds a message to a batch as a record. `extra_headers` has further headers, which come first.
@@ -91,14 +93,14 @@ pub(crate) fn push(
 pub(crate) fn has_first_header(batch: &[u8], header: &str) -> bool {
     let first = Batch::parse(batch)
         .ok()
-        .and_then(|batch| gateway::stored::parse(batch.record_section()).headers.next());
+        .and_then(|batch| gateway::stored::parse_record(batch.record_section()).headers.next());
     first.is_some_and(|(name, _)| name == header.as_bytes())
 }
 
 /// The MQTT topic name of a record: the prefix of its mapping, followed by its key.
 ///
 /// If that is not a valid name, it is the prefix without its slash, or else the name of the topic.
-pub(crate) fn mqtt_topic_of<'a>(mapping: &'a Rule, record: &Record<'a>) -> Cow<'a, str> {
+pub(crate) fn mqtt_topic_of<'a>(mapping: &'a MqttMappingRule, record: &Record<'a>) -> Cow<'a, str> {
     let key = record.key.and_then(|key| str::from_utf8(key).ok());
     let mqtt_topic = key.map(|key| {
         if mapping.prefix.is_empty() {
@@ -108,7 +110,9 @@ pub(crate) fn mqtt_topic_of<'a>(mapping: &'a Rule, record: &Record<'a>) -> Cow<'
         }
     });
     mqtt_topic
-        .filter(|mqtt_topic| names::is_name(mqtt_topic) && !special::is_system_topic(mqtt_topic))
+        .filter(|mqtt_topic| {
+            names::is_valid_topic(mqtt_topic) && !special::is_system_topic(mqtt_topic)
+        })
         .unwrap_or_else(|| mapping.prefix.strip_suffix('/').unwrap_or(&mapping.topic).into())
 }
 
@@ -124,19 +128,19 @@ pub(crate) fn is_retained(record: &Record<'_>) -> bool {
 }
 
 pub(crate) fn has_qos_0(record: &Record<'_>) -> bool {
-    messages::text(record, QOS) == Some("0")
+    messages::header_text(record, QOS) == Some("0")
 }
 
 /// Converts a record to a message for the MQTT topic `mqtt_topic`. `bytes` is the buffer that holds the record. Headers that MQTT cannot carry are left out.
 pub(crate) fn message_of(mqtt_topic: &str, record: &Record<'_>, bytes: &Bytes) -> Message {
     fn text(bytes: &[u8]) -> Option<&str> {
-        str::from_utf8(bytes).ok().filter(|text| names::is_text(text))
+        str::from_utf8(bytes).ok().filter(|text| names::is_valid_mqtt_string(text))
     }
     let payload = record.value.map(|value| bytes.slice_ref(value)).unwrap_or_default();
     let mut message =
         Message { name: mqtt_topic.to_owned(), payload, qos: 1, ..Message::default() };
     let mut properties = Properties::default();
-    for (header, value) in shared_headers(record) {
+    for (header, value) in protocol_neutral_headers(record) {
         let (Ok(header), value) = (str::from_utf8(header), value.unwrap_or_default()) else {
             continue;
         };
@@ -147,12 +151,12 @@ pub(crate) fn message_of(mqtt_topic: &str, record: &Record<'_>, bytes: &Bytes) -
             EXPIRES => message.expires_ms = text(value).and_then(|text| text.parse().ok()),
             UTF8 => properties.is_text = Some(is_set(value)),
             CONTENT_TYPE => properties.content_type = text(value).map(str::to_owned),
-            CORRELATION_ID if value.len() <= names::BYTES_MAX => {
+            CORRELATION_ID if value.len() <= names::NAME_BYTES_MAX => {
                 properties.correlation = Some(bytes.slice_ref(value));
             }
             REPLY_TO => {
                 properties.reply_to =
-                    text(value).filter(|topic| names::is_name(topic)).map(str::to_owned);
+                    text(value).filter(|topic| names::is_valid_topic(topic)).map(str::to_owned);
             }
             _ => {
                 let header = text(header.strip_prefix(ESCAPE).unwrap_or(header).as_bytes());
@@ -173,8 +177,8 @@ mod tests {
 
     use super::*;
 
-    fn rule(prefix: &str) -> Rule {
-        Rule { prefix: prefix.into(), topic: "topic".into() }
+    fn rule(prefix: &str) -> MqttMappingRule {
+        MqttMappingRule { prefix: prefix.into(), topic: "topic".into() }
     }
 
     #[test]
@@ -202,7 +206,7 @@ mod tests {
         let bytes = batch.build().unwrap();
         assert!(bytes.len() <= size_of(&sent) + 64);
 
-        let record = gateway::stored::parse(Batch::parse(&bytes).unwrap().record_section());
+        let record = gateway::stored::parse_record(Batch::parse(&bytes).unwrap().record_section());
         assert!(!is_retained(&record));
         assert_eq!(message_of(&mqtt_topic_of(&rule("a/"), &record), &record, &bytes), sent);
     }

@@ -18,17 +18,19 @@ use std::task::{Context, Poll};
 use broker::access::QuotaKind;
 use broker::internal::SESSIONS_TOPIC;
 use env::clock::{Timer, sleep};
-use gateway::limits::RETRY_PAUSE;
+use gateway::limits::RETRY_BACKOFF;
 use gateway::{
-    AbortOnDrop, Eviction, Flow, Kind, PartitionId, Response, Result, incomplete, unavailable,
+    AbortOnDrop, Eviction, Kind, PartitionId, Response, Result, WriteFlow, incomplete_response,
+    unavailable,
 };
 
 use crate::agent::MqttAgent;
 use crate::driver::client::ShardClient;
 use crate::driver::inbox::{Chunk, Inbox};
 use crate::machine::{
-    Backlog, Claim, Holder, Marks, Message, Page, Peer, PendingRetained, Progress, Release, Reply,
-    Request, RetainedMessage, Save, SentMessage, Source, Subscription, Will, mark_of,
+    Backlog, Claim, Message, Page, PartitionOffsets, Peer, PendingRetained, Progress, Release,
+    Reply, Request, RetainedMessage, Save, SentMessage, SessionHolder, Source, Subscription, Will,
+    partition_value,
 };
 use crate::special::{drops_denied_silently, split_delay};
 
@@ -39,8 +41,7 @@ const CLAIMS_MAX: usize = 8;
 #[derive(Debug)]
 pub struct AttachRequest {
     /// The level of its protocol.
-    #[deprecated = "RN:pub:4376241:level:protocol_level"]
-    pub level: u8,
+    pub protocol_level: u8,
     /// Whether an earlier session ends.
     pub is_clean: bool,
     /// How long the session outlives the connection.
@@ -48,8 +49,7 @@ pub struct AttachRequest {
     /// Its will.
     pub will: Option<Box<Will>>,
     /// The most messages that it holds without acknowledging them.
-    #[deprecated = "RN:pub:5378086:window:in_flight_max"]
-    pub window: u16,
+    pub in_flight_max: u16,
 }
 
 /// How far a session that goes on had come.
@@ -64,7 +64,7 @@ pub struct ResumedProgress {
 /// The session of the agent's client id. Dropping it releases it.
 pub struct Session {
     pub(crate) agent: MqttAgent,
-    pub(crate) flow: Flow,
+    pub(crate) flow: WriteFlow,
     pub(crate) inbox: Arc<Inbox>,
     /// Identifies this connection as the holder of the session.
     pub(crate) token: u64,
@@ -84,14 +84,14 @@ pub struct Session {
     /// Shared subscriptions from this subscription key on have not joined their shares.
     pub(crate) first_unjoined_subscription_key: u64,
     pub(crate) current_chunk: Option<CurrentChunk>,
-    /// The offsets at which logs were truncated, until the connection has called [`Session::mark_lost`].
-    pub(crate) truncations: Marks,
+    /// The offsets at which logs were truncated, until the connection has called [`Session::invalidate_truncated`].
+    pub(crate) truncations: PartitionOffsets,
     /// Empty unless a subscription has begun while a transaction was open.
     pub(crate) held_back: Vec<HeldBack>,
     /// `None` while the session only takes what the fetchers bring.
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Runs while the client's quota is used up.
-    pub(crate) throttle: Option<broker::security::Pause>,
+    pub(crate) throttle: Option<broker::security::ClientThrottle>,
     /// Lets the sources of messages take turns.
     pub(crate) rotation: usize,
     /// The progress that the release will store.
@@ -199,7 +199,7 @@ pub(crate) struct RetainedCursor {
     pub subscription_key: u64,
     pub pending: PendingRetained,
     /// From these offsets on, the subscription gets messages from the partitions instead.
-    pub barrier: Marks,
+    pub barrier: PartitionOffsets,
 }
 
 /// Retained messages that are read and not sent yet.
@@ -265,7 +265,7 @@ impl MqttAgent {
         let fanout = self.fanout.clone();
         let gateway = self.gateway().clone();
         let shard_client = &fanout.shard_client;
-        let AttachRequest { level: protocol_level, is_clean, expiry_seconds, will, window } =
+        let AttachRequest { protocol_level, is_clean, expiry_seconds, will, in_flight_max: window } =
             request;
 
         let will = self.check_will(will).await?;
@@ -274,18 +274,18 @@ impl MqttAgent {
                 "A user who may neither publish nor subscribe cannot keep a session.",
             ));
         }
-        self.require_service()?;
+        self.require_node_available()?;
         shard_client.ensure_shards().await?;
 
-        let node = gateway.node();
+        let node = gateway.node_id();
         let token = gateway.env().random.next_u64();
-        let epoch = gateway.image().broker(node).ok_or_else(incomplete)?.epoch;
+        let epoch = gateway.image().broker(node).ok_or_else(incomplete_response)?.epoch;
         let peer = Peer {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
             level: protocol_level,
         };
-        let holder = Holder { node: node.0, epoch, token };
+        let holder = SessionHolder { node: node.0, epoch, token };
         let has_authentication = !gateway.guard().is_open();
         let mut claim = Claim {
             holder,
@@ -301,7 +301,7 @@ impl MqttAgent {
         let mut session =
             Session::new(self, token, window, Release { keeps_will: false, expiry_seconds });
         for _ in 0..CLAIMS_MAX {
-            let client = session.agent.client();
+            let client = session.agent.client_id();
             match shard_client
                 .call(client, Request::Claim(client.clone(), Box::new(claim.clone())))
                 .await?
@@ -309,9 +309,10 @@ impl MqttAgent {
                 Reply::Claimed(None) => return Ok((session, None)),
                 Reply::Claimed(Some(resumed)) => {
                     let shards = shard_client.topic(SESSIONS_TOPIC)?;
-                    let shard =
-                        shards.partition(shard_client.shard_of(client)?).ok_or_else(incomplete)?;
-                    session.recovery_epoch = shard.safety.forced_epoch().0.unsigned_abs();
+                    let shard = shards
+                        .partition(shard_client.shard_of(client)?)
+                        .ok_or_else(incomplete_response)?;
+                    session.recovery_epoch = shard.safety.unclean_epoch().0.unsigned_abs();
 
                     let is_stale = resumed.is_stale;
                     if let Some(progress) = session.resume(*resumed).await? {
@@ -320,7 +321,7 @@ impl MqttAgent {
                 }
                 Reply::Held(holder) => {
                     // After a freeze, the holder may be the next connection of this very client.
-                    session.flow.require_epoch()?;
+                    session.flow.require_not_fenced()?;
                     shard_client.evict(holder, Eviction::TakenOver).await;
                     claim.replaces = Some(holder);
                 }
@@ -330,9 +331,9 @@ impl MqttAgent {
                 }
                 Reply::Full => {
                     let reason = "The cluster has mqtt.max.sessions sessions, or the user has its share of them.";
-                    return Err(Kind::Busy.because(reason));
+                    return Err(Kind::Busy.error(reason));
                 }
-                _ => return Err(incomplete()),
+                _ => return Err(incomplete_response()),
             }
         }
 
@@ -359,15 +360,15 @@ impl MqttAgent {
         if delay_seconds > 0 {
             self.fanout.shard_client.check_delay(&config, mqtt_topic)?;
         }
-        self.pay(QuotaKind::Produce, crate::record::size_of(message)).await;
+        self.charge_quota_and_wait(QuotaKind::Produce, crate::record::size_of(message)).await;
         Ok(will)
     }
 
     /// Writes a refused CONNECT to the audit log, and returns its error.
     fn deny_connect(&self, reason: &str) -> gateway::Error {
-        let resource = format!("MQTT client {}", self.client());
-        self.gateway().guard().denied(self.caller(), "connect", &resource, reason);
-        Kind::Denied.because(reason)
+        let resource = format!("MQTT client {}", self.client_id());
+        self.gateway().guard().audit_denial(self.caller(), "connect", &resource, reason);
+        Kind::Denied.error(reason)
     }
 }
 
@@ -375,7 +376,7 @@ impl Session {
     fn new(agent: MqttAgent, token: u64, window: u16, release: Release) -> Session {
         Session {
             inbox: agent.fanout.shard_client.inboxes.add(token),
-            flow: agent.flow(),
+            flow: agent.new_write_flow(),
             agent,
             token,
             first_holder_token: token,
@@ -388,7 +389,7 @@ impl Session {
             has_unsaved_subscriptions: false,
             first_unjoined_subscription_key: 0,
             current_chunk: None,
-            truncations: Marks::new(),
+            truncations: PartitionOffsets::new(),
             held_back: Vec::new(),
             catch_up: None,
             throttle: None,
@@ -404,10 +405,9 @@ impl Session {
         &self.agent
     }
 
-    /// See [`AttachRequest::window`].
+    /// See [`AttachRequest::in_flight_max`].
     #[must_use]
-    #[deprecated = "RN:pub:9153091:window:in_flight_max"]
-    pub fn window(&self) -> u16 {
+    pub fn in_flight_max(&self) -> u16 {
         self.in_flight_max
     }
 
@@ -419,8 +419,7 @@ impl Session {
     }
 
     /// Leaves its shared subscriptions on this node, so that the other members get their messages.
-    #[deprecated = "RN:pub:2217042:stop_sharing:leave_shared_subscriptions"]
-    pub fn stop_sharing(&self) {
+    pub fn leave_shared_subscriptions(&self) {
         for KeyedSubscription { subscription_key, subscription } in &self.subscriptions {
             if let Some(membership) = &subscription.membership {
                 self.agent.fanout.shares.leave(&membership.share, *subscription_key);
@@ -432,9 +431,8 @@ impl Session {
 
     /// Whether a message or a save waits for free disk space.
     #[must_use]
-    #[deprecated = "RN:pub:8516167:is_held:is_waiting_for_disk"]
-    pub fn is_held(&self) -> bool {
-        self.flow.is_held()
+    pub fn is_waiting_for_disk(&self) -> bool {
+        self.flow.is_blocked()
     }
 
     /// Ready once the connection has to end. Polling also registers the task that new messages wake.
@@ -456,19 +454,19 @@ impl Session {
         let flow = self.flow.clone();
         let save = self.snapshot(Some(progress));
         async move {
-            agent.pay(QuotaKind::Produce, size_of(&save)).await;
-            let request = Request::Save(agent.client().clone(), save);
+            agent.charge_quota_and_wait(QuotaKind::Produce, size_of(&save)).await;
+            let request = Request::Save(agent.client_id().clone(), save);
             let reply = agent
                 .fanout
                 .shard_client
-                .call_with_backpressure(&flow, agent.client(), request)
+                .call_with_backpressure(&flow, agent.client_id(), request)
                 .await?;
-            Kind::TooLarge.unless(
+            Kind::TooLarge.ensure(
                 !matches!(reply, Reply::Full),
                 "The user has its share of the subscriptions.",
             )?;
             Kind::NotHeld
-                .unless(matches!(reply, Reply::Done), "The connection has lost its session.")
+                .ensure(matches!(reply, Reply::Done), "The connection has lost its session.")
         }
     }
 
@@ -493,13 +491,12 @@ impl Session {
     }
 
     /// Invalidates the offsets of sent messages that a log truncation has removed, so that no new record is retransmitted in their place. Call this before each further message joins them.
-    #[deprecated = "RN:pub:1140245:mark_lost:invalidate_truncated"]
-    pub fn mark_lost<'a>(&mut self, sent: impl Iterator<Item = &'a mut SentMessage>) {
+    pub fn invalidate_truncated<'a>(&mut self, sent: impl Iterator<Item = &'a mut SentMessage>) {
         if !self.truncations.is_empty() {
             for sent in sent {
                 self.invalidate_if_truncated(sent);
             }
-            self.truncations = Marks::new();
+            self.truncations = PartitionOffsets::new();
         }
     }
 
@@ -518,7 +515,7 @@ impl Session {
 
     /// Whether a subscription that is not shared can match names with this prefix.
     pub(crate) fn can_match_prefix(&self, prefix: &str) -> bool {
-        self.filters().any(|(_, filter)| names::reaches(filter, prefix))
+        self.filters().any(|(_, filter)| names::overlaps_prefix(filter, prefix))
     }
 
     pub(crate) fn subscription(&self, subscription_key: u64) -> Option<&Subscription> {
@@ -599,11 +596,11 @@ impl Session {
     }
 
     /// Drops the start offsets of subscriptions that the cursors have reached, because they exclude nothing any more.
-    fn forget_reached_starts(&mut self, cursors: &Marks) {
+    fn forget_reached_starts(&mut self, cursors: &PartitionOffsets) {
         for KeyedSubscription { subscription, .. } in &mut self.subscriptions {
             subscription
                 .since
-                .retain(|(partition, start)| mark_of(cursors, *partition) < Some(*start));
+                .retain(|(partition, start)| partition_value(cursors, *partition) < Some(*start));
             subscription.since.shrink_to_fit();
         }
         if let Some(directory) = &mut self.subscription_index {
@@ -633,11 +630,11 @@ impl Drop for Session {
 
         let fanout = &self.agent.fanout;
         fanout.remove_subscriptions(self.filters());
-        self.stop_sharing();
+        self.leave_shared_subscriptions();
         self.inbox.clear();
 
         let shard_client = fanout.shard_client.clone();
-        let client = self.agent.client().clone();
+        let client = self.agent.client_id().clone();
         let token = self.token;
         fanout.shard_client.spawn(async move {
             // Retry until it is stored. Otherwise the session would stay held, and its will unsent, as long as this node lives.
@@ -647,7 +644,7 @@ impl Drop for Session {
                 .await
                 .is_err_and(|error| !error.is(Kind::NoTopic))
             {
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
             }
             shard_client.inboxes.remove(token);
         });

@@ -17,7 +17,7 @@ pub(crate) fn is_system_topic(mqtt_topic: &str) -> bool {
 pub(crate) fn published_name(text: &str) -> Result<&str> {
     let (_, mqtt_topic) = split_delay(text)?;
     Kind::Denied
-        .unless(!is_system_topic(mqtt_topic), "Only the broker publishes below $SYS/broker.")?;
+        .ensure(!is_system_topic(mqtt_topic), "Only the broker publishes below $SYS/broker.")?;
     Ok(mqtt_topic)
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn split_delay(text: &str) -> Result<(u32, &str)> {
                 && !mqtt_topic.starts_with("$delayed/")
         })
         .ok_or_else(|| {
-            Kind::Invalid.because(format_args!(
+            Kind::Invalid.error(format_args!(
                 "A delayed name is $delayed/SECONDS/NAME, with at most {DELAY_SECONDS_MAX} seconds."
             ))
         })

@@ -9,15 +9,15 @@ use crate::agent::NatsAgent;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use actors::Figures;
+use actors::ServiceStats;
 use broker::CreateTopic;
 use broker::access::{Action, Resource};
 use broker::internal::ACTORS_TOPIC;
-use gateway::limits::NODE_WAIT;
-use gateway::{Kind, Result, insist, no_such, unavailable};
+use gateway::limits::NODE_TIMEOUT;
+use gateway::{Kind, Result, not_found, retry_while_unavailable, unavailable};
 use serde::{Deserialize, Serialize};
 use subjects::service::Mode;
-use subjects::{Message, Owned, headers};
+use subjects::{Message, OwnedMessage, headers};
 
 use crate::driver::node_requests::keep_busiest;
 use crate::driver::router::SubjectRouter;
@@ -73,26 +73,29 @@ pub(crate) enum StoredData {
 impl NatsAgent {
     /// Declares a service, or changes its options. A service turns the messages of a subject pattern into calls of actors (`Keyed`), periodic pushes (`Timed`) or records of a topic (`Bound`). Creates the topic that it needs, and returns once all live nodes act on it.
     pub async fn declare_service(&self, pattern: &str, mode: Mode) -> Result<()> {
-        self.require_for_cluster(Action::Alter)?;
+        self.require_cluster_permission(Action::Alter)?;
         let image = self.gateway().image();
         let internal_client = self.router.internal_client();
-        image.services().check(pattern, &mode).map_err(|error| Kind::Invalid.because(error))?;
+        image.services().check(pattern, &mode).map_err(|error| Kind::Invalid.error(error))?;
 
         match &mode {
             Mode::Keyed(_) => {
                 drop(
                     internal_client
-                        .ensure(ACTORS_TOPIC, internal_client.replicas.auto_create(ACTORS_TOPIC))
+                        .ensure_topic(
+                            ACTORS_TOPIC,
+                            internal_client.replicas.auto_create(ACTORS_TOPIC),
+                        )
                         .await?,
                 );
             }
             Mode::Timed { .. } => {}
             // ACLs on the service's subjects will open the topic to others, so the caller must be able to write and read it.
             Mode::Bound(topic) => {
-                self.require_change(Action::Write, topic)?;
+                self.require_topic_change(Action::Write, topic)?;
                 self.require(Action::Read, Resource::topic(topic))?;
                 if image.topic(topic).is_none() {
-                    self.create_missing_topic(CreateTopic {
+                    self.get_or_create_topic(CreateTopic {
                         name: topic.to_string(),
                         ..CreateTopic::default()
                     })
@@ -114,7 +117,7 @@ impl NatsAgent {
         stored_data: StoredData,
     ) -> Result<()> {
         let purges = stored_data == StoredData::Purge;
-        self.require_for_cluster(Action::Alter)?;
+        self.require_cluster_permission(Action::Alter)?;
         let image = self.gateway().image();
         let router = &self.router;
         let mut is_found = image.services().get(pattern).is_some();
@@ -133,7 +136,11 @@ impl NatsAgent {
                     .shard_leader(shard_index)
                     .ok_or_else(|| unavailable("A partition of __actors has no leader."))?;
                 match router
-                    .call_node(node, NodeRequest::Purge(pattern.to_owned(), shard_index), NODE_WAIT)
+                    .call_node(
+                        node,
+                        NodeRequest::Purge(pattern.to_owned(), shard_index),
+                        NODE_TIMEOUT,
+                    )
                     .await
                 {
                     Some(NodeResponse::Purged(had_records)) => Ok(had_records),
@@ -141,11 +148,11 @@ impl NatsAgent {
                 }
             };
             // Retries while the shard has no leader that is ready.
-            is_found |= insist(purge).await?;
+            is_found |= retry_while_unavailable(purge).await?;
         }
 
         match (is_found, purges) {
-            (false, _) => Err(no_such("service", pattern)),
+            (false, _) => Err(not_found("service", pattern)),
             (true, true) => self.audit("PurgeService", pattern, Ok(())),
             (true, false) => Ok(()),
         }
@@ -153,14 +160,14 @@ impl NatsAgent {
 
     /// Lists the declared services, each with its number of workers and its call stats, summed over the nodes that respond.
     pub async fn services(&self) -> Result<Vec<Service>> {
-        self.require_for_cluster(Action::Describe)?;
+        self.require_cluster_permission(Action::Describe)?;
         let router = &self.router;
         let services = self.gateway().image().services().clone();
         if services.iter().next().is_none() {
             return Ok(Vec::new());
         }
 
-        let mut totals = BTreeMap::<Arc<str>, (Figures, [f64; 2])>::new();
+        let mut totals = BTreeMap::<Arc<str>, (ServiceStats, [f64; 2])>::new();
         for response in router.call_all_nodes(NodeRequest::ServiceStats).await {
             let NodeResponse::ServiceStats(node_stats) = response else { continue };
             for (pattern, stats, [calls, errors]) in node_stats {
@@ -193,8 +200,10 @@ impl NatsAgent {
         };
 
         let describe = |(pattern, mode): (&Arc<str>, &Mode)| {
-            let (Figures { live, waiting, calls, errors }, [calls_per_second, errors_per_second]) =
-                totals.get(pattern).copied().unwrap_or_default();
+            let (
+                ServiceStats { live, waiting, calls, errors },
+                [calls_per_second, errors_per_second],
+            ) = totals.get(pattern).copied().unwrap_or_default();
             let workers_of_service = queue_members
                 .iter()
                 .filter(|(_, interest)| subjects::overlap(pattern, &interest.filter));
@@ -219,12 +228,12 @@ impl NatsAgent {
 
     /// Collects from all nodes up to `count` active actors of a service, those with the most waiting calls first.
     pub async fn live_actors(&self, pattern: &str, count: usize) -> Result<Vec<LiveActor>> {
-        self.require_for_cluster(Action::Describe)?;
+        self.require_cluster_permission(Action::Describe)?;
         self.gateway()
             .image()
             .services()
             .get(pattern)
-            .ok_or_else(|| no_such("service", pattern))?;
+            .ok_or_else(|| not_found("service", pattern))?;
 
         let count = count.min(LISTED_MAX);
         let mut busiest = Vec::new();
@@ -250,7 +259,7 @@ impl NatsAgent {
     }
 
     /// Returns the future that handles a client's request to the broker itself, and replies to it. The only one is `$WALSER.DECLARE`, which declares a service from a subject pattern and a mode in JSON.
-    pub(crate) fn handle_broker_request(&self, request: Owned) -> crate::session::Pause {
+    pub(crate) fn handle_broker_request(&self, request: OwnedMessage) -> crate::session::Pause {
         let agent = self.clone();
         Box::pin(async move {
             let requested = serde_json::from_slice::<(String, Mode)>(&request.payload);
@@ -264,14 +273,14 @@ impl NatsAgent {
                 (Some("DECLARE"), Ok((pattern, mode))) => {
                     agent.declare_service(&pattern, mode).await
                 }
-                (Some("DECLARE"), Err(error)) => Err(Kind::Invalid.because(error)),
-                _ => Err(Kind::Invalid.because("The broker does not know this request.")),
+                (Some("DECLARE"), Err(error)) => Err(Kind::Invalid.error(error)),
+                _ => Err(Kind::Invalid.error("The broker does not know this request.")),
             };
 
             let headers = outcome.err().map_or_else(Vec::new, |error| match error.kind {
-                Kind::Denied => headers::error(403, &error.message),
-                Kind::Unavailable => headers::error(503, &error.message),
-                _ => headers::error(400, &error.message),
+                Kind::Denied => headers::error_block(403, &error.message),
+                Kind::Unavailable => headers::error_block(503, &error.message),
+                _ => headers::error_block(400, &error.message),
             });
             agent.router.send_broker_reply(
                 Message { subject: &request.reply, headers: &headers, ..Message::default() },
@@ -288,9 +297,9 @@ impl SubjectRouter {
         pattern: &str,
         mode: Option<Mode>,
     ) -> Result<()> {
-        Box::pin(self.node().declare(pattern, mode))
+        Box::pin(self.node().declare_service(pattern, mode))
             .await?
-            .map_err(|error| Kind::Invalid.because(error))?;
+            .map_err(|error| Kind::Invalid.error(error))?;
         self.wait_for_metadata_propagation().await;
         Ok(())
     }

@@ -10,10 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
-use broker::security::Logout;
+use broker::security::LogoutWatcher;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use listeners::{Backlog, Decoded, Input, Output, Reading, UnsentBytes, is_due, linger};
+use listeners::{
+    DecodedMemory, InputBuffer, OutputBuffer, ReadState, SlowConsumerMonitor, UnsentBytes,
+    has_lasted, linger,
+};
 
 use self::info::{Admission, ListenerInfo};
 use self::send_queue::put_error;
@@ -24,20 +27,20 @@ use crate::limits::{
 use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
 
 /// Operations are carried out straight from the input buffer, so they need no further memory.
-const NO_DECODED_MEMORY: Decoded = Decoded { requests: 0, partial: 0 };
+const NO_DECODED_MEMORY: DecodedMemory = DecodedMemory { requests: 0, partial: 0 };
 
 /// The state of one connection's task.
 pub(crate) struct ClientConnection {
     stream: Stream,
-    input: Input,
+    input: InputBuffer,
     session: Session,
     listener_info: Arc<ListenerInfo>,
     /// The bytes that the task has taken from the send queue and not sent yet.
-    write_buffer: Output,
+    write_buffer: OutputBuffer,
     /// How many bytes the task has ever taken from the send queue.
     total_dequeued_bytes: u64,
-    unsent_watchdog: Backlog,
-    revocation: Logout,
+    unsent_watchdog: SlowConsumerMonitor,
+    revocation: LogoutWatcher,
     ping_timer: Timer,
     /// The pings since the client last sent something.
     unanswered_pings: u8,
@@ -46,7 +49,7 @@ pub(crate) struct ClientConnection {
     /// Runs while the socket takes nothing.
     stall_timer: Option<Timer>,
     /// Runs while the client is above its quota.
-    throttle: Option<broker::security::Pause>,
+    throttle: Option<broker::security::ClientThrottle>,
 }
 
 /// The state of the send queue after the task has polled it.
@@ -74,24 +77,24 @@ impl ClientConnection {
     /// Sets up an authenticated NATS connection. From now on, its input buffer counts against its user's memory quota.
     pub(crate) fn new(
         stream: Stream,
-        mut input: Input,
+        mut input: InputBuffer,
         session: Session,
         listener_info: Arc<ListenerInfo>,
     ) -> ClientConnection {
         let gateway = &listener_info.gateway;
         let agent = session.client.agent();
         let ping_timer = Timer::at(Deadline::after(gateway.config().nats.ping_interval));
-        input.charge_to(gateway.budget().payer(agent.caller(), "nats"));
-        let revocation = agent.logout();
+        input.charge_to(gateway.budget().quota_owner(agent.caller(), "nats"));
+        let revocation = agent.watch_logout();
 
         ClientConnection {
             stream,
             input,
             session,
             listener_info,
-            write_buffer: Output::default(),
+            write_buffer: OutputBuffer::default(),
             total_dequeued_bytes: 0,
-            unsent_watchdog: Backlog::default(),
+            unsent_watchdog: SlowConsumerMonitor::default(),
             revocation,
             ping_timer,
             unanswered_pings: 0,
@@ -146,17 +149,21 @@ impl ClientConnection {
     fn poll(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         if self.revocation.poll(context).is_ready() {
             // A client whose credentials were revoked must not get the messages that are still queued.
-            self.session.send_queue.write(|output| *output = Output::default());
+            self.session.send_queue.write(|output| *output = OutputBuffer::default());
             return Err(CloseReason::Error("User Authentication Expired"));
         }
         self.read_operations(context)?;
 
         let reading = match self.session.pause {
-            Some(_) => Reading::PausedByNode,
-            None => Reading::Active,
+            Some(_) => ReadState::PausedByNode,
+            None => ReadState::Active,
         };
         // Returns unneeded input memory, and fails if the client stalls while it holds some.
-        if self.input.settle(context, "nats", &self.stream, NO_DECODED_MEMORY, reading).is_err() {
+        if self
+            .input
+            .release_and_check_stall(context, "nats", &self.stream, NO_DECODED_MEMORY, reading)
+            .is_err()
+        {
             return Err(CloseReason::Error("Stale Connection"));
         }
 
@@ -185,7 +192,11 @@ impl ClientConnection {
             }
 
             let budget = self.listener_info.gateway.budget();
-            if self.input.poll_room(context, budget, NO_DECODED_MEMORY, len_max).is_pending() {
+            if self
+                .input
+                .poll_reserve_memory(context, budget, NO_DECODED_MEMORY, len_max)
+                .is_pending()
+            {
                 return Ok(());
             }
             match self.input.poll_fill(context, &mut self.stream) {
@@ -225,8 +236,8 @@ impl ClientConnection {
         }
 
         let is_arriving =
-            !is_reading_paused && self.input.bytes().len() > listeners::UNCOUNTED_BYTES;
-        if is_due(&mut self.message_timer, is_arriving, MESSAGE_TIME, context) {
+            !is_reading_paused && self.input.bytes().len() > listeners::UNCOUNTED_INPUT_BYTES;
+        if has_lasted(&mut self.message_timer, is_arriving, MESSAGE_TIME, context) {
             return Err(CloseReason::Error("Stale Connection"));
         }
         Ok(())
@@ -262,7 +273,7 @@ impl ClientConnection {
         if has_progressed {
             self.stall_timer = None;
         }
-        let is_stalled = is_due(&mut self.stall_timer, !is_sent, STALL_TIME, context);
+        let is_stalled = has_lasted(&mut self.stall_timer, !is_sent, STALL_TIME, context);
         if queue_status.has_overflowed
             || is_stalled
             || self.holds_too_much_memory(context, &queue_status)
@@ -294,7 +305,7 @@ impl ClientConnection {
             dequeued_messages,
             dequeued_bytes,
             queued_bytes: queued.output.len(),
-            uncounted_queued_bytes: queued.output.own_len(),
+            uncounted_queued_bytes: queued.output.unshared_len(),
             has_overflowed: queued.has_overflowed,
             must_close: queued.must_close,
         }
@@ -305,7 +316,7 @@ impl ClientConnection {
         let sent = self.write_buffer.poll_send(context, &mut self.stream, 0);
         // The connection stays open, because what the peer has sent before may still be readable. The read reports the end.
         if let Poll::Ready(Err(_)) = sent {
-            self.write_buffer = Output::default();
+            self.write_buffer = OutputBuffer::default();
         }
         sent.is_ready()
     }
@@ -320,13 +331,13 @@ impl ClientConnection {
         let unsent_bytes = queue_status.queued_bytes + self.write_buffer.len();
         let sent = self.total_dequeued_bytes - self.write_buffer.len() as u64;
         let unsent = (unsent_bytes > UNCOUNTED_BYTES).then(|| UnsentBytes {
-            own: queue_status.uncounted_queued_bytes + self.write_buffer.own_len(),
-            sent,
+            unreserved: queue_status.uncounted_queued_bytes + self.write_buffer.unshared_len(),
+            sent_total: sent,
         });
         let queued_max = CROWDED_PENDING_BYTES_MAX.max(self.session.options.payload_max * 2);
         let is_far_behind = queue_status.queued_bytes > queued_max;
 
-        self.unsent_watchdog.is_in_the_way(context, (budget, "nats"), unsent)
+        self.unsent_watchdog.should_disconnect(context, (budget, "nats"), unsent)
             || (is_far_behind && budget.deliveries().is_full())
             // Publishers on other nodes do not wait for this one.
             || (unsent.is_some() && self.stall_timer.is_some() && budget.deliveries().is_overrun())

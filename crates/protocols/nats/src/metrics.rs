@@ -1,7 +1,7 @@
 //! What this process counts of the messages on subjects.
 
 use crate::driver::shards::HostedActors;
-use actors::Figures;
+use actors::ServiceStats;
 use broker::activity::drops::{self, DropDetails};
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,7 +48,7 @@ impl DropReason {
     pub(crate) fn record(self) {
         // The authorizer records its own denials.
         if self != DropReason::Denied {
-            drops::note("nats", DropReason::ALL[self as usize].1, 1, DropDetails::default());
+            drops::record("nats", DropReason::ALL[self as usize].1, 1, DropDetails::default());
         }
         DROPPED[self as usize].fetch_add(1, Relaxed);
     }
@@ -61,17 +61,17 @@ impl DropReason {
 /// The rows for the table of metrics.
 #[rustfmt::skip]
 pub static METRICS: &[Metric] = &[
-    gauge("walser_nats_connections", "Open NATS connections.", |_, out| out.one(CONNECTIONS.load(Relaxed))),
-    counter("walser_nats_published", "Messages that clients published on subjects.", |_, out| out.one(PUBLISHED.load(Relaxed))),
-    counter("walser_nats_delivered", "Messages sent to the subscribers of subjects.", |_, out| out.one(DELIVERED.load(Relaxed))),
+    gauge("walser_nats_connections", "Open NATS connections.", |_, out| out.add_unlabeled(CONNECTIONS.load(Relaxed))),
+    counter("walser_nats_published", "Messages that clients published on subjects.", |_, out| out.add_unlabeled(PUBLISHED.load(Relaxed))),
+    counter("walser_nats_delivered", "Messages sent to the subscribers of subjects.", |_, out| out.add_unlabeled(DELIVERED.load(Relaxed))),
     counter("walser_nats_slow_consumers", "Subscribers that were cut off because they read too slowly.",
-        |_, out| out.one(SLOW_CONSUMERS.load(Relaxed))),
+        |_, out| out.add_unlabeled(SLOW_CONSUMERS.load(Relaxed))),
     counter("walser_nats_dropped", "Messages on subjects that were refused, or found no room on their way.", dropped)
         .panel("NATS drops", "reason"),
-    gauge("walser_actors", "Live actors that this node coordinates.", |scrape, out| out.one(actor_totals(scrape).0.live)),
-    gauge("walser_actors_waiting", "Calls that wait for those actors, or run.", |scrape, out| out.one(actor_totals(scrape).0.waiting)),
+    gauge("walser_actors", "Live actors that this node coordinates.", |scrape, out| out.add_unlabeled(actor_totals(scrape).0.live)),
+    gauge("walser_actors_waiting", "Calls that wait for those actors, or run.", |scrape, out| out.add_unlabeled(actor_totals(scrape).0.waiting)),
     gauge("walser_actors_stored_bytes", "The memory of their states, reminders and stored replies.",
-        |scrape, out| out.one(actor_totals(scrape).1)),
+        |scrape, out| out.add_unlabeled(actor_totals(scrape).1)),
 ];
 
 fn dropped(_: &Scrape, out: &mut Samples<'_>) {
@@ -81,11 +81,11 @@ fn dropped(_: &Scrape, out: &mut Samples<'_>) {
 }
 
 /// The stats of all services on this node together, and the memory of what their actors have stored.
-fn actor_totals(scrape: &Scrape) -> (Figures, usize) {
-    let mut stats = Figures::default();
+fn actor_totals(scrape: &Scrape) -> (ServiceStats, usize) {
+    let mut stats = ServiceStats::default();
     let mut stored_bytes = 0;
-    scrape.look(|HostedActors { shard, .. }| {
-        stats = shard.figures().fold(stats, |sum, (_, service_stats)| sum + service_stats);
+    scrape.for_each_machine(|HostedActors { shard, .. }| {
+        stats = shard.stats().fold(stats, |sum, (_, service_stats)| sum + service_stats);
         stored_bytes += shard.stored_bytes();
     });
     (stats, stored_bytes)

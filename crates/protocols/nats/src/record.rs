@@ -5,10 +5,12 @@
 use std::borrow::Cow;
 
 use gateway::limits::FOREIGN_HEADERS_BYTES_MAX;
-use messages::{CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved, shared_headers};
+use messages::{
+    CONTENT_TYPE, CORRELATION_ID, REPLY_TO, is_reserved_header, protocol_neutral_headers,
+};
 use records::{BatchBuilder, Record, Timestamp};
 use subjects::Message;
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 
 /// Precedes a header whose name means something to the broker or to another protocol.
 const ESCAPE_PREFIX: &str = "nats.";
@@ -19,11 +21,12 @@ const ID_BYTES_MAX: usize = 255;
 
 /// Adds a NATS message to a batch as a Kafka record, with its subject as the key. It leaves out the broker's headers, and escapes those that mean something to other protocols.
 pub(crate) fn append_message(batch: &mut BatchBuilder, now: Timestamp, message: &Message<'_>) {
-    let converted = headers::all(message.headers).filter(|(name, _)| !headers::is_reserved(name));
+    let converted =
+        headers::entries(message.headers).filter(|(name, _)| !headers::is_reserved(name));
     let converted = converted.filter_map(|(name, value)| match str::from_utf8(name).ok()? {
         name if name.eq_ignore_ascii_case(CONTENT_TYPE) => Some((CONTENT_TYPE.into(), value)),
         name @ (CORRELATION_ID | REPLY_TO) => Some((name.into(), value)),
-        name if is_reserved(name) || name.starts_with(ESCAPE_PREFIX) => {
+        name if is_reserved_header(name) || name.starts_with(ESCAPE_PREFIX) => {
             Some(([ESCAPE_PREFIX, name].concat().into(), value))
         }
         name => Some((Cow::from(name), value)),
@@ -38,7 +41,7 @@ pub(crate) fn append_message(batch: &mut BatchBuilder, now: Timestamp, message: 
 pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str> {
     let key = record.key.and_then(|key| str::from_utf8(key).ok()).unwrap_or_default();
     let matches_pattern =
-        |subject: &str| subjects::is_subject(subject) && subjects::covers(pattern, subject);
+        |subject: &str| subjects::is_valid_subject(subject) && subjects::covers(pattern, subject);
     let fill_wildcards = |mut first: Option<&'a str>| {
         let tokens = pattern.split('.').map(|token| {
             if matches!(token, "*" | ">") { first.take().unwrap_or("_") } else { token }
@@ -58,12 +61,12 @@ pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str>
 
 /// Encodes the NATS headers of a Kafka record, with its id, partition and offset. Headers that NATS cannot carry, reserved ones and those beyond the size limit are left out.
 pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: i64) -> Vec<u8> {
-    let block = Block::default()
+    let block = HeaderBlockBuilder::default()
         .with(headers::PARTITION, partition.to_string())
         .with(headers::OFFSET, offset.to_string())
         .with(headers::ID, &id[..id.floor_char_boundary(ID_BYTES_MAX)]);
     let mut bytes_left = FOREIGN_HEADERS_BYTES_MAX;
-    let carried = shared_headers(record).filter_map(|(name, value)| {
+    let carried = protocol_neutral_headers(record).filter_map(|(name, value)| {
         let name = str::from_utf8(name).ok()?;
         let value = str::from_utf8(value.unwrap_or_default()).ok()?;
         let nats_name = if name == CONTENT_TYPE {
@@ -82,7 +85,7 @@ mod tests {
     use records::{Batch, Codec};
 
     use super::*;
-    use gateway::stored::parse;
+    use gateway::stored::parse_record;
 
     #[test]
     fn every_record_has_a_subject() {
@@ -112,7 +115,7 @@ mod tests {
         );
 
         let bytes = batch.build().unwrap();
-        let record = parse(Batch::parse(&bytes).unwrap().record_section());
+        let record = parse_record(Batch::parse(&bytes).unwrap().record_section());
         let expected =
             format!("NATS/1.0\r\nWalser-Partition: 1\r\nWalser-Offset: 7\r\nWalser-Id: i\r\n{own}");
         assert_eq!(String::from_utf8(headers_of(&record, "i", 1, 7)).unwrap(), expected);

@@ -1,6 +1,6 @@
 //! One connection as its front end uses it: permissions, quotas, and what a subject means.
 //!
-//! No operation waits. Where the connection must not go on at once, it gets a [`Pause`].
+//! No operation waits. Where the connection must not go on at once, it gets a [`ClientThrottle`].
 
 pub(crate) mod connectionless;
 
@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use actors::{Call, Id};
+use actors::{ActorId, Call};
 use broker::access::{Action, QuotaKind, Resource};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use gateway::limits::ID_BYTES_MAX;
 use gateway::{Kind, Result};
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::{Mode, Per};
-use subjects::{Message, NOTICES, RESULTS};
+use subjects::{ACTOR_NOTICE_PREFIX, CALL_RESULT_PREFIX, Message};
 
 use crate::agent::NatsAgent;
 use crate::driver::append_queue::{AppendQueue, PendingEvent};
@@ -71,7 +71,7 @@ impl NatsAgent {
     /// Registers a connection with this node's NATS router. The messages of its subscriptions go to `sink`. Fails if the node cannot serve or is shutting down.
     pub async fn connect(&self, sink: Arc<dyn MessageSink>, echo: Echo) -> Result<Client> {
         let router = &self.router;
-        self.require_service()?;
+        self.require_node_available()?;
         router.wait_for_remote_interests().await;
 
         let identity = Arc::new(Identity {
@@ -90,7 +90,7 @@ impl NatsAgent {
         });
 
         let mut table = router.table.write();
-        Kind::Unavailable.unless(!table.is_shutting_down, "The node stops.")?;
+        Kind::Unavailable.ensure(!table.is_shutting_down, "The node stops.")?;
         table.clients.insert(client.id, client.clone());
         Ok(Client {
             agent: self.clone(),
@@ -112,7 +112,7 @@ impl Client {
 
     /// Checks and routes a published message. Depending on the service that its subject belongs to, it goes to subscribers, to a worker (`Timed`), into a topic (`Bound`) or to an actor (`Keyed`). Subscribers are woken by [`Client::end_batch`].
     ///
-    /// A request to the broker itself is returned as a [`Pause`]: a future that the connection has to await before its next operation.
+    /// A request to the broker itself is returned as a [`ClientThrottle`]: a future that the connection has to await before its next operation.
     pub fn publish(
         &mut self,
         message: Message<'_>,
@@ -124,23 +124,23 @@ impl Client {
         published.bytes += message.size();
 
         // This is a worker's response to an actor call or a timer tick.
-        if subject.starts_with(RESULTS) {
+        if subject.starts_with(CALL_RESULT_PREFIX) {
             router.route_worker_response(client.id, message, batch);
             return Ok(None);
         }
 
-        let sanitized_headers = headers::checked(message.headers);
+        let sanitized_headers = headers::without_reserved(message.headers);
         let message = Message { headers: &sanitized_headers, ..message };
         let table = router.table.read();
         let reply_status = |table: &RoutingTable, headers: &[u8], batch: &mut DeliveryBatch| {
-            if subjects::is_subject(reply) {
+            if subjects::is_valid_subject(reply) {
                 let status = Message { subject: reply, headers, ..Message::default() };
                 router.deliver_to_connection(table, client.id, status, |_| true, batch);
             }
         };
 
-        let is_valid =
-            subjects::is_subject(subject) && (reply.is_empty() || subjects::is_subject(reply));
+        let is_valid = subjects::is_valid_subject(subject)
+            && (reply.is_empty() || subjects::is_valid_subject(reply));
         if !is_valid {
             reply_status(&table, headers::NO_RESPONDERS, batch);
             return Err(OperationError::Invalid);
@@ -150,7 +150,7 @@ impl Client {
         }
 
         // Clients take "no responders" to mean that there is no JetStream. Only the broker may send notices.
-        if subject.starts_with(JETSTREAM_API_PREFIX) || subject.starts_with(NOTICES) {
+        if subject.starts_with(JETSTREAM_API_PREFIX) || subject.starts_with(ACTOR_NOTICE_PREFIX) {
             reply_status(&table, headers::NO_RESPONDERS, batch);
             return Ok(None);
         }
@@ -160,7 +160,7 @@ impl Client {
             return Err(OperationError::DeniedReply);
         }
 
-        let service = table.services.of(subject);
+        let service = table.services.find_covering(subject);
         if !router.auth().is_open() {
             authorize_publish(agent, client, &table, &message, service)
                 .inspect_err(|_| DropReason::Denied.record())?;
@@ -168,7 +168,7 @@ impl Client {
 
         match service {
             None if subject.starts_with(BROKER_API_PREFIX) => {
-                return Ok(Some(agent.handle_broker_request(message.owned())));
+                return Ok(Some(agent.handle_broker_request(message.to_owned_message())));
             }
             None => {
                 let is_received = router.route(&table, message, Audience::All(Some(client)), batch);
@@ -177,10 +177,10 @@ impl Client {
                 }
             }
             Some((pattern, Mode::Timed { .. })) => {
-                let block = Block::default()
+                let block = HeaderBlockBuilder::default()
                     .with(headers::SERVICE, &**pattern)
                     .with(headers::PRINCIPAL, &*client.identity.principal);
-                let headers = block.with_those(message.headers, |_| true).finish();
+                let headers = block.with_matching(message.headers, |_| true).finish();
                 let message = Message { headers: &headers, ..message };
 
                 let is_received = router.route(&table, message, Audience::Workers, batch);
@@ -191,22 +191,22 @@ impl Client {
                 }
             }
             Some((pattern, Mode::Bound(topic))) => {
-                broker::activity::note_write(topic);
+                broker::activity::record_topic_write(topic);
                 let append_queue = append_queue.get_or_insert_with(|| {
                     Arc::new(AppendQueue::new(agent.clone(), Arc::downgrade(&client.sink)))
                 });
                 append_queue.push(PendingEvent {
                     pattern: pattern.clone(),
                     topic: topic.clone(),
-                    message: message.owned(),
+                    message: message.to_owned_message(),
                 });
             }
             Some((pattern, Mode::Keyed(options))) => {
                 let caller = router.local_peer(client.id);
-                let Some(actor) = Id::of(pattern, options.per, subject, caller) else {
+                let Some(actor) = ActorId::for_call(pattern, options.per, subject, caller) else {
                     reply_status(
                         &table,
-                        &headers::error(400, "A key has at most 256 bytes."),
+                        &headers::error_block(400, "A key has at most 256 bytes."),
                         batch,
                     );
                     return Ok(None);
@@ -217,8 +217,10 @@ impl Client {
                 client.is_tracked_by_shards.fetch_or(has_session_actor, Relaxed);
                 drop(table);
                 let principal = client.identity.principal.clone();
-                router
-                    .route_call(Call { actor, caller, principal, message: message.owned() }, batch);
+                router.route_call(
+                    Call { actor, caller, principal, message: message.to_owned_message() },
+                    batch,
+                );
             }
         }
         Ok(None)
@@ -233,7 +235,7 @@ impl Client {
     ) -> std::result::Result<Option<Pause>, OperationError> {
         let router = self.agent.router.clone();
         let client = self.state.clone();
-        if !subjects::is_filter(filter) {
+        if !subjects::is_valid_filter(filter) {
             return Err(OperationError::Invalid);
         }
 
@@ -241,7 +243,7 @@ impl Client {
             let table = router.table.read();
             let would_be_worker = queue.is_some()
                 && matches!(
-                    table.services.of(filter),
+                    table.services.find_covering(filter),
                     Some((_, Mode::Keyed(_) | Mode::Timed { .. }))
                 );
             if would_be_worker && !router.may_be_worker(&client.identity, filter) {
@@ -257,7 +259,7 @@ impl Client {
 
         let is_inbox = subjects::inbox_of(filter).is_some();
         // The name of an inbox is a secret, so it stays out of the activity stats.
-        broker::activity::note_filter(if is_inbox { "_INBOX" } else { filter });
+        broker::activity::record_subscription(if is_inbox { "_INBOX" } else { filter });
 
         let filter = Arc::<str>::from(filter);
         let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
@@ -335,8 +337,9 @@ impl Client {
         PUBLISHED.fetch_add(published.messages, Relaxed);
         self.router().remove_exhausted();
 
-        let lacks_memory = self.router().budget.is_crowded();
-        let quota_pause = self.agent.pause_for(QuotaKind::Produce, published.bytes);
+        let lacks_memory = self.router().budget.has_response_pressure();
+        let quota_pause =
+            self.agent.charge_quota_and_get_pause(QuotaKind::Produce, published.bytes);
         let delay = if is_congested || lacks_memory { CROWDED_PAUSE } else { Duration::ZERO };
 
         // An append queue outlives its connection, so a full disk could gather any number of them.
@@ -345,8 +348,8 @@ impl Client {
             self.append_queue.as_ref().filter(|queue| queue.bytes() > queued_max).cloned();
 
         // Plain messages cannot wait in a log, so the publisher waits until there is memory for the next ones.
-        let mut reservation = self.agent.gateway().budget().deliveries().urgent_room();
-        let reservation = (!reservation.try_count(delivered)).then_some(reservation);
+        let mut reservation = self.agent.gateway().budget().deliveries().new_urgent_reservation();
+        let reservation = (!reservation.try_resize(delivered)).then_some(reservation);
 
         if append_queue.is_none()
             && reservation.is_none()
@@ -359,7 +362,7 @@ impl Client {
             sleep(delay).await;
             OptionFuture::from(quota_pause).await;
             if let Some(mut reservation) = reservation {
-                env::clock::timeout(MEMORY_WAIT_MAX, reservation.turn()).await;
+                env::clock::timeout(MEMORY_WAIT_MAX, reservation.wait_for_memory()).await;
             }
             OptionFuture::from(append_queue.map(|queue| queue.wait_until_at_most(queued_max / 2)))
                 .await;
@@ -369,8 +372,8 @@ impl Client {
 
     /// Charges sent bytes to the caller's quota. Returns the pause that the connection has to make before it sends more.
     #[must_use]
-    pub fn charge_sent(&self, bytes: usize) -> Option<broker::security::Pause> {
-        self.agent.pause_for(QuotaKind::Fetch, bytes)
+    pub fn charge_sent(&self, bytes: usize) -> Option<broker::security::ClientThrottle> {
+        self.agent.charge_quota_and_get_pause(QuotaKind::Fetch, bytes)
     }
 
     pub(crate) fn router(&self) -> &Arc<SubjectRouter> {
@@ -410,7 +413,7 @@ fn authorize_publish(
     let Identity { principal, address } = &*client.identity;
     let may_write = |subject: &str| {
         (subjects::inbox_of(subject).is_some() && client.has_reply_grant(subject))
-            || agent.gateway().guard().permits_subjects(
+            || agent.gateway().guard().permits_nats_subject(
                 (principal, *address),
                 Action::Write,
                 (subject, table.services.topic_of(subject)),
@@ -431,7 +434,7 @@ fn authorize_publish(
             return true;
         }
         let needs_permission =
-            responder == Responder::Broker || table.services.of(target).is_some();
+            responder == Responder::Broker || table.services.find_covering(target).is_some();
         !needs_permission || may_write(target)
     };
     let may_name_callback = |target: &str| may_name(target, Responder::Subscriber);
@@ -449,13 +452,15 @@ fn authorize_publish(
 
 /// Whether a subject belongs to the broker itself.
 fn is_reserved(subject: &str) -> bool {
-    [RESULTS, NOTICES, BROKER_API_PREFIX].iter().any(|prefix| subject.starts_with(prefix))
+    [CALL_RESULT_PREFIX, ACTOR_NOTICE_PREFIX, BROKER_API_PREFIX]
+        .iter()
+        .any(|prefix| subject.starts_with(prefix))
 }
 
 /// Writes a denied access to the audit log, and returns the error. The subject is truncated, because the log's lines must not grow with what a client sends.
 fn audit_denial(agent: &NatsAgent, action: Action, subject: &str) -> OperationError {
     let subject = format!("subject {}", &subject[..subject.floor_char_boundary(ID_BYTES_MAX)]);
-    agent.gateway().guard().denied(
+    agent.gateway().guard().audit_denial(
         agent.caller(),
         action.name(),
         &subject,

@@ -11,7 +11,7 @@ use broker::{TopicImage, is_internal};
 use bytes::Bytes;
 use gateway::Agent;
 use hyper::HeaderMap;
-use messages::UNRESOLVED;
+use messages::UNRESOLVED_GROUP_PREFIX;
 use prost::Message;
 
 use crate::agent::RocketAgent;
@@ -129,7 +129,10 @@ impl Call {
     /// Translates a client's group name to the broker's, and checks that the caller may consume as that group.
     pub(crate) fn authorized_group(&self, requested: &Name) -> Result<Arc<str>> {
         let name = self.to_broker_name(requested, &requested.name, Code::BadGroup)?;
-        Code::BadGroup.ensure(!name.starts_with(UNRESOLVED), "this name belongs to the broker")?;
+        Code::BadGroup.ensure(
+            !name.starts_with(UNRESOLVED_GROUP_PREFIX),
+            "this name belongs to the broker",
+        )?;
         self.authorize(Action::Read, Resource::group(&name), &name)?;
         Ok(name.into())
     }

@@ -2,8 +2,8 @@
 
 use broker::access::{Action, Resource};
 use futures_util::future::BoxFuture;
-use gateway::Stored;
-use messages::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
+use gateway::StoredRecord;
+use messages::{PRODUCER_GROUP_HEADER, header_text, is_owned_by, owner_hash};
 use prost::Message;
 
 use crate::driver::rpc::{ProducerFilter, TransactionChecker};
@@ -17,7 +17,7 @@ impl TransactionChecker for GrpcServerState {
     fn send_check<'a>(
         &'a self,
         topic: &'a str,
-        half: &'a Stored,
+        half: &'a StoredRecord,
         filter: ProducerFilter,
     ) -> BoxFuture<'a, bool> {
         Box::pin(async move { self.send_check_to_producer(topic, half, filter).await.is_some() })
@@ -29,7 +29,7 @@ impl GrpcServerState {
     async fn send_check_to_producer(
         &self,
         topic: &str,
-        half_message: &Stored,
+        half_message: &StoredRecord,
         filter: ProducerFilter,
     ) -> Option<()> {
         let auth = self.gateway.guard();
@@ -37,7 +37,7 @@ impl GrpcServerState {
         let entry = half_message.entry();
 
         // A producer group marks the transaction of a classic client, which the Remoting listener checks instead.
-        if text(&entry.record(), PRODUCER_GROUP_HEADER).is_some() {
+        if header_text(&entry.record(), PRODUCER_GROUP_HEADER).is_some() {
             return None;
         }
 
@@ -52,8 +52,8 @@ impl GrpcServerState {
                 .as_ref()
                 .filter(|(_, commands)| !commands.is_closed() && now < session.alive_until)?;
             // With authentication on, only the user who sent the message may see it and decide.
-            let may_write = auth.is_current(caller)
-                && (auth.is_open() || is_owned_by(&entry.record(), &owner_of(caller)))
+            let may_write = auth.is_login_current(caller)
+                && (auth.is_open() || is_owned_by(&entry.record(), &owner_hash(caller)))
                 && auth.permits(caller, Action::Write, Resource::topic(topic));
             may_write.then(|| (published.name.clone(), commands.clone()))
         });

@@ -9,7 +9,10 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use broker::budget::{Awaited, Budget, Demand, Intake, Payer, Stalled, UNCOUNTED_BYTES};
+use broker::budget::{
+    AwaitedFromPeer, Budget, InputAccount, InputUsage, PeerStalled, QuotaOwner,
+    UNCOUNTED_INPUT_BYTES,
+};
 use env::net::Socket;
 use parking_lot::Mutex;
 
@@ -26,16 +29,16 @@ pub(crate) struct ConnectionMemory {
 
 #[derive(Default)]
 struct State {
-    reservation: Intake,
-    demand: Demand,
+    reservation: InputAccount,
+    demand: InputUsage,
     waiting_calls: Vec<Waker>,
 }
 
 /// The bytes of one call that are charged to its [`ConnectionMemory`], until this is dropped.
 pub(crate) struct CallOverflow {
     connection_memory: Arc<ConnectionMemory>,
-    quota_owner: Payer,
-    demand: Demand,
+    quota_owner: QuotaOwner,
+    demand: InputUsage,
     small_call: Option<Arc<()>>,
 }
 
@@ -51,28 +54,28 @@ impl ConnectionMemory {
     }
 
     /// Adjusts the connection's reservation in the node's memory budget to what its gRPC calls need, and wakes the calls that may read on. Fails if the client stalls in the middle of a message, so that the connection has to close.
-    pub(crate) fn poll(&self, context: &mut Context<'_>) -> Result<(), Stalled> {
+    pub(crate) fn poll(&self, context: &mut Context<'_>) -> Result<(), PeerStalled> {
         let State { reservation, demand, waiting_calls } = &mut *self.state.lock();
-        reservation.settle(*demand);
-        if reservation.poll_room(context, &self.budget, *demand).is_ready() {
+        reservation.release_unused(*demand);
+        if reservation.poll_reserve(context, &self.budget, *demand).is_ready() {
             waiting_calls.drain(..).for_each(Waker::wake);
         }
 
-        let is_arriving = demand.unfinished() > UNCOUNTED_BYTES;
-        let awaited = if is_arriving { Awaited::Input } else { Awaited::Nothing };
-        reservation.poll_peer(context, "rocketmq", awaited, || self.socket.clone())
+        let is_arriving = demand.unfinished_bytes() > UNCOUNTED_INPUT_BYTES;
+        let awaited = if is_arriving { AwaitedFromPeer::Input } else { AwaitedFromPeer::Nothing };
+        reservation.poll_peer_progress(context, "rocketmq", awaited, || self.socket.clone())
     }
 }
 
 impl CallOverflow {
     pub(crate) fn new(
         connection_memory: &Arc<ConnectionMemory>,
-        quota_owner: Payer,
+        quota_owner: QuotaOwner,
     ) -> CallOverflow {
         CallOverflow {
             connection_memory: connection_memory.clone(),
             quota_owner,
-            demand: Demand::default(),
+            demand: InputUsage::default(),
             small_call: None,
         }
     }
@@ -89,20 +92,27 @@ impl CallOverflow {
     /// Counts `partial` bytes of a message that lacks `missing` more. Returns false if the connection
     /// has begun too many large messages.
     pub(crate) fn charge_partial_message(&mut self, partial: usize, missing: usize) -> bool {
-        self.set_demand(Demand { partial, missing, ..Demand::default() });
-        let begun_bytes = self.connection_memory.state.lock().demand.partial;
+        self.set_demand(InputUsage {
+            partial_bytes: partial,
+            missing_bytes: missing,
+            ..InputUsage::default()
+        });
+        let begun_bytes = self.connection_memory.state.lock().demand.partial_bytes;
         begun_bytes <= INCOMPLETE_BYTES_MAX
-            || begun_bytes <= self.connection_memory.budget.keepable()
+            || begun_bytes <= self.connection_memory.budget.long_lived_bytes_max()
     }
 
     /// Stops counting, because the call's own grant covers all of it.
     pub(crate) fn clear(&mut self) {
-        self.set_demand(Demand::default());
+        self.set_demand(InputUsage::default());
     }
 
     /// Records that the message is complete.
     pub(crate) fn mark_complete(&mut self) {
-        self.set_demand(Demand { requests: self.demand.partial, ..Demand::default() });
+        self.set_demand(InputUsage {
+            request_bytes: self.demand.partial_bytes,
+            ..InputUsage::default()
+        });
     }
 
     /// Ready once the node's memory budget covers the buffered requests of all calls on the connection.
@@ -112,7 +122,7 @@ impl CallOverflow {
         // `ConnectionMemory::poll` follows, and leaves the waker of the connection with the budget.
         let noop_context = &mut Context::from_waker(Waker::noop());
         let readiness =
-            reservation.poll_room(noop_context, &self.connection_memory.budget, *demand);
+            reservation.poll_reserve(noop_context, &self.connection_memory.budget, *demand);
         if readiness.is_pending()
             && !waiting_calls.iter().any(|call| call.will_wake(context.waker()))
         {
@@ -122,7 +132,7 @@ impl CallOverflow {
     }
 
     /// Replaces this call's memory demand, and updates the total of its connection.
-    fn set_demand(&mut self, new: Demand) {
+    fn set_demand(&mut self, new: InputUsage) {
         let old = std::mem::replace(&mut self.demand, new);
         if old == new {
             return;
@@ -130,12 +140,12 @@ impl CallOverflow {
 
         let State { reservation, demand: total, .. } = &mut *self.connection_memory.state.lock();
         // The first call that needs memory decides whose quota the connection is charged to.
-        if *total == Demand::default() {
-            *reservation = Intake::new(self.quota_owner.clone());
+        if *total == InputUsage::default() {
+            *reservation = InputAccount::new(self.quota_owner.clone());
         }
-        total.requests = total.requests - old.requests + new.requests;
-        total.partial = total.partial - old.partial + new.partial;
-        total.missing = total.missing - old.missing + new.missing;
+        total.request_bytes = total.request_bytes - old.request_bytes + new.request_bytes;
+        total.partial_bytes = total.partial_bytes - old.partial_bytes + new.partial_bytes;
+        total.missing_bytes = total.missing_bytes - old.missing_bytes + new.missing_bytes;
     }
 }
 

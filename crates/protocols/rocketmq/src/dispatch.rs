@@ -38,14 +38,18 @@ pub(crate) async fn handle_call(
 
     let budget = connection.server.gateway.budget();
     let call = Call::begin(&connection, head.headers).await;
-    let quota_owner = call.as_ref().map(|call| budget.payer(call.agent.caller(), "rocketmq"));
+    let quota_owner = call.as_ref().map(|call| budget.quota_owner(call.agent.caller(), "rocketmq"));
     let quota_owner = quota_owner.unwrap_or_default();
     // Only sends wait for memory. Other calls may be long polls, which would hold borrowed memory for as long as they wait.
     let when_out_of_memory =
         if method == "SendMessage" { WhenOutOfMemory::Wait } else { WhenOutOfMemory::Reject };
     let overflow = CallOverflow::new(&connection.memory, quota_owner.clone());
-    let mut input =
-        RequestReader::new(body, budget.grant_for(quota_owner), overflow, when_out_of_memory);
+    let mut input = RequestReader::new(
+        body,
+        budget.request_reservation_for(quota_owner),
+        overflow,
+        when_out_of_memory,
+    );
     if method == "Telemetry" {
         return telemetry::handle(call, input);
     }

@@ -5,7 +5,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 
-use broker::budget::Grant;
+use broker::budget::RequestReservation;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::Stream;
 use hyper::body::{Body as _, Incoming};
@@ -38,7 +38,7 @@ pub(crate) type Response = hyper::Response<tonic::body::Body>;
 pub(crate) struct RequestReader {
     body: Incoming,
     buffer: BytesMut,
-    grant: Grant,
+    grant: RequestReservation,
     /// The bytes that `grant` holds.
     granted_bytes: usize,
     overflow: CallOverflow,
@@ -48,7 +48,7 @@ pub(crate) struct RequestReader {
 impl RequestReader {
     pub(crate) fn new(
         body: Incoming,
-        grant: Grant,
+        grant: RequestReservation,
         overflow: CallOverflow,
         when_out_of_memory: WhenOutOfMemory,
     ) -> RequestReader {
@@ -80,7 +80,7 @@ impl RequestReader {
 
                 if len > bytes_max {
                     let reason = format!("this request can have at most {bytes_max} bytes");
-                    broker::refusals::note("rocketmq", &reason);
+                    broker::refusals::record_limit_hit("rocketmq", &reason);
                     return Err(Status::out_of_range(reason));
                 }
 
@@ -109,7 +109,7 @@ impl RequestReader {
 
             self.buffer.extend_from_slice(&data);
             if let Err(reason) = self.charge_buffer(bytes_max) {
-                broker::refusals::note("rocketmq", &reason);
+                broker::refusals::record_limit_hit("rocketmq", &reason);
                 return Err(Status::resource_exhausted(reason));
             }
         }
@@ -118,7 +118,7 @@ impl RequestReader {
     /// Charges the buffered request bytes to the call's share of the memory budget. If that is exhausted, charges them to the connection, which then waits for memory as a whole. An error names the limit that was hit.
     fn charge_buffer(&mut self, bytes_max: usize) -> Result<(), &'static str> {
         let bytes = CALL_OVERHEAD_BYTES + self.buffer.len();
-        if self.grant.try_hold_request(bytes) {
+        if self.grant.try_reserve_request(bytes) {
             self.granted_bytes = bytes;
             self.overflow.clear();
             return Ok(());

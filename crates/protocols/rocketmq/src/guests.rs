@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::groups::member_list::{
-    Attendance, Call, Filter, Filters, Member, Queues, RENEWAL_PERIOD,
+    Filter, Filters, Member, MemberListRequest, MemberRegistration, Queues, RENEWAL_PERIOD,
 };
 use env::clock::{sleep, timeout};
 use futures_util::{StreamExt, stream};
@@ -55,20 +55,24 @@ pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
         let register = |registration: ConsumerRegistration| async move {
             let ConsumerRegistration { agent, group, queues, filters } = registration;
             let member = Member {
-                id: agent.client().clone(),
+                id: agent.client_id().clone(),
                 host: agent.caller().address().to_string().into(),
                 profile: "".into(),
             };
-            let attendance = Attendance {
+            let attendance = MemberRegistration {
                 member,
                 queues,
                 filters,
                 connection: ANY_CONNECTION_ID,
                 is_renewal: false,
-                is_guest: true,
+                is_observer: true,
             };
             // After a failure, the next renewal registers the consumer.
-            drop(agent.call_coordinator(&group, Call::Attend(attendance), SCAN_PERIOD).await);
+            drop(
+                agent
+                    .call_coordinator(&group, MemberListRequest::Register(attendance), SCAN_PERIOD)
+                    .await,
+            );
         };
         stream::iter(due_registrations).for_each_concurrent(CALLS_AT_ONCE, register).await;
     }
@@ -101,7 +105,8 @@ pub(crate) fn registrations_of(
 /// Removes a stopping consumer from the member lists of its groups. Errors are ignored, since a membership expires without renewals.
 pub(crate) async fn leave_groups(registrations: Vec<ConsumerRegistration>) {
     let leave = |registration: ConsumerRegistration| async move {
-        let call = Call::Leave(registration.agent.client().clone(), ANY_CONNECTION_ID);
+        let call =
+            MemberListRequest::Leave(registration.agent.client_id().clone(), ANY_CONNECTION_ID);
         drop(registration.agent.call_coordinator(&registration.group, call, SCAN_PERIOD).await);
     };
     stream::iter(registrations).for_each_concurrent(CALLS_AT_ONCE, leave).await;

@@ -45,7 +45,7 @@ impl Receipt {
 
     /// The name of the queue that has the lease.
     pub(crate) fn queue_name(&self, group: &Arc<str>) -> Arc<str> {
-        self.lite_topic.as_ref().map_or_else(|| group.clone(), |key| keyed::name(group, key))
+        self.lite_topic.as_ref().map_or_else(|| group.clone(), |key| keyed::queue_name(group, key))
     }
 }
 

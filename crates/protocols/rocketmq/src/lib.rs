@@ -43,7 +43,7 @@ pub use self::remoting::RemotingServer;
 
 /// Starts what every node runs for RocketMQ: the handlers of requests between nodes, message tracing and transaction checks. Any node may lead a partition with RocketMQ messages, so this does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
-    let internal_client = gateway.remote();
+    let internal_client = gateway.internal_client();
     let node = internal_client.replicas.node.clone();
     let delays = internal_client.drivers.delays.clone();
     let (trace, events) = Trace::new(node.clone());
@@ -57,7 +57,7 @@ pub fn attach(gateway: &Gateway) {
     internal_client.router.link().serve(&driver, Driver::handle_node_request);
     internal_client.router.serve(&driver, Driver::handle_check_request);
     internal_client.spawn(trace::write_trace_events(internal_client.clone(), events));
-    gateway.attach(&driver);
+    gateway.attach_extension(&driver);
     internal_client.spawn(transaction_checks::run_transaction_checks(Arc::new(
         TransactionChecks { node, delays, driver },
     )));

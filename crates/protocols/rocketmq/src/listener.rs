@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use gateway::Gateway;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use listeners::{Backlog, ConnectionPermit, Counts, Limits, Tasks, Tls};
+use listeners::{ConnectionPermit, Counts, Limits, SlowConsumerMonitor, Tasks, Tls};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -57,7 +57,7 @@ impl Server {
             random,
         });
         gateway
-            .part::<Driver>()
+            .extension::<Driver>()
             .transaction_checkers
             .lock()
             .push(Arc::<GrpcServerState>::downgrade(&state));
@@ -87,11 +87,16 @@ impl Server {
             })
         };
 
-        Backlog::prepare(&listener);
+        SlowConsumerMonitor::limit_send_buffers(&listener);
         let connection_table = self.state.gateway.connections().clone();
         self.tasks.spawn_supervised(&self.state.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, &connection_counts, Some(&connection_table), serve)
-                .await
+            listeners::accept_loop(
+                &mut listener,
+                &connection_counts,
+                Some(&connection_table),
+                serve,
+            )
+            .await
         });
     }
 
@@ -120,9 +125,14 @@ async fn serve_connection(
     let unauthenticated_slot = Mutex::new(Some(unauthenticated_slot));
 
     let mut connection_info = Entrance::new(FrontEnd::RocketMq, address);
-    let stream =
-        listeners::secure(auth, stream, &mut connection_info, (tls, &[b"h2"]), HANDSHAKE_TIMEOUT)
-            .await?;
+    let stream = listeners::accept_tls(
+        auth,
+        stream,
+        &mut connection_info,
+        (tls, &[b"h2"]),
+        HANDSHAKE_TIMEOUT,
+    )
+    .await?;
     let memory = ConnectionMemory::new(server.gateway.budget(), stream.socket());
     let connection = Arc::new(GrpcConnection {
         memory,
@@ -137,7 +147,7 @@ async fn serve_connection(
         permit,
     });
 
-    let mut backlog = Backlog::default();
+    let mut backlog = SlowConsumerMonitor::default();
     let quorum_lost = Notify::new();
     let service = hyper::service::service_fn(|request| {
         if connection.server.gateway.is_isolated() {
@@ -169,7 +179,7 @@ impl GrpcConnection {
     fn poll_close_reason(
         &self,
         context: &mut Context<'_>,
-        backlog: &mut Backlog,
+        backlog: &mut SlowConsumerMonitor,
     ) -> Poll<&'static str> {
         if self.permit.lock().is_none() {
             return Poll::Ready("its user has too many");
@@ -180,7 +190,7 @@ impl GrpcConnection {
         }
 
         let budget = self.server.gateway.budget();
-        if backlog.is_in_the_way(context, (budget, "rocketmq"), self.send_progress.unsent()) {
+        if backlog.should_disconnect(context, (budget, "rocketmq"), self.send_progress.unsent()) {
             return Poll::Ready("it does not read its answers");
         }
         self.revocation.lock().poll(context).map(|()| "the authentication has ended")

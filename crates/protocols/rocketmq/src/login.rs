@@ -3,7 +3,7 @@
 //! Clients sign only their time of day, so a signature can be used again by whoever sees it. Only TLS prevents
 //! that. Every new signature is checked, because a proxy may send the calls of many clients on one connection.
 
-use broker::security::{Caller, TurnedAway};
+use broker::security::{Caller, LoginError};
 use hyper::HeaderMap;
 use subtle::ConstantTimeEq;
 
@@ -29,7 +29,7 @@ impl GrpcConnection {
         if let Some(last) = &*self.last_signature.lock()
             && bool::from(last.authorization.as_bytes().ct_eq(authorization.as_bytes()))
             && last.time == time
-            && auth.is_current(&last.caller)
+            && auth.is_login_current(&last.caller)
         {
             return Ok(last.caller.clone());
         }
@@ -47,10 +47,10 @@ impl GrpcConnection {
 
         let caller = auth.log_in_signed(user, time.as_bytes(), &signature, self.info).await;
         let caller = caller.map_err(|error| match error {
-            TurnedAway::TooWeak(requirement) => {
+            LoginError::TooWeak(requirement) => {
                 Code::Unauthorized.with_message(requirement.to_string())
             }
-            TurnedAway::Failed(_) => {
+            LoginError::Failed(_) => {
                 Code::Unauthorized.with_message("the access key or the secret key is wrong")
             }
         })?;
@@ -58,7 +58,7 @@ impl GrpcConnection {
         // Close the connection when these credentials are revoked.
         self.revocation.lock().watch(auth, &caller);
         // If the user has too many connections, this one loses its slot and is closed.
-        self.permit.lock().take_if(|permit| !permit.assign(&caller));
+        self.permit.lock().take_if(|permit| !permit.assign_user(&caller));
         *self.last_signature.lock() = Some(VerifiedSignature {
             authorization: authorization.to_owned(),
             time: time.to_owned(),

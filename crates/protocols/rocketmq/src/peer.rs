@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use broker::security::{Caller, Entrance, Logout, Stranger};
+use broker::security::{Caller, Entrance, LogoutWatcher, UnauthenticatedConnection};
 use listeners::ConnectionPermit;
 use parking_lot::Mutex;
 
@@ -17,14 +17,14 @@ pub(crate) struct GrpcConnection {
     pub info: Entrance,
     pub last_signature: Mutex<Option<VerifiedSignature>>,
     /// Counts the connection as unauthenticated until its first valid call.
-    pub unauthenticated_slot: Mutex<Option<Stranger>>,
+    pub unauthenticated_slot: Mutex<Option<UnauthenticatedConnection>>,
     /// A call has authenticated since the last health check.
     pub is_active: AtomicBool,
     /// Every unsent response of this health check period holds a clone.
     pub period_token: Mutex<Arc<()>>,
     pub send_progress: SendProgress,
     pub memory: Arc<ConnectionMemory>,
-    pub revocation: Mutex<Logout>,
+    pub revocation: Mutex<LogoutWatcher>,
     /// The connection's slot among those that the limits allow. `None` once its user has too many connections.
     pub permit: Mutex<Option<ConnectionPermit>>,
 }

@@ -10,7 +10,7 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::security::Portion;
+use broker::security::PoolReservation;
 use futures_util::{StreamExt, stream};
 use gateway::{Disposition, Kind};
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ const RENEWALS_AT_ONCE: usize = 1_024;
 
 impl Call {
     /// Reserves `count` entries in the node's session state, within the limits of the user and the node.
-    pub(crate) fn reserve_session_entries(&self, count: usize) -> Result<Portion> {
+    pub(crate) fn reserve_session_entries(&self, count: usize) -> Result<PoolReservation> {
         let items =
             self.server.sessions.entry_slots.take(self.agent.caller(), count, SESSION_ITEMS_MAX);
         items.ok_or_else(|| Code::Busy.with_message(TOO_MANY_ITEMS))
@@ -77,7 +77,7 @@ impl Call {
     pub(crate) fn state_generation(&self, topic: &str) -> Result<Generation> {
         Ok(Generation {
             topic: self.server.topic(topic)?.id,
-            group_reset_count: self.server.gateway.queues_forgotten(),
+            group_reset_count: self.server.gateway.group_reset_count(),
         })
     }
 
@@ -121,7 +121,7 @@ impl Call {
             let server = self.server.clone();
             env::spawn(async move {
                 // After a failure, the next period registers the group.
-                let _ = agent.register(group, topic).await;
+                let _ = agent.register_share_topic(group, topic).await;
                 drop(reservation);
                 server.sessions.group_registered.notify_one();
             });
@@ -250,7 +250,14 @@ async fn renew_lease(
     let topic_partition = (topic, partition);
     let queue = receipt.queue_name(&group);
     let outcome = agent
-        .settle(queue, topic_partition, offset, token, Disposition::Renew(duration), RENEWAL_PERIOD)
+        .settle_lease(
+            queue,
+            topic_partition,
+            offset,
+            token,
+            Disposition::Renew(duration),
+            RENEWAL_PERIOD,
+        )
         .await;
     !outcome.is_err_and(|error| matches!(error.kind, Kind::NotHeld | Kind::NoTopic | Kind::Denied))
 }

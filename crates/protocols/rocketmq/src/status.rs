@@ -60,7 +60,7 @@ impl Code {
             self,
             Code::BodyTooLarge | Code::PropertiesTooLarge | Code::TooManyLiteTopics | Code::Busy
         ) {
-            broker::refusals::note("rocketmq", &message);
+            broker::refusals::record_limit_hit("rocketmq", &message);
         }
         Status { code: self as i32, message: message.to_string() }
     }

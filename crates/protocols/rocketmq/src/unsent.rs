@@ -47,7 +47,8 @@ impl AsRef<[u8]> for ResponseBytes {
 impl SendProgress {
     /// The connection's progress, if it has an unsent response.
     pub(crate) fn unsent(&self) -> Option<UnsentBytes> {
-        (Arc::strong_count(&self.0) > 1).then(|| UnsentBytes { own: 0, sent: self.0.load(Relaxed) })
+        (Arc::strong_count(&self.0) > 1)
+            .then(|| UnsentBytes { unreserved: 0, sent_total: self.0.load(Relaxed) })
     }
 
     /// Builds a successful gRPC response from encoded messages. Until it is sent, it counts against the memory budget, and holds `period_token`, by which the connection detects a client that does not read.
@@ -67,7 +68,8 @@ impl SendProgress {
 
         let response_bytes =
             ResponseBytes { bytes, _progress: self.clone(), _period: period_token };
-        let remaining = Some(budget.deliveries().counted(Bytes::from_owner(response_bytes)));
+        let remaining =
+            Some(budget.deliveries().charge_until_dropped(Bytes::from_owner(response_bytes)));
         let mut response = Response::new(tonic::body::Body::new(ResponseBody {
             remaining,
             progress: self.clone(),

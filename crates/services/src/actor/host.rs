@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use env::clock::timeout;
 use futures_util::FutureExt;
-use subjects::Owned;
-use subjects::headers::{self, Block};
+use subjects::OwnedMessage;
+use subjects::headers::{self, HeaderBlockBuilder};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, JoinSet};
 
@@ -42,7 +42,7 @@ struct InstanceHandle {
     epoch: String,
     task: task::Id,
     /// The broker sends one call at a time, so this holds at most one.
-    calls: mpsc::UnboundedSender<Box<Owned>>,
+    calls: mpsc::UnboundedSender<Box<OwnedMessage>>,
     /// Dropping it ends the instance, also during a call.
     keep_alive: Option<oneshot::Sender<()>>,
     /// Resolves when the instance's task has ended.
@@ -87,7 +87,7 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
     }
 
     /// Handles a message of the broker for this type of actor: a call goes to its instance, and a notice of deactivation ends the instance. A call without the actor headers gets an error.
-    async fn receive(&mut self, message: Owned) {
+    async fn receive(&mut self, message: OwnedMessage) {
         let header_block = message.headers.clone();
         let names = [headers::SERVICE, headers::KEY, headers::EPOCH];
         match names.map(|name| headers::get(&header_block, name)) {
@@ -104,13 +104,19 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             _ => {
                 let text = format!("The pattern {} is not declared with actors.", A::PATTERN);
                 let outcome = Err(Failure::new(500, text));
-                send_reply(&self.service_info.bus, &message.reply, outcome, Block::default()).await;
+                send_reply(
+                    &self.service_info.bus,
+                    &message.reply,
+                    outcome,
+                    HeaderBlockBuilder::default(),
+                )
+                .await;
             }
         }
     }
 
     /// Gives a call to the actor instance of its key and activation epoch. If there is none, it starts one, which waits until the key's previous instance has ended.
-    fn dispatch_call(&mut self, key: &str, epoch: &str, mut call: Box<Owned>) {
+    fn dispatch_call(&mut self, key: &str, epoch: &str, mut call: Box<OwnedMessage>) {
         match self.instances.get(key).filter(|slot| slot.keep_alive.is_some()) {
             // A call with an older epoch comes from a former leader, which can commit nothing.
             Some(slot) if epoch < slot.epoch.as_str() => return,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::clock::timeout;
-use subjects::Owned;
-use subjects::headers::{self, Block};
-use subjects::service::key_of;
+use subjects::OwnedMessage;
+use subjects::headers::{self, HeaderBlockBuilder};
+use subjects::service::actor_key;
 use tokio::sync::mpsc;
 
 use super::Actor;
@@ -29,7 +29,7 @@ enum OnFailure {
 pub(super) struct ActorInstance {
     service_info: Arc<ServiceInfo>,
     activation: Activation,
-    mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
+    mailbox: mpsc::UnboundedReceiver<Box<OwnedMessage>>,
     /// The filter of the subjects that reach this actor. A session has none, because the connection chooses it.
     subject_filter: Option<String>,
 }
@@ -40,11 +40,11 @@ impl ActorInstance {
         service_info: Arc<ServiceInfo>,
         key: &str,
         epoch: &str,
-        first_call: &Owned,
-        mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
+        first_call: &OwnedMessage,
+        mailbox: mpsc::UnboundedReceiver<Box<OwnedMessage>>,
     ) -> ActorInstance {
         let pattern = &service_info.filter;
-        let subject_filter = if key_of(pattern, &first_call.subject) == Some(key) {
+        let subject_filter = if actor_key(pattern, &first_call.subject) == Some(key) {
             Some(pattern.replacen('*', key, 1))
         } else {
             // The only actor of a serial service has the key `-`, and gets all subjects of the pattern.
@@ -61,7 +61,7 @@ impl ActorInstance {
     pub(super) async fn run<A: Actor>(
         mut self,
         create: &impl Fn(&str) -> A,
-        first_call: Box<Owned>,
+        first_call: Box<OwnedMessage>,
         revoked: impl Future<Output = ()>,
     ) {
         // It holds the actor from its activation until a panic.
@@ -88,7 +88,7 @@ impl ActorInstance {
         &mut self,
         active_actor: &mut Option<A>,
         create: &impl Fn(&str) -> A,
-        mut call: Box<Owned>,
+        mut call: Box<OwnedMessage>,
     ) -> Option<()> {
         loop {
             if active_actor.is_none() {
@@ -103,7 +103,11 @@ impl ActorInstance {
     }
 
     /// Creates the actor and runs its `activate`. On a failure, it replies to `call` with that and returns `None`.
-    async fn activate<A: Actor>(&mut self, create: &impl Fn(&str) -> A, call: &Owned) -> Option<A> {
+    async fn activate<A: Actor>(
+        &mut self,
+        create: &impl Fn(&str) -> A,
+        call: &OwnedMessage,
+    ) -> Option<A> {
         let started_at = self.service_info.now();
         self.activation.timers.clear();
         let activating = async {
@@ -121,7 +125,7 @@ impl ActorInstance {
     }
 
     /// Runs a call or a reminder on the actor, and sends the reply with the changes of its state. Returns false if the actor has panicked.
-    async fn handle_call<A: Actor>(&mut self, actor: &mut A, call: &Owned) -> bool {
+    async fn handle_call<A: Actor>(&mut self, actor: &mut A, call: &OwnedMessage) -> bool {
         let started_at = self.service_info.now();
         let handling = async {
             let mut turn = Turn::begin(&mut self.activation, call)?;
@@ -147,19 +151,23 @@ impl ActorInstance {
     /// Adds a call to the service's statistics, and sends its outcome to the caller.
     async fn finish_call(
         &self,
-        call: &Owned,
+        call: &OwnedMessage,
         started_at: Duration,
         outcome: CallOutcome,
         on_failure: OnFailure,
     ) {
         self.service_info.record_call(started_at, &outcome);
         let deactivate = (on_failure == OnFailure::Deactivate).then_some("true");
-        let failure_headers = Block::default().with_some(headers::DEACTIVATE, deactivate);
+        let failure_headers =
+            HeaderBlockBuilder::default().with_optional(headers::DEACTIVATE, deactivate);
         send_reply(&self.service_info.bus, &call.reply, outcome, failure_headers).await;
     }
 
     /// Waits for the actor's next call, and runs its timers meanwhile. Calls and due timers alternate, so that neither starves. `None` if no call can come any more, as after the idle time or a panic.
-    async fn next_call<A: Actor>(&mut self, active_actor: &mut Option<A>) -> Option<Box<Owned>> {
+    async fn next_call<A: Actor>(
+        &mut self,
+        active_actor: &mut Option<A>,
+    ) -> Option<Box<OwnedMessage>> {
         let idle_deadline = self.activation.now().saturating_add(A::IDLE_MAX);
         loop {
             if let Some(actor) = active_actor.as_mut() {

@@ -7,8 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use subjects::Owned;
-use subjects::headers::{self, Block};
+use subjects::OwnedMessage;
+use subjects::headers::{self, HeaderBlockBuilder};
 
 use crate::bus::Bus;
 use crate::error::{Error, Failure};
@@ -103,7 +103,10 @@ impl<S> Turn<'_, S> {
 
 impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
     /// Starts an actor's turn for one call. Decodes the durable state that the broker has sent in the call's headers, and remembers its JSON to detect changes.
-    pub(super) fn begin(activation: &'a mut Activation, call: &Owned) -> Result<Self, Failure> {
+    pub(super) fn begin(
+        activation: &'a mut Activation,
+        call: &OwnedMessage,
+    ) -> Result<Self, Failure> {
         let state = match headers::get(&call.headers, headers::STATE) {
             Some(text) => read_state(text).map_err(|error| {
                 Failure::new(500, format!("The stored state is unreadable: {error}"))
@@ -116,8 +119,8 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
     }
 
     /// Ends an actor's turn. Returns the reply headers with which the broker commits its changes: the new state, the reminders, and a request to deactivate.
-    pub(super) fn into_commit_headers(self) -> Result<Block, Failure> {
-        let mut commit_headers = Block::default();
+    pub(super) fn into_commit_headers(self) -> Result<HeaderBlockBuilder, Failure> {
+        let mut commit_headers = HeaderBlockBuilder::default();
         let after = json::encode(&self.state)?;
         if after != self.before {
             let text = match &after[..] {
@@ -137,7 +140,7 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
             }
             commit_headers = commit_headers.with(headers::REMIND, reminder_header(name, *after));
         }
-        Ok(commit_headers.with_some(headers::DEACTIVATE, self.is_last.then_some("true")))
+        Ok(commit_headers.with_optional(headers::DEACTIVATE, self.is_last.then_some("true")))
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use env::Env;
 use subjects::Message;
-use subjects::codec::{Fault, Op};
+use subjects::codec::{NatsOp, NatsProtocolError};
 use tokio::task::JoinHandle;
 
 use super::dial::{Dialer, OpenedStream};
@@ -88,21 +88,24 @@ impl ProtocolHandler for Connection<'_> {
     const PAYLOAD_BYTES_MAX: usize = RECEIVED_BYTES_MAX;
 
     /// Handles one NATS operation from the server. Fails on one that only a client may send.
-    fn receive(&self, op: Op<'_>) -> Result<(), Fault> {
+    fn receive(&self, op: NatsOp<'_>) -> Result<(), NatsProtocolError> {
         let mut state = self.client.state.lock();
         match op {
-            Op::Deliver(sid, message) => drop(state.deliver(sid, &message)),
-            Op::Ping => self.send_buffer.put_line("PONG"),
-            Op::Pong => {
+            NatsOp::Deliver(sid, message) => drop(state.deliver(sid, &message)),
+            NatsOp::Ping => self.send_buffer.put_line("PONG"),
+            NatsOp::Pong => {
                 if let Some(pong) = state.pongs.pop_front().flatten() {
                     let _ = pong.done.send(Ok(()));
                 }
             }
-            Op::Info(json) => self.dialer.update_discovered(json),
-            Op::Error(text) => state.handle_server_error(text),
-            Op::Ok => {}
-            Op::Publish(_) | Op::Subscribe { .. } | Op::Unsubscribe(..) | Op::Connect(_) => {
-                return Err(Fault::Unknown);
+            NatsOp::Info(json) => self.dialer.update_discovered(json),
+            NatsOp::Error(text) => state.handle_server_error(text),
+            NatsOp::Ok => {}
+            NatsOp::Publish(_)
+            | NatsOp::Subscribe { .. }
+            | NatsOp::Unsubscribe(..)
+            | NatsOp::Connect(_) => {
+                return Err(NatsProtocolError::UnknownOperation);
             }
         }
         Ok(())
@@ -124,7 +127,7 @@ impl ClientState {
                 .map(|subscription| subscription.sink.deliver(message));
         }
         let id = message.subject.rsplit('.').next()?.parse().ok()?;
-        self.requests.remove(&id)?.reply.send(Ok(message.owned())).ok()
+        self.requests.remove(&id)?.reply.send(Ok(message.to_owned_message())).ok()
     }
 
     /// Fails the request, subscription or next flush that a NATS `-ERR` is about. The protocol offers only the error's text to find that.

@@ -16,7 +16,7 @@ use env::{Backoff, Env, Net};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
-use subjects::codec::Op;
+use subjects::codec::NatsOp;
 use tokio::io::AsyncWriteExt;
 
 use crate::error::Error;
@@ -154,8 +154,8 @@ impl Dialer {
     ) -> Result<OpenedStream, CloseReason> {
         let mut unread = BytesMut::new();
         let greeting = read_until(&mut stream, &mut unread, 0, |op| match op {
-            Op::Info(json) => Some(Ok(json.to_vec())),
-            Op::Error(text) => Some(Err(handshake_error(text))),
+            NatsOp::Info(json) => Some(Ok(json.to_vec())),
+            NatsOp::Error(text) => Some(Err(handshake_error(text))),
             _ => Some(Err(handshake_error("the server does not speak NATS"))),
         });
         let greeting = greeting.await??;
@@ -170,7 +170,7 @@ impl Dialer {
             }
             // Nothing that arrived in plaintext may count as a part of the encrypted stream.
             unread.clear();
-            stream = self.env.net.shake_hands(stream, address).await?;
+            stream = self.env.net.run_handshake(stream, address).await?;
         } else if info.tls_required {
             return Err(handshake_error("the server requires TLS; use Options::tls"));
         }
@@ -178,8 +178,8 @@ impl Dialer {
         stream.write_all(format!("CONNECT {}\r\nPING\r\n", self.connect_json()).as_bytes()).await?;
         stream.flush().await?;
         let accepted = read_until(&mut stream, &mut unread, 0, |op| match op {
-            Op::Pong => Some(Ok(())),
-            Op::Error(text) => Some(Err(handshake_error(text))),
+            NatsOp::Pong => Some(Ok(())),
+            NatsOp::Error(text) => Some(Err(handshake_error(text))),
             _ => None,
         });
         accepted.await??;

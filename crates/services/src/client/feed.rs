@@ -55,8 +55,8 @@ impl Feed {
         group: Option<&str>,
         sink: Arc<Sink>,
     ) -> Result<(), Error> {
-        check_name(filter, subjects::is_filter)?;
-        group.map_or(Ok(()), |group| check_name(group, subjects::is_subject))?;
+        check_name(filter, subjects::is_valid_filter)?;
+        group.map_or(Ok(()), |group| check_name(group, subjects::is_valid_subject))?;
         let subscription =
             Subscription { filter: filter.to_owned(), group: group.map(str::to_owned), sink };
         let sent = self.bus.client().write_when_ready(self.bus.timeout, |state, send_buffer| {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use subjects::{Message, Owned};
+use subjects::{Message, OwnedMessage};
 use tokio::sync::mpsc;
 
 use crate::error::Error;
@@ -12,7 +12,7 @@ use crate::limits::{ENTRY_BYTES, UNREAD_BYTES_MAX};
 
 #[derive(Debug)]
 pub(crate) enum Event {
-    Message(Owned),
+    Message(OwnedMessage),
     /// The connection has ended. The subscriptions go on with the next one, unless the bus is closed.
     Disconnected,
     /// Messages were dropped, or the server has ended a subscription.
@@ -40,7 +40,7 @@ impl Sink {
         }
         self.backlog.take_lag_event().into_iter().for_each(|lag_event| self.send_event(lag_event));
         self.backlog.bytes.fetch_add(ENTRY_BYTES + message.size(), Relaxed);
-        self.send_event(Event::Message(message.owned()));
+        self.send_event(Event::Message(message.to_owned_message()));
     }
 
     pub(super) fn send_event(&self, event: Event) {

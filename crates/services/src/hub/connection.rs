@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::BytesMut;
 use env::net::Stream;
 use serde_json::json;
-use subjects::codec::{Fault, Op};
+use subjects::codec::{NatsOp, NatsProtocolError};
 
 use super::shared::HubShared;
 use super::table::ClientCapabilities;
@@ -49,11 +49,11 @@ impl ProtocolHandler for Connection {
     const PAYLOAD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
 
     /// Handles one NATS operation from the client, and confirms it with `+OK` in verbose mode. Fails on one that only a server may send.
-    fn receive(&self, op: Op<'_>) -> Result<(), Fault> {
+    fn receive(&self, op: NatsOp<'_>) -> Result<(), NatsProtocolError> {
         let Connection { shared, id, .. } = self;
         match op {
-            Op::Publish(message) => shared.with_switch(|switch| switch.publish(*id, &message)),
-            Op::Subscribe { filter, queue, sid } => {
+            NatsOp::Publish(message) => shared.with_switch(|switch| switch.publish(*id, &message)),
+            NatsOp::Subscribe { filter, queue, sid } => {
                 if let Err(text) =
                     shared.with_switch(|switch| switch.subscribe(*id, sid, filter, queue))
                 {
@@ -61,21 +61,23 @@ impl ProtocolHandler for Connection {
                     return Ok(());
                 }
             }
-            Op::Unsubscribe(sid, max) => {
+            NatsOp::Unsubscribe(sid, max) => {
                 shared.with_switch(|switch| switch.routes.unsubscribe(*id, sid, max));
             }
-            Op::Connect(json) => {
-                let capabilities: ClientCapabilities =
-                    serde_json::from_slice(json).map_err(|_| Fault::Unknown)?;
+            NatsOp::Connect(json) => {
+                let capabilities: ClientCapabilities = serde_json::from_slice(json)
+                    .map_err(|_| NatsProtocolError::UnknownOperation)?;
                 self.is_verbose.store(capabilities.verbose, Ordering::Relaxed);
                 shared.with_switch(|switch| switch.routes.set_capabilities(*id, capabilities));
             }
-            Op::Ping => {
+            NatsOp::Ping => {
                 self.send_buffer.put_line("PONG");
                 return Ok(());
             }
-            Op::Pong | Op::Ok => return Ok(()),
-            Op::Deliver(..) | Op::Info(_) | Op::Error(_) => return Err(Fault::Unknown),
+            NatsOp::Pong | NatsOp::Ok => return Ok(()),
+            NatsOp::Deliver(..) | NatsOp::Info(_) | NatsOp::Error(_) => {
+                return Err(NatsProtocolError::UnknownOperation);
+            }
         }
 
         if self.is_verbose.load(Ordering::Relaxed) {
@@ -88,7 +90,7 @@ impl ProtocolHandler for Connection {
         self.send_buffer.put_line("PING");
     }
 
-    fn on_protocol_error(&self, fault: Fault) {
+    fn on_protocol_error(&self, fault: NatsProtocolError) {
         self.send_error(fault.text());
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use actors::{Call, Effect, Effects, Id, Shard, Ticket, Turn, World};
+use actors::{ActorId, ActorShard, Call, Effect, Effects, ServiceRegistry, Ticket, Turn};
 use subjects::service::{Keyed, Mode, Per, Services};
-use subjects::{Message, Peer, RESULTS};
+use subjects::{CALL_RESULT_PREFIX, Message, Peer};
 
 use super::switch::{HubState, PRINCIPAL};
 use super::table::{RoutingTable, peer};
@@ -26,20 +26,29 @@ impl HubState {
         message: &Message<'_>,
     ) -> bool {
         let caller = peer(from);
-        let Some(actor) = Id::of(pattern, per, message.subject, caller) else { return false };
-        let call = Call { actor, caller, principal: PRINCIPAL.into(), message: message.owned() };
-        self.update_actors(|shard, turn| shard.call(call, turn));
+        let Some(actor) = ActorId::for_call(pattern, per, message.subject, caller) else {
+            return false;
+        };
+        let call = Call {
+            actor,
+            caller,
+            principal: PRINCIPAL.into(),
+            message: message.to_owned_message(),
+        };
+        self.update_actors(|shard, turn| shard.enqueue_call(call, turn));
         true
     }
 
     pub(super) fn handle_actor_reply(&mut self, from: u64, ticket: &str, reply: &Message<'_>) {
         if let Some(ticket) = Ticket::parse(ticket) {
-            self.update_actors(|shard, turn| shard.answer(peer(from), ticket, reply, turn));
+            self.update_actors(|shard, turn| {
+                shard.handle_response(peer(from), ticket, reply, turn)
+            });
         }
     }
 
     /// Applies `change` to the state machine of the actors, and sends the resulting replies, notices and calls. A call whose worker has no matching subscription is declined, which may have further effects.
-    pub(super) fn update_actors(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) {
+    pub(super) fn update_actors(&mut self, change: impl FnOnce(&mut ActorShard, &mut Turn<'_>)) {
         let mut effects = VecDeque::from_iter(self.collect_effects(change));
         while let Some(effect) = effects.pop_front() {
             match effect {
@@ -54,14 +63,14 @@ impl HubState {
                         .routes
                         .workers(&call.subject)
                         .find(|route| route.connection == worker.id);
-                    let reply = &format!("{RESULTS}{ticket}");
+                    let reply = &format!("{CALL_RESULT_PREFIX}{ticket}");
                     match route {
                         Some(route) => {
                             self.routes.deliver(route, &Message { reply, ..call.view() });
                         }
-                        None => effects.extend(
-                            self.collect_effects(|shard, turn| shard.decline(worker, ticket, turn)),
-                        ),
+                        None => effects.extend(self.collect_effects(|shard, turn| {
+                            shard.handle_undelivered(worker, ticket, turn)
+                        })),
                     }
                 }
             }
@@ -69,30 +78,38 @@ impl HubState {
     }
 
     /// Calls `change` with the state machine of the actors, and returns all its effects. The in-process server stores nothing, so none waits for a commit.
-    fn collect_effects(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) -> Vec<Effect> {
+    fn collect_effects(
+        &mut self,
+        change: impl FnOnce(&mut ActorShard, &mut Turn<'_>),
+    ) -> Vec<Effect> {
         let mut turn = Turn {
             now_ms: self.now_ms(),
             wall_ms: self.clock.wall_ms(),
-            term: 0,
+            leader_epoch: 0,
             limits: ACTORS,
-            world: &HubWorld { services: &self.services, table: &self.routes },
+            registry: &HubWorld { services: &self.services, table: &self.routes },
             effects: Effects::default(),
         };
         change(&mut self.actors, &mut turn);
-        turn.effects.now.append(&mut turn.effects.committed);
-        turn.effects.now
+        turn.effects.immediate.append(&mut turn.effects.after_commit);
+        turn.effects.immediate
     }
 }
 
-impl World for HubWorld<'_> {
-    fn service(&self, pattern: &str) -> Option<Keyed> {
+impl ServiceRegistry for HubWorld<'_> {
+    fn service_options(&self, pattern: &str) -> Option<Keyed> {
         match self.services.get(pattern)? {
             Mode::Keyed(keyed) => Some(*keyed),
             _ => None,
         }
     }
 
-    fn worker(&self, subject: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
+    fn choose_worker(
+        &self,
+        subject: &str,
+        current: Option<Peer>,
+        suspect: Option<Peer>,
+    ) -> Option<Peer> {
         let workers = self.table.workers(subject).map(|route| peer(route.connection));
         // `false` sorts first: prefer the current worker, and then any that is not the suspect.
         workers.min_by_key(|worker| (Some(*worker) != current, Some(*worker) == suspect))

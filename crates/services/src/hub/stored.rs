@@ -6,7 +6,7 @@ use std::sync::Arc;
 use actors::limits::MESSAGE_ID_BYTES_MAX;
 use serde_json::json;
 use subjects::Message;
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 
 use super::table::{RoutingTable, hash};
 use crate::limits::EVENT_IDS_MAX;
@@ -33,7 +33,7 @@ impl Topics {
     ) {
         let id = headers::get(event.headers, headers::MESSAGE_ID).filter(|id| !id.is_empty());
         if id.is_some_and(|id| id.len() > MESSAGE_ID_BYTES_MAX) {
-            let error_headers = headers::error(400, "A Nats-Msg-Id has at most 256 bytes.");
+            let error_headers = headers::error_block(400, "A Nats-Msg-Id has at most 256 bytes.");
             return table.reply(event.reply, &error_headers, &[]);
         }
 
@@ -41,10 +41,10 @@ impl Topics {
         let earlier_offset = id.and_then(|id| topic.offsets.get(id).copied());
         let offset = earlier_offset.unwrap_or_else(|| topic.assign_offset(id));
         if earlier_offset.is_none() {
-            let header_block = Block::default().with(headers::PARTITION, "0");
+            let header_block = HeaderBlockBuilder::default().with(headers::PARTITION, "0");
             let header_block = header_block.with(headers::OFFSET, offset.to_string());
             let headers = &header_block
-                .with_those(event.headers, |name| !headers::is_reserved(name))
+                .with_matching(event.headers, |name| !headers::is_reserved(name))
                 .finish();
             // In a queue group, each subject goes to one member.
             table.broadcast(None, &Message { reply: "", headers, ..*event }, hash(event.subject));

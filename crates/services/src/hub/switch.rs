@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::Shard;
+use actors::ActorShard;
 use env::Clock;
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::{Mode, Services};
-use subjects::{Message, NOTICES, RESULTS};
+use subjects::{ACTOR_NOTICE_PREFIX, CALL_RESULT_PREFIX, Message};
 
 use super::stored::Topics;
 use super::table::{RoutingTable, peer};
@@ -25,7 +25,7 @@ pub(super) struct HubState {
     pub clock: Arc<dyn Clock>,
     pub routes: RoutingTable,
     pub services: Services,
-    pub actors: Shard,
+    pub actors: ActorShard,
     timers: PushTimers,
     topics: Topics,
     /// When the next tick is planned.
@@ -38,7 +38,7 @@ impl HubState {
             clock,
             routes: RoutingTable::default(),
             services: Services::default(),
-            actors: Shard::default(),
+            actors: ActorShard::default(),
             timers: PushTimers::default(),
             topics: Topics::default(),
             next_tick_ms: 0,
@@ -51,20 +51,22 @@ impl HubState {
         if let Some(tick_id) = subject.strip_prefix(TICK_REPLY_PREFIX) {
             return self.timers.handle_reply(from, tick_id, message, &mut self.routes);
         }
-        if let Some(ticket) = subject.strip_prefix(RESULTS) {
+        if let Some(ticket) = subject.strip_prefix(CALL_RESULT_PREFIX) {
             return self.handle_actor_reply(from, ticket, message);
         }
         if subject == DECLARE_SUBJECT {
-            let error_headers =
-                self.declare(message.payload).err().map(|reason| headers::error(400, &reason));
+            let error_headers = self
+                .declare(message.payload)
+                .err()
+                .map(|reason| headers::error_block(400, &reason));
             return self.routes.reply(reply, &error_headers.unwrap_or_default(), &[]);
         }
 
-        let message = &Message { headers: &headers::checked(message.headers), ..*message };
+        let message = &Message { headers: &headers::without_reserved(message.headers), ..*message };
         // A client must not forge the server's notices, or direct a reply at a pending actor call.
-        let is_valid = subjects::is_subject(subject)
-            && !subject.starts_with(NOTICES)
-            && !reply.starts_with(RESULTS);
+        let is_valid = subjects::is_valid_subject(subject)
+            && !subject.starts_with(ACTOR_NOTICE_PREFIX)
+            && !reply.starts_with(CALL_RESULT_PREFIX);
         if !(is_valid && self.route(from, message)) {
             self.routes.send_no_responders(from, reply);
         }
@@ -72,7 +74,7 @@ impl HubState {
 
     /// Routes a message by the mode that its subject is declared with: to an actor, to a stored topic, or to a worker or the subscribers of a timed push. Without a declaration, it goes to the NATS subscribers. Returns whether anybody has taken it.
     fn route(&mut self, from: u64, message: &Message<'_>) -> bool {
-        match self.services.of(message.subject) {
+        match self.services.find_covering(message.subject) {
             None => self.routes.broadcast(Some(from), message, self.routes.next_member_seed()),
             Some((pattern, Mode::Keyed(keyed))) => {
                 self.call_actor(from, &pattern.clone(), keyed.per, message)
@@ -89,8 +91,9 @@ impl HubState {
                 let Some(worker) = self.routes.workers(message.subject).next() else {
                     return false;
                 };
-                let header_block = Block::default().with(headers::PRINCIPAL, PRINCIPAL);
-                let headers = &header_block.with_those(message.headers, |_| true).finish();
+                let header_block =
+                    HeaderBlockBuilder::default().with(headers::PRINCIPAL, PRINCIPAL);
+                let headers = &header_block.with_matching(message.headers, |_| true).finish();
                 self.routes.deliver(worker, &Message { headers, ..*message });
                 true
             }
@@ -124,7 +127,7 @@ impl HubState {
         self.routes.remove_connection(connection);
         self.timers.fail_ticks_of_worker(connection, &mut self.routes);
         self.update_actors(|shard, turn| {
-            shard.leave(|candidate| candidate == peer(connection), turn);
+            shard.handle_disconnects(|candidate| candidate == peer(connection), turn);
         });
     }
 
@@ -146,13 +149,13 @@ impl HubState {
     }
 
     fn is_timed(&self, filter: &str) -> bool {
-        matches!(self.services.of(filter), Some((_, Mode::Timed { .. })))
-            && subjects::is_subject(filter)
+        matches!(self.services.find_covering(filter), Some((_, Mode::Timed { .. })))
+            && subjects::is_valid_subject(filter)
     }
 
     /// Runs the actor timeouts and timed pushes that are due. Returns the pause until the next tick.
     pub(super) fn tick(&mut self) -> Duration {
-        self.update_actors(Shard::tick);
+        self.update_actors(ActorShard::tick);
         self.timers.tick(self.now_ms(), &self.services, &mut self.routes);
         self.next_tick_ms = self.next_due_ms();
         Duration::from_millis(
@@ -170,8 +173,10 @@ impl HubState {
 
     fn next_due_ms(&self) -> i64 {
         let now_ms = self.now_ms();
-        let actors_ms =
-            self.actors.next_tick(now_ms, self.clock.wall_ms()).map(|delay_ms| now_ms + delay_ms);
+        let actors_ms = self
+            .actors
+            .next_tick_delay_ms(now_ms, self.clock.wall_ms())
+            .map(|delay_ms| now_ms + delay_ms);
         actors_ms.into_iter().chain(self.timers.due_ms()).min().unwrap_or(i64::MAX)
     }
 

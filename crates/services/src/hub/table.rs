@@ -107,7 +107,7 @@ impl RoutingTable {
         filter: &str,
         group: Option<&str>,
     ) -> Result<Option<Route>, &'static str> {
-        if !subjects::is_filter(filter) {
+        if !subjects::is_valid_filter(filter) {
             return Err("Invalid Subject");
         }
 
@@ -192,11 +192,12 @@ impl RoutingTable {
         let excluded_connection = from.filter(has_no_echo);
         let is_eligible = |route: &&Route| Some(route.connection) != excluded_connection;
         let selection = self.router.select(message.subject);
-        let members = selection.groups().into_iter();
+        let members = selection.queue_groups().into_iter();
         let members = members.filter_map(|group| {
             selection.members(Some(group), None, member_seed).find(is_eligible)
         });
-        let routes = Vec::from_iter(selection.plain().filter(is_eligible).chain(members).copied());
+        let routes =
+            Vec::from_iter(selection.ungrouped().filter(is_eligible).chain(members).copied());
         drop(selection);
         routes.iter().for_each(|route| self.deliver(*route, message));
         !routes.is_empty()
@@ -204,21 +205,21 @@ impl RoutingTable {
 
     /// Sends a message to the subscribers outside of queue groups, on one connection or on all.
     pub(super) fn notify(&mut self, connection: Option<u64>, message: &Message<'_>) {
-        let mut routes = Vec::from_iter(self.router.select(message.subject).plain().copied());
+        let mut routes = Vec::from_iter(self.router.select(message.subject).ungrouped().copied());
         routes.retain(|route| connection.is_none_or(|id| id == route.connection));
         routes.into_iter().for_each(|route| self.deliver(route, message));
     }
 
     /// Sends the hub's own reply to a request, if that wants one.
     pub(super) fn reply(&mut self, subject: &str, headers: &[u8], payload: &[u8]) {
-        if subjects::is_subject(subject) {
+        if subjects::is_valid_subject(subject) {
             self.broadcast(None, &Message { subject, reply: "", headers, payload }, 0);
         }
     }
 
     /// Tells a connection that nobody has received its request, if it has asked for that.
     pub(super) fn send_no_responders(&mut self, connection: u64, subject: &str) {
-        if subjects::is_subject(subject)
+        if subjects::is_valid_subject(subject)
             && self
                 .connections
                 .get(&connection)

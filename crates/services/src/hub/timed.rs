@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use subjects::headers;
 use subjects::service::{Mode, Services};
-use subjects::{Message, Owned};
+use subjects::{Message, OwnedMessage};
 
 use super::table::{Route, RoutingTable};
 use crate::limits::{LAST_VALUE_BYTES_MAX, TICK_MS_MAX, TIMERS_MAX};
@@ -31,7 +31,7 @@ pub(super) struct PushTimers {
 struct Timer {
     due_ms: i64,
     running_tick: Option<u64>,
-    last_value: Option<Owned>,
+    last_value: Option<OwnedMessage>,
 }
 
 struct Tick {
@@ -50,7 +50,8 @@ impl PushTimers {
         now_ms: i64,
         table: &mut RoutingTable,
     ) -> bool {
-        let has_other_subscribers = table.router.exactly(subject).plain().nth(1).is_some();
+        let has_other_subscribers =
+            table.router.with_exact_filter(subject).ungrouped().nth(1).is_some();
         if has_other_subscribers && let Some(timer) = self.timers.get(subject) {
             if let (Some(route), Some(last_value)) = (subscriber, &timer.last_value) {
                 table.deliver(route, &last_value.view());
@@ -83,9 +84,10 @@ impl PushTimers {
             self.fail_tick(tick_id, "The worker has not answered in time.", table);
         }
         while let Some(((due_ms, subject), ())) = self.schedule.pop_due(now_ms) {
-            let has_subscribers = table.router.exactly(&subject).plain().next().is_some();
+            let has_subscribers =
+                table.router.with_exact_filter(&subject).ungrouped().next().is_some();
             let (true, Some((_, &Mode::Timed { every_ms, mutes_empty })), Some(timer)) =
-                (has_subscribers, services.of(&subject), self.timers.get_mut(&subject))
+                (has_subscribers, services.find_covering(&subject), self.timers.get_mut(&subject))
             else {
                 self.remove_timer(&subject);
                 continue;
@@ -102,7 +104,7 @@ impl PushTimers {
             let Some(worker) = table.workers(&subject).next() else {
                 timer.push(
                     &subject,
-                    &headers::error(503, "The service has no worker."),
+                    &headers::error_block(503, "The service has no worker."),
                     &[],
                     table,
                 );
@@ -131,7 +133,7 @@ impl PushTimers {
             |id: &u64| self.running_ticks.get(id).is_some_and(|tick| tick.worker == from);
         let tick_id = tick_id.parse().ok().filter(is_from_worker);
         let Some((tick, timer)) = tick_id.and_then(|id| self.finish_tick(id)) else { return };
-        let header_block = headers::of_answer(reply.headers);
+        let header_block = headers::sanitize_reply(reply.headers);
         let is_error = headers::get(reply.headers, headers::ERROR_CODE).is_some();
         if is_error || !(tick.mutes_empty && reply.payload.is_empty()) {
             timer.push(&tick.subject, &header_block, reply.payload, table);
@@ -147,7 +149,7 @@ impl PushTimers {
 
     fn fail_tick(&mut self, tick_id: u64, reason: &str, table: &mut RoutingTable) {
         if let Some((tick, timer)) = self.finish_tick(tick_id) {
-            timer.push(&tick.subject, &headers::error(504, reason), &[], table);
+            timer.push(&tick.subject, &headers::error_block(504, reason), &[], table);
         }
     }
 
@@ -169,7 +171,7 @@ impl PushTimers {
 impl Timer {
     fn push(&mut self, subject: &str, headers: &[u8], payload: &[u8], table: &mut RoutingTable) {
         let push = Message { subject, reply: "", headers, payload };
-        self.last_value = (push.size() <= LAST_VALUE_BYTES_MAX).then(|| push.owned());
+        self.last_value = (push.size() <= LAST_VALUE_BYTES_MAX).then(|| push.to_owned_message());
         table.notify(None, &push);
     }
 }

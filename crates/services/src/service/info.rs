@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use subjects::Owned;
-use subjects::headers::Block;
+use subjects::OwnedMessage;
+use subjects::headers::HeaderBlockBuilder;
 
 use super::reply::{CallOutcome, send_reply};
 use crate::bus::Bus;
@@ -68,11 +68,11 @@ impl ServiceInfo {
         }
     }
 
-    pub(super) async fn reply_to_discovery(&self, request: &Owned) {
+    pub(super) async fn reply_to_discovery(&self, request: &OwnedMessage) {
         if let Some(reply) = request.subject.split('.').nth(1).and_then(|verb| self.describe(verb))
         {
-            let outcome = Ok((Block::default(), reply.to_string().into_bytes()));
-            send_reply(&self.bus, &request.reply, outcome, Block::default()).await;
+            let outcome = Ok((HeaderBlockBuilder::default(), reply.to_string().into_bytes()));
+            send_reply(&self.bus, &request.reply, outcome, HeaderBlockBuilder::default()).await;
         }
     }
 

@@ -5,14 +5,14 @@ use std::panic::AssertUnwindSafe;
 use futures_util::FutureExt;
 use serde::de::DeserializeOwned;
 use subjects::Message;
-use subjects::headers::Block;
+use subjects::headers::HeaderBlockBuilder;
 
 use crate::bus::Bus;
 use crate::error::{Error, Failure};
 use crate::json;
 
 /// The headers and the payload of a result, or a failure.
-pub(crate) type CallOutcome = Result<(Block, Vec<u8>), Failure>;
+pub(crate) type CallOutcome = Result<(HeaderBlockBuilder, Vec<u8>), Failure>;
 
 /// Decodes the payload of a call. A wrong one is the caller's fault.
 pub(crate) fn decode_call<Q: DeserializeOwned>(payload: &[u8]) -> Result<Q, Failure> {
@@ -30,13 +30,13 @@ pub(crate) async fn send_reply(
     bus: &Bus,
     subject: &str,
     outcome: CallOutcome,
-    failure_headers: Block,
+    failure_headers: HeaderBlockBuilder,
 ) {
     if subject.is_empty() {
         return;
     }
 
-    let send = async |header_block: Block, payload: &[u8]| {
+    let send = async |header_block: HeaderBlockBuilder, payload: &[u8]| {
         let message = Message { subject, reply: "", headers: &header_block.finish(), payload };
         bus.client().publish(message, bus.timeout).await
     };
@@ -48,5 +48,6 @@ pub(crate) async fn send_reply(
         },
         Err(failure) => failure,
     };
-    let _ = send(failure.to_headers().with_those(&failure_headers.finish(), |_| true), &[]).await;
+    let _ =
+        send(failure.to_headers().with_matching(&failure_headers.finish(), |_| true), &[]).await;
 }

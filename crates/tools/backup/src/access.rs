@@ -19,7 +19,7 @@ impl Backup {
     ///
     /// Fails if a newer backup cannot be read, because that backup may record a revoked credential or ACL.
     pub async fn newest_of_cluster(&self, bucket: &Bucket) -> Result<Option<Backup>, BackupError> {
-        let ids = Backup::ids(bucket).await?;
+        let ids = Backup::list_ids(bucket).await?;
         for id in ids.iter().rev().take_while(|id| **id > self.id) {
             let backup = Backup::read(bucket, id).await?;
             if backup.cluster_id == self.cluster_id {
@@ -30,8 +30,7 @@ impl Backup {
     }
 
     /// Returns `image`, the metadata of this backup, with the users, ACLs and keys of the `newer` backup, so that a restore does not bring back revoked access. Also replaces this backup's copy of the notification topic with the newer one.
-    #[deprecated = "RN:pub:5622077:take_access_from:adopt_access_control_from"]
-    pub fn take_access_from(
+    pub fn adopt_access_control_from(
         &mut self,
         image: &Image,
         newer: &Backup,
@@ -60,8 +59,8 @@ fn merge_access_control(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
     // A deny ACL may have been removed only because its topic was deleted, and the restore brings that topic back.
     let protects_old_records = |record: &MetadataRecord| match record {
         MetadataRecord::Policy(change) => match &**change {
-            access::Change::AddAcl(acl) => !acl.allows,
-            access::Change::AddCopy { .. } => true,
+            access::PolicyChange::AddAcl(acl) => !acl.allows,
+            access::PolicyChange::AddCopy { .. } => true,
             _ => false,
         },
         _ => false,
@@ -98,7 +97,7 @@ fn is_access_control_record(record: &MetadataRecord) -> bool {
 pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, BackupError> {
     let mut records = image.to_records();
     records.retain(|record| match record {
-        MetadataRecord::Policy(change) => !matches!(**change, access::Change::AddToken(_)),
+        MetadataRecord::Policy(change) => !matches!(**change, access::PolicyChange::AddToken(_)),
         _ => true,
     });
 
@@ -106,7 +105,7 @@ pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, Backu
         // The epoch is random, because the original cluster or an earlier restore may have used the next one.
         let token_epoch = (random.next_u64() >> 32) as u32;
         let app = templates::App { token_epoch, ..templates::App::clone(app) };
-        records.push(MetadataRecord::Catalog(Box::new(templates::Change::App(app))));
+        records.push(MetadataRecord::Catalog(Box::new(templates::CatalogChange::App(app))));
     }
     build_image(&records)
 }

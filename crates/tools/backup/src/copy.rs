@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::Range;
 
-use archive::{Draft, Entry, Folder, Manifest};
+use archive::{Manifest, ManifestEntry, ObjectBuilder, RemotePartition};
 use broker::stored::{LastBatch, StoredBatches};
 use bucket::BucketError;
 use futures_util::StreamExt;
@@ -51,7 +51,7 @@ pub(crate) enum CopyGoal {
 /// Copies the batches of one partition from its leader to objects in the bucket.
 pub(crate) struct PartitionCopy<'a> {
     source: &'a ClusterClient<'a>,
-    object_prefix: Folder,
+    object_prefix: RemotePartition,
     saved_partition: SavedPartition,
     /// The manifest with its pending changes. `None` while the stored manifest is still current.
     pending_manifest: Option<Manifest>,
@@ -63,7 +63,7 @@ pub(crate) struct PartitionCopy<'a> {
     /// lost one.
     earlier_object_bounds: BTreeMap<i64, i64>,
     /// The batches that are buffered for the next object.
-    open_object: Draft,
+    open_object: ObjectBuilder,
     uploads: VecDeque<JoinHandle<Result<(), BucketError>>>,
     flushed_object_count: usize,
 }
@@ -77,10 +77,10 @@ impl Drop for PartitionCopy<'_> {
 impl<'a> PartitionCopy<'a> {
     pub(crate) fn new(
         source: &'a ClusterClient<'a>,
-        object_prefix: Folder,
+        object_prefix: RemotePartition,
         saved_partition: SavedPartition,
     ) -> PartitionCopy<'a> {
-        let open_object = Draft::at(Offset(saved_partition.end));
+        let open_object = ObjectBuilder::starting_at(Offset(saved_partition.end));
         PartitionCopy {
             source,
             object_prefix,
@@ -196,11 +196,11 @@ impl<'a> PartitionCopy<'a> {
             has_gap |= batch.header.base_offset.0 > self.end_offset()
                 || batch.header.record_count <= batch.header.last_offset_delta;
 
-            if batch.bytes.len() > self.open_object.room() || self.is_at_earlier_bound() {
+            if batch.bytes.len() > self.open_object.free_bytes() || self.is_at_earlier_bound() {
                 self.flush().await?;
             }
             self.open_object.add(&batch).map_err(malformed)?;
-            self.saved_partition.last = Some(LastBatch::of(&batch.header));
+            self.saved_partition.last = Some(LastBatch::from_header(&batch.header));
         }
         Ok(has_gap)
     }
@@ -232,7 +232,7 @@ impl<'a> PartitionCopy<'a> {
         // This counter of backups rotates which share of the objects is verified.
         self.saved_partition.reviews = self.saved_partition.reviews.wrapping_add(1);
         let mut max_object_end = 0;
-        for (entry, _) in self.object_prefix.objects(0).await? {
+        for (entry, _) in self.object_prefix.list_objects(0).await? {
             max_object_end = max_object_end.max(entry.end);
             if !self.saved_partition.is_compacted {
                 self.earlier_object_bounds.insert(entry.first, entry.end);
@@ -251,7 +251,9 @@ impl<'a> PartitionCopy<'a> {
 
         // Objects beyond the last backup's end come from an interrupted run.
         let interrupted_manifest = if max_object_end > self.saved_partition.end {
-            self.object_prefix.manifest_after(self.saved_partition.end.unsigned_abs()).await?
+            self.object_prefix
+                .latest_manifest_after(self.saved_partition.end.unsigned_abs())
+                .await?
         } else {
             None
         };
@@ -287,12 +289,13 @@ impl<'a> PartitionCopy<'a> {
     }
 
     /// Downloads those objects of `entries` that this run has to verify. A missing or corrupt one no longer counts as existing, so that it is uploaded again.
-    async fn verify_objects(&mut self, entries: &[Entry]) -> Result<(), BucketError> {
+    async fn verify_objects(&mut self, entries: &[ManifestEntry]) -> Result<(), BucketError> {
         let object_prefix = &self.object_prefix;
         let mut downloads = Vec::new();
         for entry in entries {
             if self.objects_to_verify.remove(&entry.name) {
-                downloads.push(async move { (entry, object_prefix.object(entry).await.map(drop)) });
+                downloads
+                    .push(async move { (entry, object_prefix.get_object(entry).await.map(drop)) });
             }
         }
 
@@ -312,7 +315,7 @@ impl<'a> PartitionCopy<'a> {
 
     /// Resumes the copy after the last object of a stored manifest. Fails with `Missing` unless the bucket has all of the manifest's objects. With the next fetch, the leader checks that its log still has the copy's last batch.
     async fn resume_from_manifest(&mut self, manifest_name: String) -> Result<(), BucketError> {
-        let manifest = self.object_prefix.manifest(&manifest_name).await?;
+        let manifest = self.object_prefix.get_manifest(&manifest_name).await?;
         let entries = self.object_prefix.entries(&manifest, self.saved_partition.start).await?;
         self.earlier_object_bounds.extend(entries.iter().map(|entry| (entry.first, entry.end)));
         self.verify_objects(&entries).await?;
@@ -327,18 +330,18 @@ impl<'a> PartitionCopy<'a> {
         if self.saved_partition.manifest.as_ref() != Some(&manifest_name) {
             let object = self
                 .object_prefix
-                .object(last)
+                .get_object(last)
                 .await
                 .inspect_err(|_| _ = self.existing_objects.remove(&last.name))?;
             self.saved_partition.last = object
                 .batches(Offset(last.end - 1))
                 .last()
-                .map(|batch| LastBatch::of(&batch.header));
+                .map(|batch| LastBatch::from_header(&batch.header));
             self.saved_partition.start = self.saved_partition.start.max(first.first);
             // An interrupted run's manifest is only found if it has no damaged ranges.
             self.saved_partition.damaged.clear();
             self.pending_manifest = Some((*manifest).clone());
-            self.open_object = Draft::at(Offset(last.end));
+            self.open_object = ObjectBuilder::starting_at(Offset(last.end));
         }
         Ok(())
     }
@@ -349,14 +352,14 @@ impl<'a> PartitionCopy<'a> {
         self.saved_partition.last = None;
         self.saved_partition.damaged.clear();
         self.pending_manifest = Some(Manifest::default());
-        self.open_object = Draft::at(Offset(start));
+        self.open_object = ObjectBuilder::starting_at(Offset(start));
     }
 
     /// Returns the manifest for editing, without the objects below the copy's start offset. Loads the stored manifest on first use.
     async fn manifest_mut(&mut self) -> Result<&mut Manifest, BucketError> {
         let manifest = match (self.pending_manifest.take(), &self.saved_partition.manifest) {
             (Some(manifest), _) => manifest,
-            (None, Some(name)) => (*self.object_prefix.manifest(name).await?).clone(),
+            (None, Some(name)) => (*self.object_prefix.get_manifest(name).await?).clone(),
             (None, None) => Manifest::default(),
         };
         let manifest = self.pending_manifest.insert(manifest);
@@ -372,7 +375,8 @@ impl<'a> PartitionCopy<'a> {
         }
 
         // The object lists no aborted transactions, because a restored log finds them by their markers.
-        let object = std::mem::replace(&mut self.open_object, Draft::at(offsets.end));
+        let object =
+            std::mem::replace(&mut self.open_object, ObjectBuilder::starting_at(offsets.end));
         let (entry, content) = object.finish(&[], LeaderEpoch::ZERO, self.source.now_ms());
         self.manifest_mut().await?.objects.push(entry.clone());
         self.verify_objects(std::slice::from_ref(&entry)).await?;
@@ -380,8 +384,9 @@ impl<'a> PartitionCopy<'a> {
             self.wait_for_uploads(MAX_CONCURRENT_UPLOADS - 1).await?;
             self.source.progress.add_bytes(entry.bytes);
             let object_prefix = self.object_prefix.clone();
-            self.uploads
-                .push_back(env::spawn(async move { object_prefix.put(&entry, content).await }));
+            self.uploads.push_back(env::spawn(async move {
+                object_prefix.put_object(&entry, content).await
+            }));
         }
 
         self.flushed_object_count += 1;

@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use archive::Folder;
-use bucket::{Bucket, BucketError, SHORT_PATIENCE};
+use archive::RemotePartition;
+use bucket::{Bucket, BucketError, DEFAULT_RETRY_TIMEOUT};
 use client::Cluster;
 use futures_util::StreamExt;
 use gateway::BackupRequest;
@@ -25,7 +25,7 @@ use crate::index::{Backup, PartitionKey, RESTORE_UNFINISHED, SavedPartition};
 use crate::lock::{BucketLock, LockPurpose};
 use crate::progress::Progress;
 use crate::secrets;
-use crate::selection::Selection;
+use crate::selection::TopicSelection;
 use crate::snapshot::{OffsetSnapshot, is_durable};
 use crate::source::{ClusterClient, CopyOrigin, TRIM_SUSPENSION_INTERVAL, Trimming};
 
@@ -52,7 +52,7 @@ pub struct Options {
     /// Whether to upload all records, also those that the bucket has.
     pub is_full: bool,
     /// The topics whose records it copies.
-    pub selection: Selection,
+    pub selection: TopicSelection,
 }
 
 impl std::fmt::Debug for Options {
@@ -87,7 +87,7 @@ struct CopyTask {
     must_exist: bool,
 }
 
-/// Backs up the cluster to the bucket, reusing the objects of earlier backups. Starts over if the bucket lock, which keeps `prune` out, expires meanwhile. The result may be incomplete: see [`Backup::lacks`].
+/// Backs up the cluster to the bucket, reusing the objects of earlier backups. Starts over if the bucket lock, which keeps `prune` out, expires meanwhile. The result may be incomplete: see [`Backup::describe_missing_data`].
 #[env::boxed]
 pub async fn create(
     cluster: &Cluster,
@@ -98,13 +98,13 @@ pub async fn create(
     let client = ClusterClient::new(
         cluster,
         progress,
-        bucket.patience(),
-        bucket.patience().min(LEADER_RETRY_TIMEOUT),
+        bucket.retry_timeout(),
+        bucket.retry_timeout().min(LEADER_RETRY_TIMEOUT),
     );
     let began_ms = client.now_ms();
     let image = client.fetch_image().await?;
     secrets::require_password_for_secrets(&image.to_records(), options.password.as_deref())?;
-    options.selection.check(image.topics().map(|topic| &*topic.name))?;
+    options.selection.check_patterns_match(image.topics().map(|topic| &*topic.name))?;
     let identity = image.identity().map(|identity| identity.id);
     let identity = identity.ok_or_else(|| malformed("the cluster has no identity"))?;
 
@@ -124,7 +124,7 @@ pub async fn create(
             BucketLock::acquire(cluster.env(), bucket, LockPurpose::Create, progress).await?;
         let outcome = lock.run_while_held(run.run()).await;
         match &outcome {
-            Some(Ok(backup)) if backup.lacks().is_empty() => {
+            Some(Ok(backup)) if backup.describe_missing_data().is_empty() => {
                 lock.release().await;
                 report_completion(&client, backup).await;
             }
@@ -141,7 +141,7 @@ pub async fn create(
 /// Reports a complete backup to the controller, for the metric of the last backup's age. A backup of only some topics is not reported,
 /// because it would hide that the backups of the whole cluster fail.
 async fn report_completion(client: &ClusterClient<'_>, backup: &Backup) {
-    if backup.is_of_cluster() {
+    if backup.covers_whole_cluster() {
         // After a failure, the metric errs on the safe side.
         _ = client.call_controller::<()>(BackupRequest::Complete(backup.time_ms()).encode()).await;
     }
@@ -151,10 +151,10 @@ async fn report_completion(client: &ClusterClient<'_>, backup: &Backup) {
 async fn load_earlier_copies(
     bucket: &Bucket,
     cluster_identity: Uuid,
-    selection: &Selection,
+    selection: &TopicSelection,
 ) -> Result<PartitionCopies, BackupError> {
     let mut copies = PartitionCopies::new();
-    for id in Backup::ids(bucket).await?.iter().rev() {
+    for id in Backup::list_ids(bucket).await?.iter().rev() {
         let backup = match Backup::read(bucket, id).await {
             Ok(backup) if backup.identity == cluster_identity => backup,
             Err(error @ BackupError::Bucket(BucketError::Failed(_))) => return Err(error),
@@ -168,7 +168,7 @@ async fn load_earlier_copies(
                 .entry(saved_partition.key())
                 .or_insert(SavedPartition { failure: None, ..saved_partition });
         }
-        if backup.selection == *selection || backup.selection == Selection::default() {
+        if backup.selection == *selection || backup.selection == TopicSelection::default() {
             break;
         }
     }
@@ -230,7 +230,7 @@ impl BackupRun<'_> {
 
     /// Returns the topic and the index of each selected partition.
     fn selected_partitions<'i>(&self, image: &'i Image) -> Vec<(&'i TopicImage, i32)> {
-        let topics = image.topics().filter(|topic| self.options.selection.has(&topic.name));
+        let topics = image.topics().filter(|topic| self.options.selection.includes(&topic.name));
         topics
             .flat_map(|topic| (0..).zip(&topic.partitions).map(|(index, _)| (&**topic, index)))
             .collect()
@@ -284,7 +284,7 @@ impl BackupRun<'_> {
         let mut max_pause = FIRST_PAUSE_MAX;
         loop {
             let mut snapshot = OffsetSnapshot::take(self.client, max_pause).await?;
-            snapshot.deleted_topics.retain(|topic| self.options.selection.has(topic));
+            snapshot.deleted_topics.retain(|topic| self.options.selection.includes(topic));
             let has_all_partitions = self.selected_partitions(&snapshot.image).into_iter().all(
                 |(topic, partition_index)| {
                     let key = (topic.id.0, partition_index);
@@ -367,7 +367,7 @@ impl BackupRun<'_> {
             let current =
                 image.topic_by_id(topic.id).and_then(|topic| topic.partition(partition_index));
             if topic.partition(partition_index).zip(current).is_some_and(|(earlier, current)| {
-                current.safety.may_be_cut_after(earlier.leader_epoch)
+                current.safety.may_be_truncated_after(earlier.leader_epoch)
             }) {
                 self.failures
                     .insert((topic.id.0, partition_index), "it was recovered meanwhile".to_owned());
@@ -386,7 +386,7 @@ impl BackupRun<'_> {
         let BackupRun { client: source, bucket, cluster_identity: identity, .. } = *self;
         let copies = tasks.into_iter().map(|task: CopyTask| async move {
             let key = task.saved.key();
-            let object_prefix = Folder::new(
+            let object_prefix = RemotePartition::new(
                 bucket,
                 &format!("{identity}/{}/{}", task.saved.topic_id, task.saved.partition),
             );
@@ -450,7 +450,7 @@ impl BackupRun<'_> {
                 if snapshot.image.is_restoring(topic.id) {
                     self.failures.insert(key, RESTORE_UNFINISHED.to_owned());
                 }
-                partitions.push(if self.options.selection.has(&topic.name) {
+                partitions.push(if self.options.selection.includes(&topic.name) {
                     SavedPartition {
                         failure: self.failures.remove(&key),
                         ..self.last_copy(topic, partition_index)
@@ -490,7 +490,7 @@ async fn probe_cluster_and_bucket(
     cluster_identity: Uuid,
 ) -> Result<(), BackupError> {
     client.fetch_image().await?;
-    let bucket = bucket.with_patience(bucket.patience().min(SHORT_PATIENCE * 10));
+    let bucket = bucket.with_retry_timeout(bucket.retry_timeout().min(DEFAULT_RETRY_TIMEOUT * 10));
     Ok(bucket.put_verified(&format!("{cluster_identity}/probe"), "probe".into()).await?)
 }
 

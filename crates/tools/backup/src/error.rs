@@ -14,8 +14,7 @@ pub enum BackupError {
     Client(#[from] ClientError),
     /// A node rejected the request.
     #[error("{}", .0.message)]
-    #[deprecated = "RN:pub:6399290:Refused:Rejected"]
-    Refused(gateway::Error),
+    Rejected(gateway::Error),
     /// The metadata has secrets, and there is no password.
     #[error(
         "the metadata has users, ACLs or other secrets, which need a password; set WALSER_BACKUP_PASSWORD"
@@ -43,8 +42,7 @@ pub enum BackupError {
     Log(String),
     /// Another of these errors, with the partition that it concerns.
     #[error("{topic}-{partition}: {error}")]
-    #[deprecated = "RN:pub:5042922:Of:InPartition"]
-    Of {
+    InPartition {
         /// The topic's name.
         topic: String,
         /// The partition.
@@ -57,10 +55,9 @@ pub enum BackupError {
 impl BackupError {
     /// Whether the bucket has reported that an object is missing or corrupt.
     #[must_use]
-    #[deprecated = "RN:pub:9502175:is_loss:is_lost_object"]
-    pub fn is_loss(&self) -> bool {
+    pub fn is_lost_object(&self) -> bool {
         match self {
-            BackupError::Of { error, .. } => BackupError::is_loss(error),
+            BackupError::InPartition { error, .. } => BackupError::is_lost_object(error),
             other => matches!(
                 other,
                 BackupError::Bucket(BucketError::Missing(_) | BucketError::Damaged(_))
@@ -69,7 +66,7 @@ impl BackupError {
     }
 
     pub(crate) fn in_partition(self, topic: &str, partition: i32) -> BackupError {
-        BackupError::Of { topic: topic.to_owned(), partition, error: Box::new(self) }
+        BackupError::InPartition { topic: topic.to_owned(), partition, error: Box::new(self) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The index object of a backup: where each partition ends, and the cluster's metadata (docs/format/bucket.md).
 
-use archive::{Folder, seal};
+use archive::{RemotePartition, seal};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bucket::{Bucket, BucketError};
@@ -11,11 +11,11 @@ use uuid::Uuid;
 
 use crate::error::{BackupError, malformed};
 use crate::secrets::{self, Encryption};
-use crate::selection::Selection;
+use crate::selection::TopicSelection;
 
 const INDEX_PREFIX: &str = "backups";
 const INDEX_SUFFIX: &str = ".backup";
-const INDEX_MAGIC: seal::Kind = *b"WLI1";
+const INDEX_MAGIC: seal::ObjectKind = *b"WLI1";
 const INDEX_BYTES_MAX: u64 = 256 << 20;
 
 /// One backup of a cluster.
@@ -34,7 +34,7 @@ pub struct Backup {
     pub moment_ms: Option<i64>,
     /// The topics whose records the backup has. All other topics are saved empty.
     #[serde(default)]
-    pub selection: Selection,
+    pub selection: TopicSelection,
     /// Topics that were deleted around that moment, so that it may lack messages which have moved out of them.
     #[serde(default)]
     pub(crate) vanished: Vec<String>,
@@ -87,8 +87,7 @@ pub(crate) type PartitionKey = (Uuid, i32);
 impl SavedPartition {
     /// Describes the records that the backup could not copy from this partition. `None` if the copy is complete.
     #[must_use]
-    #[deprecated = "RN:pub:3939153:lack:describe_missing_records"]
-    pub fn lack(&self) -> Option<String> {
+    pub fn describe_missing_records(&self) -> Option<String> {
         let SavedPartition { topic, partition, end, .. } = self;
         let missing_tail =
             self.failure.as_ref().map(|cause| format!("the records from offset {end} on: {cause}"));
@@ -126,8 +125,11 @@ impl SavedPartition {
         (self.topic_id, self.partition)
     }
 
-    pub(crate) fn object_prefix(&self, bucket: &Bucket) -> Folder {
-        Folder::new(bucket, self.manifest.as_deref().map(Folder::name_of).unwrap_or_default())
+    pub(crate) fn object_prefix(&self, bucket: &Bucket) -> RemotePartition {
+        RemotePartition::new(
+            bucket,
+            self.manifest.as_deref().map(RemotePartition::prefix_of).unwrap_or_default(),
+        )
     }
 }
 
@@ -139,11 +141,14 @@ pub(crate) fn index_object_name(id: &str) -> String {
 impl Backup {
     /// A message for each incomplete partition and each vanished topic. Empty if the backup is complete.
     #[must_use]
-    #[deprecated = "RN:pub:5650213:lacks:describe_missing_data"]
-    pub fn lacks(&self) -> Vec<String> {
+    pub fn describe_missing_data(&self) -> Vec<String> {
         let vanished =
             self.vanished.iter().map(|topic| format!("{topic} was deleted before it was copied"));
-        self.partitions.iter().filter_map(SavedPartition::lack).chain(vanished).collect()
+        self.partitions
+            .iter()
+            .filter_map(SavedPartition::describe_missing_records)
+            .chain(vanished)
+            .collect()
     }
 
     /// The time of the backup. It has all records that were acknowledged before then.
@@ -156,16 +161,17 @@ impl Backup {
     pub fn topics(&self) -> impl Iterator<Item = &str> {
         self.partitions
             .iter()
-            .filter(|partition| partition.partition == 0 && self.selection.has(&partition.topic))
+            .filter(|partition| {
+                partition.partition == 0 && self.selection.includes(&partition.topic)
+            })
             .filter(|partition| partition.failure.as_deref() != Some(RESTORE_UNFINISHED))
             .map(|partition| &*partition.topic)
     }
 
     /// Whether this counts as a backup of the whole cluster: it names no topics, and does not exclude all of them.
     #[must_use]
-    #[deprecated = "RN:pub:129585:is_of_cluster:covers_whole_cluster"]
-    pub fn is_of_cluster(&self) -> bool {
-        let Selection { topics, excluded } = &self.selection;
+    pub fn covers_whole_cluster(&self) -> bool {
+        let TopicSelection { topics, excluded } = &self.selection;
         let excludes_all = !excluded.is_empty() && self.topics().all(broker::is_internal);
         topics.is_empty() && !excludes_all
     }
@@ -176,8 +182,7 @@ impl Backup {
     }
 
     /// The ids of the backups in a bucket, the oldest first.
-    #[deprecated = "RN:pub:575512:ids:list_ids"]
-    pub async fn ids(bucket: &Bucket) -> Result<Vec<String>, BucketError> {
+    pub async fn list_ids(bucket: &Bucket) -> Result<Vec<String>, BucketError> {
         let names = bucket.list(INDEX_PREFIX, 1_000_000).await?;
         let ids = names.iter().filter_map(|name| {
             name.strip_prefix(INDEX_PREFIX)?.strip_prefix('/')?.strip_suffix(INDEX_SUFFIX)
@@ -191,7 +196,8 @@ impl Backup {
     #[env::boxed]
     pub async fn read(bucket: &Bucket, id: &str) -> Result<Backup, BackupError> {
         let name = index_object_name(id);
-        let content = seal::open(&name, &bucket.get(&name, INDEX_BYTES_MAX).await?, INDEX_MAGIC)?;
+        let content =
+            seal::verify_and_strip(&name, &bucket.get(&name, INDEX_BYTES_MAX).await?, INDEX_MAGIC)?;
         let backup = serde_json::from_slice(&content)
             .map_err(|error| malformed(format_args!("{name}: {error}")))?;
         Ok(Backup { id: id.to_owned(), ..backup })
@@ -199,7 +205,8 @@ impl Backup {
 
     /// Writes the index object to the bucket, and sets `id` from the time and the object's checksum.
     pub(crate) async fn store(&mut self, bucket: &Bucket, now_ms: i64) -> Result<(), BackupError> {
-        let (content, crc) = seal::seal(serde_json::to_vec(self).map_err(malformed)?, INDEX_MAGIC);
+        let (content, crc) =
+            seal::append_trailer(serde_json::to_vec(self).map_err(malformed)?, INDEX_MAGIC);
         if content.len() as u64 > INDEX_BYTES_MAX {
             return Err(malformed("the metadata and the list of partitions exceed 256 MiB"));
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use bucket::{Bucket, BucketError, SHORT_PATIENCE};
+use bucket::{Bucket, BucketError, DEFAULT_RETRY_TIMEOUT};
 use bytes::Bytes;
 use env::{Backoff, Env};
 use parking_lot::Mutex;
@@ -47,19 +47,18 @@ impl LockPurpose {
 }
 
 /// Runs `restore` under a bucket lock, so that `prune` deletes no backup meanwhile. With read-only credentials, it runs without a lock.
-#[deprecated = "RN:pub:6221883:while_restoring:with_restore_lock"]
-pub async fn while_restoring<T>(
+pub async fn with_restore_lock<T>(
     env: &Env,
     bucket: &Bucket,
     progress: &Progress,
     restore: impl Future<Output = T>,
 ) -> Result<T, BackupError> {
     // Writing a lock would create the directory of a mistyped bucket path.
-    if Backup::ids(bucket).await?.is_empty() {
+    if Backup::list_ids(bucket).await?.is_empty() {
         return Ok(restore.await);
     }
     // The first attempt does not retry, so that read-only credentials cause no delay.
-    let bucket_without_retries = bucket.with_patience(Duration::ZERO);
+    let bucket_without_retries = bucket.with_retry_timeout(Duration::ZERO);
     let lock =
         match BucketLock::acquire(env, &bucket_without_retries, LockPurpose::Restore, progress)
             .await
@@ -132,13 +131,13 @@ impl<'a> BucketLock<'a> {
     ) -> Result<BucketLock<'a>, BackupError> {
         let lock = BucketLock {
             env,
-            bucket: bucket.with_patience(SHORT_PATIENCE),
+            bucket: bucket.with_retry_timeout(DEFAULT_RETRY_TIMEOUT),
             purpose,
             object_names: Mutex::default(),
             renewed_ms: AtomicI64::new(0),
         };
         let mut backoff =
-            Backoff::new(env, Duration::from_millis(500), RENEW_INTERVAL, bucket.patience());
+            Backoff::new(env, Duration::from_millis(500), RENEW_INTERVAL, bucket.retry_timeout());
         loop {
             let time_ms = lock.put_lock_object(bucket).await?;
             lock.renewed_ms.store(time_ms, Ordering::Relaxed);
@@ -245,9 +244,9 @@ mod tests {
         let sim = Sim::new(1);
         let env = sim.env();
         let progress = Progress::default();
-        let bucket = Bucket::open(&env, &BucketConfig::at("file:///backups"))
+        let bucket = Bucket::open(&env, &BucketConfig::from_url("file:///backups"))
             .unwrap()
-            .with_patience(Duration::ZERO);
+            .with_retry_timeout(Duration::ZERO);
         let take = |purpose| BucketLock::acquire(&env, &bucket, purpose, &progress);
 
         let backup = take(LockPurpose::Create).await.unwrap();
@@ -269,9 +268,9 @@ mod tests {
     async fn a_restore_keeps_prune_out_and_lets_backups_run() {
         let env = Sim::new(1).env();
         let progress = Progress::default();
-        let bucket = Bucket::open(&env, &BucketConfig::at("file:///backups"))
+        let bucket = Bucket::open(&env, &BucketConfig::from_url("file:///backups"))
             .unwrap()
-            .with_patience(Duration::ZERO);
+            .with_retry_timeout(Duration::ZERO);
         let take = |purpose| BucketLock::acquire(&env, &bucket, purpose, &progress);
 
         let restore = take(LockPurpose::Restore).await.unwrap();

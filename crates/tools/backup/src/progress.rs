@@ -18,8 +18,7 @@ impl Progress {
     }
 
     /// Why the work has waited since the last call.
-    #[deprecated = "RN:pub:5130384:take_wait:take_wait_reason"]
-    pub fn take_wait(&self) -> Option<String> {
+    pub fn take_wait_reason(&self) -> Option<String> {
         self.wait_reason.lock().take()
     }
 

@@ -55,7 +55,7 @@ pub async fn prune(
     is_dry_run: bool,
     progress: &Progress,
 ) -> Result<PruneReport, BackupError> {
-    if is_dry_run || Backup::ids(bucket).await?.is_empty() {
+    if is_dry_run || Backup::list_ids(bucket).await?.is_empty() {
         // Nothing will be deleted, so no lock is needed.
         return prune_backups(env, bucket, retention, PruneMode::DryRun).await;
     }
@@ -77,9 +77,9 @@ async fn prune_backups(
     mode: PruneMode,
 ) -> Result<PruneReport, BackupError> {
     let mut backups = Vec::new();
-    for id in Backup::ids(bucket).await? {
+    for id in Backup::list_ids(bucket).await? {
         let backup = Backup::read(bucket, &id).await.map_err(|error| {
-            if error.is_loss() {
+            if error.is_lost_object() {
                 BackupError::Conflict(format!(
                     "{error}, so its objects are unknown; put it back, or delete it"
                 ))
@@ -95,9 +95,10 @@ async fn prune_backups(
 
     // The objects of an interrupted run are retained until a later backup is complete. A backup of only some topics counts for that
     // only if there is no complete one of the whole cluster.
-    let complete_backups = retained_backups.iter().filter(|backup| backup.lacks().is_empty());
+    let complete_backups =
+        retained_backups.iter().filter(|backup| backup.describe_missing_data().is_empty());
     let last_complete_ms = complete_backups
-        .max_by_key(|backup| (backup.is_of_cluster(), backup.time_ms()))
+        .max_by_key(|backup| (backup.covers_whole_cluster(), backup.time_ms()))
         .map(|backup| backup.time_ms());
     let is_unfinished = |lock: &LockObject| {
         matches!(lock.purpose, LockPurpose::Create | LockPurpose::Resume)
@@ -114,7 +115,9 @@ async fn prune_backups(
     }
     unused_objects.retain(|name| {
         !needed_objects.names.contains(name)
-            && !needed_objects.unreadable_prefixes.contains_key(archive::Folder::name_of(name))
+            && !needed_objects
+                .unreadable_prefixes
+                .contains_key(archive::RemotePartition::prefix_of(name))
     });
     // The command of release 0.4.0 takes no lock.
     let may_be_unlocked = backups.last().is_some_and(|backup| backup.moment_ms.is_none());
@@ -168,7 +171,7 @@ impl ReferencedObjects {
                 Ok(names) => referenced.names.extend(names),
                 Err(failed @ BucketError::Failed(_)) => return Err(failed),
                 Err(error) => drop(referenced.unreadable_prefixes.insert(
-                    archive::Folder::name_of(manifest).to_owned(),
+                    archive::RemotePartition::prefix_of(manifest).to_owned(),
                     format!("{error}, so its partition keeps all objects"),
                 )),
             }
@@ -184,12 +187,12 @@ async fn list_manifest_objects(
     manifest_name: &str,
 ) -> Result<Vec<String>, BucketError> {
     let object_prefix = partition.object_prefix(bucket);
-    let manifest = object_prefix.manifest(manifest_name).await?;
+    let manifest = object_prefix.get_manifest(manifest_name).await?;
     let entries = object_prefix.entries(&manifest, partition.start).await?;
     Ok(entries
         .iter()
         .chain(&manifest.pages)
-        .map(|entry| object_prefix.path(entry))
+        .map(|entry| object_prefix.object_key(entry))
         .chain([manifest_name.to_owned()])
         .collect())
 }

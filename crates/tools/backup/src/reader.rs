@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use archive::{Entry, Folder, Object};
+use archive::{ManifestEntry, RemoteObject, RemotePartition};
 use bucket::{Bucket, BucketError};
 use bytes::Bytes;
 use records::{
@@ -23,8 +23,7 @@ pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// What a restore does about a missing or damaged object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:369216:OnLoss:OnLostObject"]
-pub enum OnLoss {
+pub enum OnLostObject {
     /// Its partition fails.
     #[default]
     Fail,
@@ -35,13 +34,13 @@ pub enum OnLoss {
 /// Reads the record batches of one partition from a backup, in offset order.
 pub(crate) struct PartitionReader<'a> {
     saved_partition: &'a SavedPartition,
-    object_prefix: Folder,
+    object_prefix: RemotePartition,
     progress: &'a Progress,
     offsets: Range<i64>,
-    on_loss: OnLoss,
-    pending_objects: VecDeque<Entry>,
-    downloads: VecDeque<(Entry, JoinHandle<Result<Object, BucketError>>)>,
-    /// The producers with an open transaction, and the last batch. They are known only with [`OnLoss::Skip`].
+    on_loss: OnLostObject,
+    pending_objects: VecDeque<ManifestEntry>,
+    downloads: VecDeque<(ManifestEntry, JoinHandle<Result<RemoteObject, BucketError>>)>,
+    /// The producers with an open transaction, and the last batch. They are known only with [`OnLostObject::Skip`].
     open_transactions: BTreeMap<ProducerId, ProducerEpoch>,
     last_header: Option<BatchHeader>,
     /// A message for each range of offsets that was skipped.
@@ -53,16 +52,16 @@ pub(crate) struct PartitionReader<'a> {
 pub(crate) async fn list_objects(
     bucket: &Bucket,
     partition: &SavedPartition,
-) -> Result<Vec<Entry>, BackupError> {
+) -> Result<Vec<ManifestEntry>, BackupError> {
     let object_prefix = partition.object_prefix(bucket);
     let listing = async {
         let Some(name) = &partition.manifest else { return Ok(Vec::new()) };
-        object_prefix.entries(&*object_prefix.manifest(name).await?, partition.start).await
+        object_prefix.entries(&*object_prefix.get_manifest(name).await?, partition.start).await
     };
     let entries = match listing.await {
         Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
             object_prefix
-                .retrace(partition.start..partition.end, partition.bytes, 0)
+                .rebuild_exact(partition.start..partition.end, partition.bytes, 0)
                 .await?
                 .ok_or(error)?
                 .objects
@@ -88,7 +87,7 @@ impl<'a> PartitionReader<'a> {
         bucket: &Bucket,
         saved_partition: &'a SavedPartition,
         offsets: Range<i64>,
-        on_loss: OnLoss,
+        on_loss: OnLostObject,
         progress: &'a Progress,
     ) -> Result<PartitionReader<'a>, BackupError> {
         let offsets = offsets.start.max(saved_partition.start)..offsets.end;
@@ -115,8 +114,8 @@ impl<'a> PartitionReader<'a> {
         };
         for entry in entries {
             // To skip a lost object, the reader has to know which transactions are open there, and only the earlier objects tell that.
-            let is_needed =
-                (entry.end > offsets.start || on_loss == OnLoss::Skip) && entry.first < offsets.end;
+            let is_needed = (entry.end > offsets.start || on_loss == OnLostObject::Skip)
+                && entry.first < offsets.end;
             if is_needed {
                 reader.pending_objects.push_back(entry);
             } else {
@@ -136,7 +135,7 @@ impl<'a> PartitionReader<'a> {
                 let object_prefix = self.object_prefix.clone();
                 self.downloads.push_back((
                     entry.clone(),
-                    env::spawn(async move { object_prefix.object(&entry).await }),
+                    env::spawn(async move { object_prefix.get_object(&entry).await }),
                 ));
             }
             let Some((entry, download)) = self.downloads.pop_front() else { return Ok(None) };
@@ -181,7 +180,7 @@ impl<'a> PartitionReader<'a> {
         offsets: Range<i64>,
         error: BackupError,
     ) -> Result<Bytes, BackupError> {
-        if self.on_loss == OnLoss::Fail || !error.is_loss() {
+        if self.on_loss == OnLostObject::Fail || !error.is_lost_object() {
             return Err(error);
         }
         let SavedPartition { topic, partition, .. } = self.saved_partition;

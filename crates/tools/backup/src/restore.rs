@@ -9,12 +9,11 @@ use records::{LeaderEpoch, Offset, batches};
 use crate::error::{BackupError, malformed};
 use crate::index::SavedPartition;
 use crate::progress::Progress;
-use crate::reader::{OnLoss, PartitionReader};
+use crate::reader::{OnLostObject, PartitionReader};
 
 /// Downloads a backed-up partition, and checks each object, each batch's CRC, and that offsets and leader epochs never go back.
 #[env::boxed]
-#[deprecated = "RN:pub:5978913:verify:verify_partition"]
-pub async fn verify(
+pub async fn verify_partition(
     bucket: &Bucket,
     saved_partition: &SavedPartition,
     progress: &Progress,
@@ -24,7 +23,7 @@ pub async fn verify(
         if let Some(name) = &saved_partition.manifest {
             let object_prefix = saved_partition.object_prefix(bucket);
             object_prefix
-                .entries(&*object_prefix.manifest(name).await?, saved_partition.start)
+                .entries(&*object_prefix.get_manifest(name).await?, saved_partition.start)
                 .await?;
         }
 
@@ -32,7 +31,7 @@ pub async fn verify(
             bucket,
             saved_partition,
             saved_partition.start..saved_partition.end,
-            OnLoss::Fail,
+            OnLostObject::Fail,
             progress,
         )
         .await?;
@@ -62,17 +61,16 @@ pub async fn verify(
 
 /// Restores a backed-up partition into a log that is empty or partly restored, and syncs the log. Returns a message for each offset range that was skipped because its object is lost.
 #[env::boxed]
-#[deprecated = "RN:pub:3080216:write_log:restore_log"]
-pub async fn write_log(
+pub async fn restore_log(
     bucket: &Bucket,
     saved_partition: &SavedPartition,
     log: &Arc<Log>,
-    on_loss: OnLoss,
+    on_loss: OnLostObject,
     progress: &Progress,
 ) -> Result<Vec<String>, BackupError> {
     let restore = async {
         if log.log_end().0 <= saved_partition.start {
-            log.restart_at(Offset(saved_partition.start)).map_err(log_error)?;
+            log.truncate_fully_and_start_at(Offset(saved_partition.start)).map_err(log_error)?;
         }
 
         let mut reader = PartitionReader::open(

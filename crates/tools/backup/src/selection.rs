@@ -7,26 +7,26 @@ use crate::error::BackupError;
 
 /// Patterns of names, in which `*` stands for any text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[deprecated = "RN:pub:1567406:Selection:TopicSelection"]
-pub struct Selection {
+pub struct TopicSelection {
     /// The topics to include. Empty means all topics.
     pub topics: Vec<String>,
     /// The topics to exclude.
     pub excluded: Vec<String>,
 }
 
-impl Selection {
+impl TopicSelection {
     /// Whether a topic is selected. Internal topics always are, because they have the committed offsets of all consumers.
     #[must_use]
-    #[deprecated = "RN:pub:1380286:has:includes"]
-    pub fn has(&self, topic: &str) -> bool {
+    pub fn includes(&self, topic: &str) -> bool {
         let is_named = self.topics.is_empty() || matches_any_glob(&self.topics, topic);
         broker::is_internal(topic) || (is_named && !matches_any_glob(&self.excluded, topic))
     }
 
     /// Fails if one of the include patterns matches none of the topic `names`, as after a typo.
-    #[deprecated = "RN:pub:4398672:check:check_patterns_match"]
-    pub fn check<'a>(&self, names: impl Iterator<Item = &'a str>) -> Result<(), BackupError> {
+    pub fn check_patterns_match<'a>(
+        &self,
+        names: impl Iterator<Item = &'a str>,
+    ) -> Result<(), BackupError> {
         let names = Vec::from_iter(names.filter(|name| !broker::is_internal(name)));
         let is_used = |pattern: &String| names.iter().any(|name| matches_glob(pattern, name));
         match self.topics.iter().find(|pattern| !is_used(pattern)) {
@@ -42,7 +42,7 @@ pub(crate) fn matches_any_glob(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| matches_glob(pattern, name))
 }
 
-impl std::fmt::Display for Selection {
+impl std::fmt::Display for TopicSelection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let topics = if self.topics.is_empty() { "*".to_owned() } else { self.topics.join(",") };
         if self.excluded.is_empty() {

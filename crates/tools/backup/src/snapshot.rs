@@ -75,7 +75,7 @@ impl OffsetSnapshot {
     /// Records the offsets that the leaders reported while paused, except for partitions whose leader epoch has changed or whose end offset is unknown. Adds durable topics that were deleted with records in them to `deleted_topics`.
     fn record_reported_offsets(&mut self, image_before: &Image, reports: &OffsetReports) {
         let mut uncertain_keys = Vec::new();
-        for &PausedPartition { led: leader_partition, start, end } in reports.values().flatten() {
+        for &PausedPartition { leader_partition, start, end } in reports.values().flatten() {
             let key = (leader_partition.topic.0, leader_partition.partition);
             let partition = self
                 .image
@@ -109,7 +109,7 @@ impl OffsetSnapshot {
 /// Whether a topic has to outlast a restart. A transient queue may lose its messages at any time.
 pub(crate) fn is_durable(image: &Image, topic: TopicId) -> bool {
     let queue = image.topology().queue_of(topic).filter(|queue| queue.owns_topic);
-    queue.is_none_or(|queue| queue.declared.is_durable && queue.declared.owner.is_none())
+    queue.is_none_or(|queue| queue.declaration.is_durable && queue.declaration.owner.is_none())
 }
 
 type OffsetReports = BTreeMap<NodeId, Vec<PausedPartition>>;

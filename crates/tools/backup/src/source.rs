@@ -87,7 +87,7 @@ impl<'a> ClusterClient<'a> {
         if !is_transient(&error) {
             return Err(error);
         }
-        if retry_timeout.lock().saturating_sub(backoff.left()) > SHORT_RETRY_TIMEOUT {
+        if retry_timeout.lock().saturating_sub(backoff.time_left()) > SHORT_RETRY_TIMEOUT {
             self.progress.set_wait_reason(error.to_string());
         }
         if backoff.wait().await {
@@ -116,8 +116,8 @@ impl<'a> ClusterClient<'a> {
         let mut backoff = self.backoff(*self.controller_retry_timeout.lock());
         loop {
             let attempt = async {
-                self.cluster.refresh().await?;
-                send_request(&self.cluster.controller().await?, request.clone()).await
+                self.cluster.refresh_brokers().await?;
+                send_request(&self.cluster.connect_to_controller().await?, request.clone()).await
             };
             match attempt.await {
                 Err(error) => {
@@ -142,9 +142,9 @@ impl<'a> ClusterClient<'a> {
             let Some(topic_image) = image.topic_by_id(topic) else { return Ok(None) };
             let leader = topic_image.partition(partition).and_then(|partition| partition.leader);
             let leader = leader.ok_or_else(|| {
-                BackupError::Refused(
+                BackupError::Rejected(
                     Kind::Unavailable
-                        .because(format_args!("{}-{partition} has no leader", topic_image.name)),
+                        .error(format_args!("{}-{partition} has no leader", topic_image.name)),
                 )
             });
 
@@ -164,7 +164,7 @@ impl<'a> ClusterClient<'a> {
         node: NodeId,
         request: Vec<u8>,
     ) -> Result<T, BackupError> {
-        send_request(&self.cluster.node(node.0).await?, request).await
+        send_request(&self.cluster.connect_to_node(node.0).await?, request).await
     }
 
     /// Tells all unfenced nodes to suspend log trimming and compaction for some seconds, or to allow them again. Returns the nodes that have responded. If another node trims meanwhile, the backup notices the gap.
@@ -213,7 +213,7 @@ impl<'a> ClusterClient<'a> {
 pub(crate) fn is_transient(error: &BackupError) -> bool {
     match error {
         BackupError::Client(error) => error.is_retriable(),
-        BackupError::Refused(error) => matches!(error.kind, Kind::Unavailable | Kind::NotFound),
+        BackupError::Rejected(error) => matches!(error.kind, Kind::Unavailable | Kind::NotFound),
         _ => false,
     }
 }
@@ -229,5 +229,5 @@ async fn send_request<T: DeserializeOwned>(
             malformed("the node's answer cannot be read; use the release that the cluster runs")
         });
     }
-    admin::read(&response).map_err(BackupError::Refused)
+    admin::decode_response(&response).map_err(BackupError::Rejected)
 }

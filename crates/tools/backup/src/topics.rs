@@ -11,4 +11,4 @@ mod positions;
 mod until;
 
 pub use self::node::RestoreRequest;
-pub use self::plan::{Plan, PlannedPartition, PlannedTopic, TopicOptions};
+pub use self::plan::{PlannedPartition, PlannedTopic, RestorePlan, TopicOptions};

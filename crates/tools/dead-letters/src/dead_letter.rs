@@ -6,16 +6,14 @@ use records::stamps::DEAD_LETTER_SOURCES;
 
 use crate::error::Error;
 use crate::ledger::Ledger;
-use crate::reader::{Extent, RangeReader, list_log_ranges};
+use crate::reader::{PartitionRange, RangeReader, list_log_ranges};
 
 /// The prefix of the headers that the broker adds to a dead letter.
-#[deprecated = "RN:pub:3072452:PREFIX:ERROR_HEADER_PREFIX"]
-pub const PREFIX: &str = "__dlq.errors.";
+pub const ERROR_HEADER_PREFIX: &str = "__dlq.errors.";
 
 /// The dead letters of a topic that need no operator, because the AMQP queue on that topic consumes them.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
-#[deprecated = "RN:pub:3600533:Consumed:ConsumedDeadLetters"]
-pub struct Consumed {
+pub struct ConsumedDeadLetters {
     /// The partitions and offset ranges that the queue has finished with.
     pub offsets: Vec<(i32, std::ops::Range<i64>)>,
     /// The queue gets delayed messages by their expiry, so an expired message has not failed.
@@ -23,13 +21,11 @@ pub struct Consumed {
 }
 
 /// The topic, partition and offset of a record that has failed.
-#[deprecated = "RN:pub:869422:SourceRecord:SourcePosition"]
-pub type SourceRecord = (std::sync::Arc<str>, i32, i64);
+pub type SourcePosition = (std::sync::Arc<str>, i32, i64);
 
 /// The partition, offset and timestamp of a dead letter. The offset alone can come to name another
 /// one, after a recovery or in a recreated topic.
-#[deprecated = "RN:pub:6136401:LetterId:DeadLetterId"]
-pub type LetterId = (i32, i64, i64);
+pub type DeadLetterId = (i32, i64, i64);
 
 /// A record of a dead-letter topic.
 pub struct DeadLetter {
@@ -40,13 +36,11 @@ pub struct DeadLetter {
     /// The offset of that record.
     pub source_offset: Offset,
     /// The id of that record's topic, if the dead letter has no copy of the record.
-    #[deprecated = "RN:pub:1988277:source_id:source_topic_id"]
-    pub source_id: Option<String>,
+    pub source_topic_id: Option<String>,
     /// The group that dead-lettered the record.
     pub group: Option<String>,
     /// How often it was delivered.
-    #[deprecated = "RN:pub:9900386:deliveries:delivery_count"]
-    pub deliveries: Option<u32>,
+    pub delivery_count: Option<u32>,
     /// Why the group dead-lettered it.
     pub reason: Option<String>,
     /// Whether the dead letter was redriven or discarded, or has left its AMQP queue.
@@ -62,7 +56,7 @@ impl DeadLetter {
             let header = record
                 .headers
                 .iter()
-                .rfind(|header| header.name.strip_prefix(PREFIX) == Some(name))?;
+                .rfind(|header| header.name.strip_prefix(ERROR_HEADER_PREFIX) == Some(name))?;
             std::str::from_utf8(header.value.as_deref()?).ok()
         };
         Some(DeadLetter {
@@ -71,25 +65,24 @@ impl DeadLetter {
                 header_text("partition")?.parse().ok()?,
             ),
             source_offset: Offset(header_text("offset")?.parse().ok()?),
-            source_id: header_text("topic.id").map(str::to_owned),
+            source_topic_id: header_text("topic.id").map(str::to_owned),
             group: header_text("group").map(str::to_owned),
-            deliveries: header_text("delivery.count").and_then(|count| count.parse().ok()),
+            delivery_count: header_text("delivery.count").and_then(|count| count.parse().ok()),
             reason: header_text("message").map(str::to_owned),
-            is_settled: ledger.settled.contains(record.partition, record.offset.0),
+            is_settled: ledger.settled_offsets.contains(record.partition, record.offset.0),
             record,
         })
     }
 
     /// Identifies this dead letter within its topic.
     #[must_use]
-    pub fn id(&self) -> LetterId {
+    pub fn id(&self) -> DeadLetterId {
         (self.record.partition, self.record.offset.0, self.record.timestamp.0)
     }
 
     /// The topic, partition and offset of the record that has failed.
     #[must_use]
-    #[deprecated = "RN:pub:3378998:source_record:source_position"]
-    pub fn source_record(&self) -> SourceRecord {
+    pub fn source_position(&self) -> SourcePosition {
         (self.source.topic.clone(), self.source.partition, self.source_offset.0)
     }
 
@@ -108,22 +101,20 @@ impl DeadLetter {
     /// The copy of the original record, without the headers that the broker has added. `None` if the dead letter has no copy.
     fn copy_of_original(&self) -> Option<ConsumedRecord> {
         let mut copy = self.has_copy().then(|| self.record.clone())?;
-        copy.headers.retain(|header| !header.name.starts_with(PREFIX));
+        copy.headers.retain(|header| !header.name.starts_with(ERROR_HEADER_PREFIX));
         Some(copy)
     }
 }
 
 /// Reads the dead letters of one topic, up to the end that it had when it was opened.
-#[deprecated = "RN:pub:9249088:Letters:DeadLetterReader"]
-pub struct Letters {
+pub struct DeadLetterReader {
     reader: RangeReader,
     pub(crate) ledger: Ledger,
-    /// Whether dead letters with the reason "expired" count as settled. See [`Consumed::includes_expired`].
-    #[deprecated = "RN:pub:2106363:settles_expired:treats_expired_as_settled"]
-    pub settles_expired: bool,
+    /// Whether dead letters with the reason "expired" count as settled. See [`ConsumedDeadLetters::includes_expired`].
+    pub treats_expired_as_settled: bool,
 }
 
-impl Letters {
+impl DeadLetterReader {
     /// Opens a dead-letter topic, or only its `partition`, and loads the ledger that says which of its dead letters were already redriven or discarded.
     ///
     /// `select_range` gets the offset range of each partition's log, and returns the part to read, or `None` to skip the partition.
@@ -131,8 +122,8 @@ impl Letters {
         cluster: &Cluster,
         topic: &str,
         partition: Option<i32>,
-        select_range: impl FnMut(Extent) -> Option<Extent>,
-    ) -> Result<Letters, Error> {
+        select_range: impl FnMut(PartitionRange) -> Option<PartitionRange>,
+    ) -> Result<DeadLetterReader, Error> {
         let topic = cluster.topic(topic).await?;
         let all_partitions = || topic.partitions.iter().map(|partition| partition.id).collect();
         let partition_indexes: Vec<i32> =
@@ -142,70 +133,67 @@ impl Letters {
             .map(|index| TopicPartition::new(topic.name.clone(), index))
             .collect();
         let log_ranges = list_log_ranges(cluster, &topic_partitions).await?;
-        let ledger = Ledger::read(cluster, &topic, &log_ranges).await?;
+        let ledger = Ledger::load(cluster, &topic, &log_ranges).await?;
         let reader =
             RangeReader::new(cluster, log_ranges.into_iter().filter_map(select_range).collect());
-        Ok(Letters { reader, ledger, settles_expired: false })
+        Ok(DeadLetterReader { reader, ledger, treats_expired_as_settled: false })
     }
 
     /// Counts the dead letters in `consumed` as settled, because they have left their AMQP queue.
-    #[deprecated = "RN:pub:6755053:pass_over:mark_consumed"]
-    pub fn pass_over(&mut self, consumed: Consumed) {
-        self.settles_expired = consumed.includes_expired;
+    pub fn mark_consumed(&mut self, consumed: ConsumedDeadLetters) {
+        self.treats_expired_as_settled = consumed.includes_expired;
         let ranges = consumed.offsets.into_iter();
         for (partition, offsets) in ranges.filter(|(_, offsets)| !offsets.is_empty()) {
-            self.ledger.settled.add(partition, offsets.start, offsets.end);
+            self.ledger.settled_offsets.add(partition, offsets.start, offsets.end);
         }
     }
 
     /// Reads the next record of the dead-letter topic, and determines whether it is settled, which means that it needs no redrive or discard.
     ///
     /// Returns `None` at the end, and `Some(None)` for a record that is not a dead letter.
-    #[deprecated = "RN:pub:4247564:read:read_next"]
-    pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>, Error> {
-        let Some(record) = self.reader.next().await? else { return Ok(None) };
+    pub async fn read_next(&mut self) -> Result<Option<Option<DeadLetter>>, Error> {
+        let Some(record) = self.reader.next_record().await? else { return Ok(None) };
         let Some(mut dead_letter) = DeadLetter::parse(record, &self.ledger) else {
             return Ok(Some(None));
         };
         // An AMQP queue may get delayed messages by their expiry. Such a message has not failed.
         dead_letter.is_settled |=
-            self.settles_expired && dead_letter.reason.as_deref() == Some("expired");
+            self.treats_expired_as_settled && dead_letter.reason.as_deref() == Some("expired");
         Ok(Some(Some(dead_letter)))
     }
 
     /// The offset ranges that have not been read yet.
     #[must_use]
-    #[deprecated = "RN:pub:9273775:rest:unread_ranges"]
-    pub fn rest(&self) -> Vec<Extent> {
-        self.reader.rest()
+    pub fn unread_ranges(&self) -> Vec<PartitionRange> {
+        self.reader.unread_ranges()
     }
 
     /// Estimates how many records have not been read yet.
     #[must_use]
-    #[deprecated = "RN:pub:9083759:left:unread_count"]
-    pub fn left(&self) -> u64 {
-        self.reader.left()
+    pub fn unread_count(&self) -> u64 {
+        self.reader.unread_count()
     }
 }
 
 /// Finds the original records that dead letters refer to.
-#[deprecated = "RN:pub:8884644:Originals:OriginalFinder"]
-pub struct Originals {
+pub struct OriginalFinder {
     cluster: Cluster,
     reader: RangeReader,
 }
 
-impl Originals {
+impl OriginalFinder {
     /// Creates a finder that also sees uncommitted records. It reads nothing yet.
     #[must_use]
-    pub fn new(cluster: &Cluster) -> Originals {
-        Originals { cluster: cluster.clone(), reader: RangeReader::new(cluster, Vec::new()) }
+    pub fn new(cluster: &Cluster) -> OriginalFinder {
+        OriginalFinder { cluster: cluster.clone(), reader: RangeReader::new(cluster, Vec::new()) }
     }
 
     /// The original record of a dead letter: its copy, or else the record in the source partition. `None` if that is deleted.
     #[env::boxed]
-    #[deprecated = "RN:pub:5461480:of:find"]
-    pub async fn of(&mut self, dead_letter: &DeadLetter) -> Result<Option<ConsumedRecord>, Error> {
+    pub async fn find(
+        &mut self,
+        dead_letter: &DeadLetter,
+    ) -> Result<Option<ConsumedRecord>, Error> {
         if dead_letter.has_copy() {
             return Ok(dead_letter.copy_of_original());
         }
@@ -214,7 +202,7 @@ impl Originals {
 
     /// Whether the topic of the failed record was deleted and created again since the dead letter was written. False if the dead letter has no topic id to compare, or the topic does not exist.
     async fn is_source_recreated(&self, dead_letter: &DeadLetter) -> Result<bool, Error> {
-        let Some(original_topic_id) = &dead_letter.source_id else { return Ok(false) };
+        let Some(original_topic_id) = &dead_letter.source_topic_id else { return Ok(false) };
         match self.cluster.topic(&dead_letter.source.topic).await {
             Err(ClientError::UnknownTopic { .. }) => Ok(false),
             metadata => Ok(metadata?.id.is_some_and(|id| id.to_string() != *original_topic_id)),
@@ -232,7 +220,7 @@ impl Originals {
             return Ok(None);
         }
         // The fetch for an earlier dead letter may have brought this record too.
-        if let Some(record) = self.reader.fetched(source, *offset) {
+        if let Some(record) = self.reader.buffered_record(source, *offset) {
             return Ok(Some(record.clone()));
         }
         if !partition_exists(&self.cluster, source).await? {
@@ -243,7 +231,7 @@ impl Originals {
             Some((topic_partition, log_range)) if log_range.contains(offset) => {
                 self.reader.seek((topic_partition, *offset..log_range.end));
                 // If the log has a gap at this offset, the fetch returns a later record.
-                Ok(self.reader.next().await?.filter(|record| record.offset == *offset))
+                Ok(self.reader.next_record().await?.filter(|record| record.offset == *offset))
             }
             _ => Ok(None),
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use client::{Admin, ClientError, Cluster, Isolation, OffsetSpec};
 
-use crate::reader::Extent;
+use crate::reader::PartitionRange;
 
 /// The leader epochs of a dead-letter topic's partitions, with a cache of where earlier epochs ended.
 pub(crate) struct LeaderEpochs {
@@ -17,10 +17,9 @@ pub(crate) struct LeaderEpochs {
 impl LeaderEpochs {
     /// Asks the leader of each partition in `log_ranges` for its current epoch. No dead letter in those ranges can have a later one.
     #[env::boxed]
-    #[deprecated = "RN:pub:2200145:now:fetch"]
-    pub async fn now(
+    pub async fn fetch(
         cluster: &Cluster,
-        log_ranges: &[Extent],
+        log_ranges: &[PartitionRange],
     ) -> Result<LeaderEpochs, ClientError> {
         let requests = Vec::from_iter(
             log_ranges
@@ -29,27 +28,26 @@ impl LeaderEpochs {
         );
         let log_ends =
             Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &requests).await?;
-        let current_epochs =
-            log_ends.iter().filter_map(|end| Some((end.place.partition, end.leader_epoch?.0)));
+        let current_epochs = log_ends
+            .iter()
+            .filter_map(|end| Some((end.topic_partition.partition, end.leader_epoch?.0)));
         Ok(LeaderEpochs { current_epochs: current_epochs.collect(), end_offsets: BTreeMap::new() })
     }
 
-    #[deprecated = "RN:pub:9386663:of:current_epoch"]
-    pub fn of(&self, partition: i32) -> Option<i32> {
+    pub fn current_epoch(&self, partition: i32) -> Option<i32> {
         self.current_epochs.get(&partition).copied()
     }
 
     /// Returns the offset at which a leader epoch of a partition ended, from the cache or else from the leader. Returns `i64::MAX` if `epoch` is the current one, or unknown.
     #[env::boxed]
-    #[deprecated = "RN:pub:9138007:end_of:end_offset_for_epoch"]
-    pub async fn end_of(
+    pub async fn end_offset_for_epoch(
         &mut self,
         cluster: &Cluster,
         topic: &str,
         partition: i32,
         epoch: Option<i32>,
     ) -> Result<i64, ClientError> {
-        let Some(epoch) = epoch.filter(|epoch| Some(*epoch) < self.of(partition)) else {
+        let Some(epoch) = epoch.filter(|epoch| Some(*epoch) < self.current_epoch(partition)) else {
             return Ok(i64::MAX);
         };
         if let Some(end) = self.end_offsets.get(&(partition, epoch)) {
@@ -57,7 +55,7 @@ impl LeaderEpochs {
         }
 
         let end = cluster
-            .end_of_epoch(topic, partition, records::LeaderEpoch(epoch))
+            .end_offset_for_epoch(topic, partition, records::LeaderEpoch(epoch))
             .await?
             .map_or(i64::MAX, |end_offset| end_offset.0);
         self.end_offsets.insert((partition, epoch), end);

@@ -10,18 +10,17 @@ pub enum Error {
     #[error(
         "a partition does not acknowledge the records of some dead letters, so those stay open"
     )]
-    #[deprecated = "RN:pub:2513189:Late:DeliveryTimedOut"]
-    Late,
+    DeliveryTimedOut,
     /// A request failed.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// Fetches from a partition return nothing although it has records.
-    #[error("cannot read {place} at offset {offset}; 'walser cluster status' may show why")]
-    #[deprecated = "RN:pub:3044299:Stuck:FetchStalled"]
-    Stuck {
+    #[error(
+        "cannot read {topic_partition} at offset {offset}; 'walser cluster status' may show why"
+    )]
+    FetchStalled {
         /// The partition.
-        #[deprecated = "RN:pub:6106719:place:topic_partition"]
-        place: TopicPartition,
+        topic_partition: TopicPartition,
         /// The next offset to read.
         offset: Offset,
     },

@@ -13,11 +13,10 @@ use wire::ErrorCode;
 
 use crate::epochs::LeaderEpochs;
 use crate::error::Error;
-use crate::reader::{Extent, RangeReader, list_log_ranges};
+use crate::reader::{PartitionRange, RangeReader, list_log_ranges};
 
 /// The name of the topic that records which dead letters were redriven or discarded.
-#[deprecated = "RN:pub:878895:LEDGER:LEDGER_TOPIC"]
-pub const LEDGER: &str = "walser-dlq-settled";
+pub const LEDGER_TOPIC: &str = "walser-dlq-settled";
 
 const LEADER_EPOCH_HEADER: &str = "leader-epoch";
 
@@ -43,8 +42,7 @@ impl OffsetRanges {
     }
 
     /// Counts how many of `offsets` the set contains for this partition.
-    #[deprecated = "RN:pub:4753046:count:count_contained"]
-    pub fn count(&self, partition: i32, offsets: &Range<i64>) -> i64 {
+    pub fn count_contained(&self, partition: i32, offsets: &Range<i64>) -> i64 {
         let ranges = self.0.range((partition, i64::MIN)..(partition, offsets.end));
         let overlaps = ranges.map(|((_, first), end)| {
             offsets.end.min(*end).saturating_sub(offsets.start.max(*first)).max(0)
@@ -69,8 +67,7 @@ pub(crate) fn parse_range(text: &str) -> Option<(i32, i64, i64)> {
 pub(crate) struct Ledger {
     /// How the ledger's keys for this dead-letter topic begin: with its id and a space.
     key_prefix: String,
-    #[deprecated = "RN:pub:9145594:settled:settled_offsets"]
-    pub settled: OffsetRanges,
+    pub settled_offsets: OffsetRanges,
     leader_epochs: LeaderEpochs,
     /// The keys of dead letters that retention has deleted, and whether each key is still in the ledger.
     obsolete_keys: BTreeMap<Bytes, bool>,
@@ -81,29 +78,29 @@ impl Ledger {
     ///
     /// `log_ranges` has the log start and end offset of `topic`'s partitions.
     #[env::boxed]
-    #[deprecated = "RN:pub:4945416:read:load"]
-    pub async fn read(
+    pub async fn load(
         cluster: &Cluster,
         topic: &Topic,
-        log_ranges: &[Extent],
+        log_ranges: &[PartitionRange],
     ) -> Result<Ledger, Error> {
         let key_prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
-        let leader_epochs = LeaderEpochs::now(cluster, log_ranges).await?;
+        let leader_epochs = LeaderEpochs::fetch(cluster, log_ranges).await?;
         let mut ledger = Ledger {
             key_prefix,
-            settled: OffsetRanges::default(),
+            settled_offsets: OffsetRanges::default(),
             leader_epochs,
             obsolete_keys: BTreeMap::new(),
         };
-        match cluster.topic(LEDGER).await {
+        match cluster.topic(LEDGER_TOPIC).await {
             // The first redrive or discard creates the ledger topic, so nothing is settled yet.
             Err(ClientError::UnknownTopic { .. }) => return Ok(ledger),
             metadata => metadata?,
         };
 
-        let ledger_range = list_log_ranges(cluster, &[TopicPartition::new(LEDGER, 0)]).await?;
+        let ledger_range =
+            list_log_ranges(cluster, &[TopicPartition::new(LEDGER_TOPIC, 0)]).await?;
         let mut reader = RangeReader::new(cluster, ledger_range);
-        while let Some(record) = reader.next().await? {
+        while let Some(record) = reader.next_record().await? {
             let key = record.key.unwrap_or_default();
             let Some((partition, first, end)) = ledger.parse_key(&key) else { continue };
             let is_below_log_start = log_ranges.iter().any(|(topic_partition, offsets)| {
@@ -118,11 +115,13 @@ impl Ledger {
                     std::str::from_utf8(header.value.as_deref()?).ok()?.parse().ok()
                 });
                 // After a log truncation, other dead letters reuse the offsets past the epoch's end.
-                let epoch_end =
-                    ledger.leader_epochs.end_of(cluster, &topic.name, partition, epoch).await?;
+                let epoch_end = ledger
+                    .leader_epochs
+                    .end_offset_for_epoch(cluster, &topic.name, partition, epoch)
+                    .await?;
                 let end = end.min(epoch_end);
                 if first < end {
-                    ledger.settled.add(partition, first, end);
+                    ledger.settled_offsets.add(partition, first, end);
                 }
             }
         }
@@ -136,16 +135,15 @@ impl Ledger {
 
     /// Creates the ledger topic, which records the dead letters that were redriven or discarded, unless it exists.
     #[env::boxed]
-    #[deprecated = "RN:pub:5375011:create:create_topic"]
-    pub async fn create(cluster: &Cluster) -> Result<(), Error> {
+    pub async fn create_topic(cluster: &Cluster) -> Result<(), Error> {
         // The lookup comes first, so that only the first caller needs the permission to create the topic.
-        if cluster.topic(LEDGER).await.is_ok() {
+        if cluster.topic(LEDGER_TOPIC).await.is_ok() {
             return Ok(());
         }
 
         let configs = vec![("cleanup.policy".to_owned(), "compact".to_owned())];
         let topic = NewTopic {
-            name: LEDGER.to_owned(),
+            name: LEDGER_TOPIC.to_owned(),
             partitions: Some(1),
             configs,
             ..NewTopic::default()
@@ -154,17 +152,20 @@ impl Ledger {
         match Admin::new(cluster).create_topic(&topic, validate_only).await {
             Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => Err(error.into()),
             // Waits until the topic is in the metadata of the node that serves this client.
-            _ => Ok(cluster.topic_or_create(LEDGER).await.map(drop)?),
+            _ => Ok(cluster.topic_or_create(LEDGER_TOPIC).await.map(drop)?),
         }
     }
 
     /// Builds the records for the ledger topic that mark `offsets` as settled, one for each range. `outcome` is "redriven" or "discarded".
     ///
     /// Tombstones come first, for the keys of dead letters that retention has deleted.
-    #[deprecated = "RN:pub:7886419:entries:build_records"]
-    pub fn entries(&mut self, offsets: &OffsetRanges, outcome: &'static str) -> Vec<NewRecord> {
+    pub fn build_records(
+        &mut self,
+        offsets: &OffsetRanges,
+        outcome: &'static str,
+    ) -> Vec<NewRecord> {
         let ledger_record =
-            |key: Bytes| NewRecord::new(LEDGER, outcome).with_key(key).to_partition(0);
+            |key: Bytes| NewRecord::new(LEDGER_TOPIC, outcome).with_key(key).to_partition(0);
         let obsolete_keys = std::mem::take(&mut self.obsolete_keys).into_iter();
         let tombstones = obsolete_keys
             .filter(|(_, is_in_ledger)| *is_in_ledger)
@@ -174,7 +175,8 @@ impl Ledger {
                 name: LEADER_EPOCH_HEADER.to_owned(),
                 value: Some(epoch.to_string().into()),
             };
-            let headers = Vec::from_iter(self.leader_epochs.of(*partition).map(epoch_header));
+            let headers =
+                Vec::from_iter(self.leader_epochs.current_epoch(*partition).map(epoch_header));
             NewRecord {
                 headers,
                 ..ledger_record(format!("{}{partition} {first} {end}", self.key_prefix).into())
@@ -209,7 +211,11 @@ mod tests {
                 }
                 for asked in &all {
                     let settled: i64 = asked.clone().filter(is_settled).map(|_| 1).sum();
-                    assert_eq!(ranges.count(1, asked), settled, "{one:?} {other:?} in {asked:?}");
+                    assert_eq!(
+                        ranges.count_contained(1, asked),
+                        settled,
+                        "{one:?} {other:?} in {asked:?}"
+                    );
                 }
             }
         }

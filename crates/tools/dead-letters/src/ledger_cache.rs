@@ -7,19 +7,18 @@ use client::{Cluster, TopicPartition};
 use records::Offset;
 
 use crate::error::Error;
-use crate::ledger::{LEDGER, OffsetRanges, parse_range};
+use crate::ledger::{LEDGER_TOPIC, OffsetRanges, parse_range};
 use crate::reader::RangeReader;
 
 /// An in-memory copy of the ledger topic, which lists the dead letters that were redriven or discarded.
 #[derive(Default)]
-#[deprecated = "RN:pub:1616003:Tally:LedgerCache"]
-pub struct Tally {
+pub struct LedgerCache {
     /// By the id of the dead-letter topic.
     settled_offsets: HashMap<String, OffsetRanges>,
     next_offset: Offset,
 }
 
-impl Tally {
+impl LedgerCache {
     /// Whether the ledger has entries below `end` that are not read yet.
     #[must_use]
     pub fn is_behind(&self, end: Offset) -> bool {
@@ -35,10 +34,12 @@ impl Tally {
         cluster: &Cluster,
         log_range: Range<Offset>,
     ) -> Result<(), Error> {
-        let unread_range =
-            (TopicPartition::new(LEDGER, 0), self.next_offset.max(log_range.start)..log_range.end);
+        let unread_range = (
+            TopicPartition::new(LEDGER_TOPIC, 0),
+            self.next_offset.max(log_range.start)..log_range.end,
+        );
         let mut reader = RangeReader::new(cluster, vec![unread_range]);
-        while let Some(record) = reader.next().await? {
+        while let Some(record) = reader.next_record().await? {
             self.next_offset = record.offset.next();
             let key =
                 std::str::from_utf8(record.key.as_deref().unwrap_or_default()).unwrap_or_default();
@@ -58,12 +59,11 @@ impl Tally {
 
     /// Counts the dead letters at these offsets that were neither redriven nor discarded.
     #[must_use]
-    #[deprecated = "RN:pub:3790915:open:count_unsettled"]
-    pub fn open(&self, topic_id: &str, partition: i32, offsets: Range<i64>) -> i64 {
+    pub fn count_unsettled(&self, topic_id: &str, partition: i32, offsets: Range<i64>) -> i64 {
         let settled_count = self
             .settled_offsets
             .get(topic_id)
-            .map_or(0, |ranges| ranges.count(partition, &offsets));
+            .map_or(0, |ranges| ranges.count_contained(partition, &offsets));
         offsets.end - offsets.start - settled_count
     }
 }

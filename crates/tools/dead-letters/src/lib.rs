@@ -11,10 +11,15 @@ mod rate_limiter;
 mod reader;
 mod settlement;
 
-pub use dead_letter::{Consumed, DeadLetter, LetterId, Letters, Originals, PREFIX, SourceRecord};
+pub use dead_letter::{
+    ConsumedDeadLetters, DeadLetter, DeadLetterId, DeadLetterReader, ERROR_HEADER_PREFIX,
+    OriginalFinder, SourcePosition,
+};
 pub use error::Error;
-pub use ledger::LEDGER;
-pub use ledger_cache::Tally;
-pub use rate_limiter::Pace;
-pub use reader::Extent;
-pub use settlement::{Action, Counts, REMEMBERED_MAX, Settlement, StampPolicy};
+pub use ledger::LEDGER_TOPIC;
+pub use ledger_cache::LedgerCache;
+pub use rate_limiter::RateLimiter;
+pub use reader::PartitionRange;
+pub use settlement::{
+    SENT_RECORDS_MAX, SettleAction, SettlementCounts, SettlementRun, StampPolicy,
+};

@@ -9,19 +9,18 @@ use env::Env;
 const BURST_WINDOW: Duration = Duration::from_millis(20);
 
 /// A limit on the dead letters per second.
-#[deprecated = "RN:pub:5257785:Pace:RateLimiter"]
-pub struct Pace {
+pub struct RateLimiter {
     env: Env,
     interval: Duration,
     next_due: Duration,
 }
 
-impl Pace {
+impl RateLimiter {
     /// `rate` is in dead letters per second. `None` sets no limit.
     #[must_use]
-    pub fn new(env: &Env, rate: Option<NonZeroU32>) -> Pace {
+    pub fn new(env: &Env, rate: Option<NonZeroU32>) -> RateLimiter {
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate.get());
-        Pace { env: env.clone(), interval, next_due: env.clock.monotonic() }
+        RateLimiter { env: env.clone(), interval, next_due: env.clock.monotonic() }
     }
 
     /// Waits until the next dead letter is due.

@@ -22,14 +22,13 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A partition and a range of its offsets.
-#[deprecated = "RN:pub:8631258:Extent:PartitionRange"]
-pub type Extent = (TopicPartition, Range<Offset>);
+pub type PartitionRange = (TopicPartition, Range<Offset>);
 
 /// Requests the log start and end offset of each partition, including uncommitted records. Leaves out a partition for which the broker returns no offset.
 pub(crate) async fn list_log_ranges(
     cluster: &Cluster,
     topic_partitions: &[TopicPartition],
-) -> Result<Vec<Extent>, Error> {
+) -> Result<Vec<PartitionRange>, Error> {
     let admin = Admin::new(cluster);
     let list_offsets = async |spec| {
         let requests: Vec<_> = topic_partitions
@@ -41,20 +40,21 @@ pub(crate) async fn list_log_ranges(
     let starts = list_offsets(OffsetSpec::Earliest).await?;
     let ends = list_offsets(OffsetSpec::Latest).await?;
     let pairs = starts.into_iter().zip(ends);
-    let ranges = pairs.filter_map(|(start, end)| Some((start.place, start.offset?..end.offset?)));
+    let ranges =
+        pairs.filter_map(|(start, end)| Some((start.topic_partition, start.offset?..end.offset?)));
     Ok(ranges.collect())
 }
 
 /// Reads the records of fixed offset ranges, one range after the other.
 pub(crate) struct RangeReader {
     consumer: Consumer,
-    unfetched_ranges: VecDeque<Extent>,
+    unfetched_ranges: VecDeque<PartitionRange>,
     buffered_records: VecDeque<ConsumedRecord>,
 }
 
 impl RangeReader {
     /// Creates a reader for these offset ranges, which also sees uncommitted records.
-    pub fn new(cluster: &Cluster, ranges: Vec<Extent>) -> RangeReader {
+    pub fn new(cluster: &Cluster, ranges: Vec<PartitionRange>) -> RangeReader {
         let options = ConsumerOptions {
             isolation: Isolation::ReadUncommitted,
             // Small fetches, because the original records of dead letters are looked up one by one.
@@ -66,14 +66,13 @@ impl RangeReader {
     }
 
     /// Discards what is unread, and reads only `range` from now on.
-    pub fn seek(&mut self, range: Extent) {
+    pub fn seek(&mut self, range: PartitionRange) {
         self.unfetched_ranges = [range].into();
         self.buffered_records = VecDeque::new();
     }
 
     /// The record at this partition and offset, if it was fetched but not returned yet.
-    #[deprecated = "RN:pub:3682775:fetched:buffered_record"]
-    pub fn fetched(
+    pub fn buffered_record(
         &self,
         topic_partition: &TopicPartition,
         offset: Offset,
@@ -86,8 +85,7 @@ impl RangeReader {
     }
 
     /// The offset ranges of the records that were not returned yet, including those that are already buffered.
-    #[deprecated = "RN:pub:9948119:rest:unread_ranges"]
-    pub fn rest(&self) -> Vec<Extent> {
+    pub fn unread_ranges(&self) -> Vec<PartitionRange> {
         let mut ranges = Vec::from(self.unfetched_ranges.clone());
         // Buffered records belong to the first range, whose start has already moved past them.
         if let (Some((_, range)), Some(next_record)) =
@@ -100,8 +98,7 @@ impl RangeReader {
     }
 
     /// Estimates how many records were not returned yet. Gaps in the offsets count as records.
-    #[deprecated = "RN:pub:9264168:left:unread_count"]
-    pub fn left(&self) -> u64 {
+    pub fn unread_count(&self) -> u64 {
         let range_lengths =
             self.unfetched_ranges.iter().map(|(_, range)| (range.end - range.start).max(0));
         range_lengths.sum::<i64>().unsigned_abs() + self.buffered_records.len() as u64
@@ -109,8 +106,7 @@ impl RangeReader {
 
     /// Returns the next record, or `None` after the last offset range. Fails if a partition makes no progress for [`STALL_TIMEOUT`].
     #[env::boxed]
-    #[deprecated = "RN:pub:96692:next:next_record"]
-    pub async fn next(&mut self) -> Result<Option<ConsumedRecord>, Error> {
+    pub async fn next_record(&mut self) -> Result<Option<ConsumedRecord>, Error> {
         let mut deadline = Deadline::after(STALL_TIMEOUT);
         while self.buffered_records.is_empty() {
             let Some((topic_partition, range)) = self.unfetched_ranges.front_mut() else { break };
@@ -134,8 +130,8 @@ impl RangeReader {
                     deadline = Deadline::after(STALL_TIMEOUT);
                 }
                 None if deadline.has_passed() => {
-                    return Err(Error::Stuck {
-                        place: topic_partition.clone(),
+                    return Err(Error::FetchStalled {
+                        topic_partition: topic_partition.clone(),
                         offset: range.start,
                     });
                 }

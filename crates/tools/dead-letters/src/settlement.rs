@@ -11,16 +11,17 @@ use client::{
 };
 use env::clock::{Deadline, timeout_at};
 use records::Offset;
-use records::id::{FIRST_ID, derived_id, full_id, is_id};
+use records::id::{ORIGINAL_ID_HEADER, derived_id, full_id, is_id_header};
 use serde::{Deserialize, Serialize};
 
-use crate::dead_letter::{DeadLetter, Letters, Originals, SourceRecord, partition_exists};
+use crate::dead_letter::{
+    DeadLetter, DeadLetterReader, OriginalFinder, SourcePosition, partition_exists,
+};
 use crate::error::Error;
 use crate::ledger::{Ledger, OffsetRanges};
 
 /// How many sent records are remembered, so that a record with several dead letters is sent only once.
-#[deprecated = "RN:pub:6952968:REMEMBERED_MAX:SENT_RECORDS_MAX"]
-pub const REMEMBERED_MAX: usize = 500_000;
+pub const SENT_RECORDS_MAX: usize = 500_000;
 
 /// Whether a redrive to the source topic needs the broker's stamp on a dead letter. That is a header which clients cannot write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,48 +36,43 @@ pub enum StampPolicy {
 
 /// What happens to the dead letters.
 #[derive(Clone, Copy)]
-#[deprecated = "RN:pub:7175021:Action:SettleAction"]
-pub enum Action<'a> {
+pub enum SettleAction<'a> {
     /// Their records are sent again.
     Redrive {
         /// The topic to send them to, instead of their source.
-        #[deprecated = "RN:pub:2912187:to:target_topic"]
-        to: Option<&'a str>,
+        target_topic: Option<&'a str>,
     },
     /// They are only marked as settled.
     Discard,
 }
 
-impl Action<'_> {
+impl SettleAction<'_> {
     /// The state of a dead letter after this action, as the ledger records it.
     #[must_use]
     pub fn outcome(self) -> &'static str {
         match self {
-            Action::Redrive { .. } => "redriven",
-            Action::Discard => "discarded",
+            SettleAction::Redrive { .. } => "redriven",
+            SettleAction::Discard => "discarded",
         }
     }
 }
 
 /// One run that redrives or discards some dead letters of a topic.
-#[deprecated = "RN:pub:1469845:Settlement:SettlementRun"]
-pub struct Settlement<'a> {
+pub struct SettlementRun<'a> {
     dry_run: bool,
-    action: Action<'a>,
+    action: SettleAction<'a>,
     cluster: Cluster,
-    original_finder: Originals,
+    original_finder: OriginalFinder,
     producer: Producer,
     /// The positions of the original records that need not be sent again.
-    #[deprecated = "RN:pub:88636:sent:sent_records"]
-    pub sent: HashSet<SourceRecord>,
+    pub sent_records: HashSet<SourcePosition>,
     stamp_policy: StampPolicy,
     /// The dead letters that the next commit enters in the ledger.
     pending: Vec<PendingDeadLetter>,
     /// When the run stops waiting for its redriven records, so that the acknowledged ones still enter the ledger.
-    #[deprecated = "RN:pub:9901388:patience:send_deadline"]
-    pub patience: Option<Deadline>,
+    pub send_deadline: Option<Deadline>,
     /// What has become of the dead letters so far.
-    pub counts: Counts,
+    pub counts: SettlementCounts,
 }
 
 /// A dead letter that is redriven or discarded, but not in the ledger yet.
@@ -89,8 +85,7 @@ struct PendingDeadLetter {
 
 /// What has become of some dead letters.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:824666:Counts:SettlementCounts"]
-pub struct Counts {
+pub struct SettlementCounts {
     /// The number that have entered the ledger.
     pub settled: u64,
     /// The number that stay unsettled, because their record or their source partition is deleted.
@@ -99,27 +94,27 @@ pub struct Counts {
     pub unstamped: u64,
 }
 
-impl Counts {
+impl SettlementCounts {
     /// Adds the counts of further dead letters.
-    pub fn add(&mut self, other: Counts) {
+    pub fn add(&mut self, other: SettlementCounts) {
         self.settled += other.settled;
         self.skipped += other.skipped;
         self.unstamped += other.unstamped;
     }
 }
 
-impl<'a> Settlement<'a> {
+impl<'a> SettlementRun<'a> {
     /// Begins a run that redrives or discards dead letters. Creates the ledger topic, which records them as settled, if it is missing.
     ///
     /// A dry run writes nothing, and only counts.
     pub async fn begin(
         cluster: &Cluster,
-        action: Action<'a>,
+        action: SettleAction<'a>,
         stamp_policy: StampPolicy,
         dry_run: bool,
-    ) -> Result<Settlement<'a>, Error> {
+    ) -> Result<SettlementRun<'a>, Error> {
         if !dry_run {
-            Ledger::create(cluster).await?;
+            Ledger::create_topic(cluster).await?;
         }
         // The client's size limit is generous, so that the topic's own limit decides.
         let options = ProducerOptions {
@@ -127,24 +122,23 @@ impl<'a> Settlement<'a> {
             record_bytes_max: 30 << 20,
             ..ProducerOptions::default()
         };
-        Ok(Settlement {
+        Ok(SettlementRun {
             dry_run,
             action,
-            original_finder: Originals::new(cluster),
+            original_finder: OriginalFinder::new(cluster),
             producer: Producer::new(cluster, options),
             cluster: cluster.clone(),
-            sent: HashSet::new(),
+            sent_records: HashSet::new(),
             stamp_policy,
             pending: Vec::new(),
-            counts: Counts::default(),
-            patience: None,
+            counts: SettlementCounts::default(),
+            send_deadline: None,
         })
     }
 
     /// The number of dead letters that are settled, or will be with the next commit.
     #[must_use]
-    #[deprecated = "RN:pub:9831657:taken:accepted_count"]
-    pub fn taken(&self) -> u64 {
+    pub fn accepted_count(&self) -> u64 {
         self.counts.settled + self.pending.len() as u64
     }
 
@@ -161,25 +155,24 @@ impl<'a> Settlement<'a> {
             return Ok(None);
         }
 
-        let record = self.original_finder.of(dead_letter).await?;
+        let record = self.original_finder.find(dead_letter).await?;
         if record.is_none() {
             self.counts.skipped += 1;
         }
         Ok(record)
     }
 
-    /// Redrives or discards one dead letter. The next [`Settlement::save`] records it as settled.
+    /// Redrives or discards one dead letter. The next [`SettlementRun::commit`] records it as settled.
     ///
     /// A redrive produces the original record again, unless this run has already done so for another dead letter. `prepare` can change the record before it is sent.
     #[env::boxed]
-    #[deprecated = "RN:pub:4372804:take:settle"]
-    pub async fn take(
+    pub async fn settle(
         &mut self,
         dead_letter: DeadLetter,
         prepare: &(dyn Fn(&mut NewRecord) + Sync),
     ) -> Result<(), Error> {
         // Without a target topic, the dead letter's headers decide where its record goes. So a client could forge them, unless the broker's stamp (a header that only it may write) is required.
-        if matches!(self.action, Action::Redrive { to: None })
+        if matches!(self.action, SettleAction::Redrive { target_topic: None })
             && self.stamp_policy == StampPolicy::Required
             && !dead_letter.is_stamped()
         {
@@ -187,10 +180,10 @@ impl<'a> Settlement<'a> {
             return Ok(());
         }
 
-        let source_position = dead_letter.source_record();
+        let source_position = dead_letter.source_position();
         let mut delivery = None;
-        if let Action::Redrive { to: target_topic } = self.action
-            && !self.sent.contains(&source_position)
+        if let SettleAction::Redrive { target_topic } = self.action
+            && !self.sent_records.contains(&source_position)
         {
             let Some(original) = self.find_record_to_redrive(&dead_letter, target_topic).await?
             else {
@@ -210,15 +203,15 @@ impl<'a> Settlement<'a> {
             };
             if !self.dry_run {
                 prepare(&mut record);
-                delivery = Some(await_until(self.patience, self.producer.send(record)).await?);
+                delivery = Some(await_until(self.send_deadline, self.producer.send(record)).await?);
             }
             // Bounds the memory. At worst, a record is sent twice.
-            if self.sent.len() >= REMEMBERED_MAX {
-                self.sent.clear();
+            if self.sent_records.len() >= SENT_RECORDS_MAX {
+                self.sent_records.clear();
             }
             // The dead letters of RocketMQ's ordered consumers all have the offset -1, which identifies no record.
             if dead_letter.source_offset >= Offset::ZERO {
-                self.sent.insert(source_position);
+                self.sent_records.insert(source_position);
             }
         }
 
@@ -231,15 +224,14 @@ impl<'a> Settlement<'a> {
     ///
     /// A dead letter whose record has failed stays unsettled. The first such error is returned after the others are recorded.
     #[env::boxed]
-    #[deprecated = "RN:pub:7077781:save:commit"]
-    pub async fn save(&mut self, reader: &mut Letters) -> Result<(), Error> {
+    pub async fn commit(&mut self, reader: &mut DeadLetterReader) -> Result<(), Error> {
         let mut settled_offsets = OffsetRanges::default();
         let mut settled_count = 0;
         let mut first_error = None;
         for PendingDeadLetter { partition, offset, delivery } in std::mem::take(&mut self.pending) {
             match delivery {
                 Some(delivery) => {
-                    if let Err(error) = await_until(self.patience, delivery.wait()).await {
+                    if let Err(error) = await_until(self.send_deadline, delivery.wait()).await {
                         first_error.get_or_insert(error);
                         continue;
                     }
@@ -257,7 +249,9 @@ impl<'a> Settlement<'a> {
             let options = ProducerOptions { create_topics: false, ..ProducerOptions::default() };
             let producer = Producer::new(&self.cluster, options);
             let mut deliveries = Vec::new();
-            for ledger_record in reader.ledger.entries(&settled_offsets, self.action.outcome()) {
+            for ledger_record in
+                reader.ledger.build_records(&settled_offsets, self.action.outcome())
+            {
                 deliveries.push(producer.send(ledger_record).await?);
             }
             for delivery in deliveries {
@@ -276,7 +270,9 @@ async fn await_until<T>(
     operation: impl Future<Output = Result<T, client::ClientError>>,
 ) -> Result<T, Error> {
     match deadline {
-        Some(deadline) => Ok(timeout_at(deadline, operation).await.ok_or(Error::Late)??),
+        Some(deadline) => {
+            Ok(timeout_at(deadline, operation).await.ok_or(Error::DeliveryTimedOut)??)
+        }
         None => Ok(operation.await?),
     }
 }
@@ -292,10 +288,12 @@ fn with_original_id(
     let is_from_source = record.topic == source.topic && record.offset == offset;
     let headers =
         || record.headers.iter().map(|header| (header.name.as_bytes(), header.value.as_deref()));
-    if is_from_source && !headers().any(is_id) {
+    if is_from_source && !headers().any(is_id_header) {
         let id = derived_id(&record.topic, record.partition, offset.0, record.timestamp.0);
         let id = full_id(&id, [record.key.as_deref(), record.value.as_deref()], headers());
-        record.headers.push(RecordHeader { name: FIRST_ID.to_owned(), value: Some(id.into()) });
+        record
+            .headers
+            .push(RecordHeader { name: ORIGINAL_ID_HEADER.to_owned(), value: Some(id.into()) });
     }
     record
 }

@@ -28,29 +28,24 @@ pub enum ExportError {
     #[error("another export writes to {}; stop it, or name another directory with --to", .0.display())]
     Locked(PathBuf),
     #[error("{} holds {found} files; give --format {found}, or name another directory with --to", dir.display())]
-    #[deprecated = "RN:pub:2556946:OtherFormat:FormatMismatch"]
-    OtherFormat { dir: PathBuf, found: &'static str },
+    FormatMismatch { dir: PathBuf, found: &'static str },
     #[error("{} is not a whole file of an export: {reason}; move it away, and run the command again", path.display())]
-    #[deprecated = "RN:pub:2211260:Foreign:ForeignFile"]
-    Foreign { path: PathBuf, reason: String },
+    ForeignFile { path: PathBuf, reason: String },
     #[error(
         "{} holds the records of another topic with this name, which was deleted or is in another cluster; move that \
          directory away, or name another with --to", .0.display()
     )]
-    #[deprecated = "RN:pub:5297537:OtherTopic:TopicIdMismatch"]
-    OtherTopic(PathBuf),
+    TopicIdMismatch(PathBuf),
     #[error(
         "{place} starts at offset {start}, but the export continues at {next}: the records between were deleted. Give \
          --skip-missing to accept the gap, and export more often or raise retention.ms"
     )]
-    #[deprecated = "RN:pub:3172502:Expired:RecordsExpired"]
-    Expired { place: TopicPartition, next: i64, start: i64 },
+    RecordsExpired { place: TopicPartition, next: i64, start: i64 },
     #[error(
         "the log of {place} was cut at offset {offset} or before, but the export had read up to {next}. {}",
         truncation_advice(names, dir)
     )]
-    #[deprecated = "RN:pub:5211575:Cut:LogTruncated"]
-    Cut { place: TopicPartition, next: i64, offset: i64, dir: PathBuf, names: Vec<String> },
+    LogTruncated { place: TopicPartition, next: i64, offset: i64, dir: PathBuf, names: Vec<String> },
     #[error("{place} gives no records at offset {next}; 'walser cluster status' may show why")]
     Stuck { place: TopicPartition, next: i64 },
 }

@@ -25,13 +25,13 @@ mod writers;
 use client::Cluster;
 
 pub use error::{ExportError, RegistryError};
-pub use options::{Compression, Format, Options, Progress, Schemas};
+pub use options::{Compression, Format, Options, Progress, SchemaSource};
 
 /// Exports a topic up to its end, or until `stop` resolves. Then completes the open files, after most errors too. Calls `report` with the progress as it goes.
 pub async fn run(
     cluster: &Cluster,
     options: &Options,
-    schemas: &impl Schemas,
+    schemas: &impl SchemaSource,
     stop: impl Future<Output = ()>,
     report: &mut dyn FnMut(&Progress),
 ) -> Result<Progress, ExportError> {
@@ -47,7 +47,7 @@ pub async fn run(
     };
 
     // After a truncation, the open files can hold records that the log has lost.
-    if let Err(error @ ExportError::Cut { .. }) = read_result {
+    if let Err(error @ ExportError::LogTruncated { .. }) = read_result {
         return Err(error);
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::OffsetSpec;
-use registry::Mark;
+use registry::SchemaId;
 use schemas::Schema;
 
 use crate::error::RegistryError;
@@ -45,8 +45,7 @@ pub struct Options {
     /// The topic.
     pub topic: String,
     /// The directory that gets `topic=NAME`.
-    #[deprecated = "RN:pub:3590622:to:output_root"]
-    pub to: PathBuf,
+    pub output_root: PathBuf,
     /// The bucket that receives the complete files. The directory `to` then has to be new, and serves only this run.
     pub bucket: Option<bucket::Bucket>,
     /// The format.
@@ -70,12 +69,11 @@ pub struct Options {
 }
 
 /// Where schemas come from.
-#[deprecated = "RN:pub:2080954:Schemas:SchemaSource"]
-pub trait Schemas {
+pub trait SchemaSource {
     /// Looks up the schema that a record's mark (its schema id or GUID) names. `None` if there is none.
     fn schema(
         &self,
-        mark: Mark,
+        mark: SchemaId,
     ) -> impl Future<Output = Result<Option<Arc<Schema>>, RegistryError>>;
 
     /// Whether the schema with this id is known to be in a subject of the topic.

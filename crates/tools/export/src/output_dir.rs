@@ -59,7 +59,8 @@ pub(crate) struct OutputDir {
 impl OutputDir {
     /// Locks the topic's output directory against other exports. When the export goes to a bucket, it also creates an empty local placeholder for each existing object.
     pub(crate) fn lock(disk: &Arc<dyn Disk>, options: &Options) -> Result<OutputDir, ExportError> {
-        let root = std::path::absolute(&options.to).map_err(disk_error(&options.to))?;
+        let root =
+            std::path::absolute(&options.output_root).map_err(disk_error(&options.output_root))?;
         let name = escape_topic_name(&options.topic);
         disk.create_dir_all(&root).map_err(disk_error(&root))?;
         let dir = root.join(format!("topic={name}"));
@@ -169,7 +170,7 @@ impl OutputDir {
                     bookmarks.push(((first_offset, cursor), path));
                 }
                 Some(FileName::Data(_, extension, _)) if extension != self.format.extension() => {
-                    return Err(ExportError::OtherFormat {
+                    return Err(ExportError::FormatMismatch {
                         dir: self.dir.clone(),
                         found: extension,
                     });
@@ -283,7 +284,7 @@ impl OutputDir {
             .map_or_else(read_footer, |upload| upload.with_downloaded(path, read_footer))
             .map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-                    ExportError::Foreign { path: path.to_owned(), reason: error.to_string() }
+                    ExportError::ForeignFile { path: path.to_owned(), reason: error.to_string() }
                 }
                 _ => disk_error(path)(error),
             })

@@ -27,7 +27,7 @@ use crate::error::ExportError;
 use crate::limits::{
     FETCH_PARTITION_BYTES, METADATA_EVERY, PAUSE_COUNTS_FOR, STUCK_AFTER, UNKNOWN_TOPIC_FOR, WAIT,
 };
-use crate::options::{Options, Progress, Schemas};
+use crate::options::{Options, Progress, SchemaSource};
 use crate::sink::FileSink;
 
 /// The fetch state of one partition.
@@ -92,7 +92,7 @@ impl TopicReader {
         let partition_count = topic.partitions.len();
         let mut reader = TopicReader {
             sink: FileSink::open(cluster.env(), options)?,
-            cluster: cluster.with_own_connections(),
+            cluster: cluster.with_separate_connections(),
             options: options.clone(),
             topic,
             states: vec![FetchState::default(); partition_count],
@@ -219,7 +219,7 @@ impl TopicReader {
     /// Fetches until all partitions are exported, and retries transient failures. Unless the export follows the topic, fails after [`STUCK_AFTER`] without progress.
     pub(crate) async fn run(
         &mut self,
-        schemas: &impl Schemas,
+        schemas: &impl SchemaSource,
         report: &mut dyn FnMut(&Progress),
     ) -> Result<(), ExportError> {
         let mut stuck_deadline = Deadline::after(STUCK_AFTER);
@@ -267,7 +267,7 @@ impl TopicReader {
     /// Runs one iteration of the fetch loop: refreshes the metadata if that is due, sends requests to the idle leaders, and handles at most one response. While the export is rate limited or throttled, it only sleeps.
     ///
     /// Fails if an epoch check shows that a log was truncated below the exported records.
-    async fn poll_once(&mut self, schemas: &impl Schemas) -> Result<(), ExportError> {
+    async fn poll_once(&mut self, schemas: &impl SchemaSource) -> Result<(), ExportError> {
         if self.metadata_deadline.has_passed() {
             self.refresh_metadata().await?;
         }
@@ -388,7 +388,7 @@ impl TopicReader {
             result => result?,
         };
         if topic.id != self.topic.id {
-            return Err(ExportError::OtherTopic(self.sink.output_dir.dir.clone()));
+            return Err(ExportError::TopicIdMismatch(self.sink.output_dir.dir.clone()));
         }
         if self.options.follows {
             self.sink.add_partitions(topic.partitions.len(), topic.id.unwrap_or_default())?;
@@ -470,7 +470,7 @@ impl TopicReader {
                 let response = async {
                     let connection = match open_connection {
                         Some(connection) => connection,
-                        None => cluster.node(node).await?,
+                        None => cluster.connect_to_node(node).await?,
                     };
                     let response = if epoch_checks.is_empty() {
                         requests::fetch(&cluster, &connection, &topic, fetches, mode, max_wait)
@@ -496,7 +496,7 @@ impl TopicReader {
         partition: usize,
         data: &PartitionData,
         is_response_empty: bool,
-        schemas: &impl Schemas,
+        schemas: &impl SchemaSource,
     ) -> Result<(), ExportError> {
         match check_error_code("Fetch", &self.topic_partition(partition), data.error_code) {
             Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
@@ -555,7 +555,7 @@ impl TopicReader {
             self.sink.raise_max_timestamp(partition, self.cluster.env().clock.wall_ms());
             self.sink.advance_cursor(partition, log_start, None);
         } else {
-            return Err(ExportError::Expired {
+            return Err(ExportError::RecordsExpired {
                 place: topic_partition,
                 next: next_offset,
                 start: log_start,

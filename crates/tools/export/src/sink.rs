@@ -23,7 +23,7 @@ use crate::error::ExportError;
 use crate::limits::{
     BATCH_BYTES_MAX, BUFFERED_BYTES_MAX, CHUNK_BYTES, FILE_PIECES_MAX, FIXED_LEAVES, PIECES_MAX,
 };
-use crate::options::{Format, Options, Progress, Schemas};
+use crate::options::{Format, Options, Progress, SchemaSource};
 use crate::output_dir::OutputDir;
 use crate::row::Row;
 use crate::writers::{FileTotals, WriteJob, WriterPool};
@@ -109,7 +109,7 @@ impl FileSink {
             let recovered = self.output_dir.recover(partition)?;
             let cursor = recovered.cursor.unwrap_or(Cursor::new(0, 0, topic_id));
             if cursor.topic_id != topic_id && !cursor.topic_id.is_nil() {
-                return Err(ExportError::OtherTopic(self.output_dir.dir.clone()));
+                return Err(ExportError::TopicIdMismatch(self.output_dir.dir.clone()));
             }
 
             // Column types keep widening from run to run. Otherwise a query engine would have to merge them, and fails at some.
@@ -132,7 +132,7 @@ impl FileSink {
         partition: usize,
         bytes: &[u8],
         aborted: &[AbortedTransaction],
-        schemas: &impl Schemas,
+        schemas: &impl SchemaSource,
     ) -> Result<(), ExportError> {
         let mut filter = AbortFilter::new(Isolation::ReadCommitted, aborted);
         // The current time bounds the timestamps of records that compaction or retention has removed here, and that another replica may still have.
@@ -149,7 +149,7 @@ impl FileSink {
 
             let next_offset = batch.header.next_offset().0.min(end_offset);
             self.raise_max_timestamp(partition, batch.header.max_timestamp.0);
-            if filter.passes(&batch) && cursor.next_offset < next_offset {
+            if filter.is_visible(&batch) && cursor.next_offset < next_offset {
                 self.write_batch(partition, &batch, schemas).await?;
             }
             self.advance_cursor(partition, next_offset, leader_epoch_of(&batch));
@@ -209,7 +209,7 @@ impl FileSink {
         &mut self,
         partition: usize,
         batch: &Batch<'_>,
-        schemas: &impl Schemas,
+        schemas: &impl SchemaSource,
     ) -> Result<(), ExportError> {
         let record_bytes = batch.uncompressed_records(BATCH_BYTES_MAX);
         let record_bytes =

@@ -104,9 +104,9 @@ impl BucketSync {
     /// Uploads the local `file` as the object for `path`, and truncates it to an empty placeholder. Fails if the object exists.
     pub(crate) fn upload_file(&self, file: &Path, path: &Path) -> io::Result<()> {
         let content = self.disk.read(file, FILE_BYTES_MAX)?;
-        if !self
-            .run_blocking(path, async |bucket, name| bucket.put_new(&name, content.into()).await)?
-        {
+        if !self.run_blocking(path, async |bucket, name| {
+            bucket.put_if_absent(&name, content.into()).await
+        })? {
             return Err(io::Error::other(format!(
                 "{} exists already; another export may be running",
                 path.display()

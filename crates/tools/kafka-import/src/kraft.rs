@@ -40,16 +40,14 @@ pub(crate) struct KraftMetadata {
     pub broker_configs: BTreeMap<String, BTreeMap<String, String>>,
     pub next_producer_id: i64,
     /// Kinds of records that are not imported, with their counts.
-    #[deprecated = "RN:pub:8433292:others:unsupported_counts"]
-    pub others: BTreeMap<&'static str, i64>,
+    pub unsupported_counts: BTreeMap<&'static str, i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Topic {
     pub name: String,
     /// Leader epoch of each partition.
-    #[deprecated = "RN:pub:9873123:partitions:leader_epochs"]
-    pub partitions: BTreeMap<i32, i32>,
+    pub leader_epochs: BTreeMap<i32, i32>,
 }
 
 /// Replays Kafka's KRaft metadata log in `dir`: its newest snapshot, and then the segments after it.
@@ -171,8 +169,8 @@ mod key {
 
 fn api_key(value: &Bytes) -> Result<u32, DecodeError> {
     let mut reader = Reader::new(value);
-    reader.uvarint()?;
-    reader.uvarint()
+    reader.read_uvarint()?;
+    reader.read_uvarint()
 }
 
 impl KraftMetadata {
@@ -180,9 +178,9 @@ impl KraftMetadata {
     pub(super) fn apply(&mut self, value: &Bytes) -> Result<(), String> {
         let mut reader = Reader::new(value);
         let describe = |error: DecodeError| error.to_string();
-        let frame_version = reader.uvarint().map_err(describe)?;
-        let key = reader.uvarint().map_err(describe)?;
-        let version = reader.uvarint().map_err(describe)?;
+        let frame_version = reader.read_uvarint().map_err(describe)?;
+        let key = reader.read_uvarint().map_err(describe)?;
+        let version = reader.read_uvarint().map_err(describe)?;
         let max_version = match key {
             key::PARTITION | key::PARTITION_CHANGE => 2,
             key::TOPIC | key::CONFIG | key::REMOVE_TOPIC | key::PRODUCER_IDS => 0,
@@ -208,41 +206,41 @@ impl KraftMetadata {
         match key {
             key::TOPIC => {
                 let name = read_compact_string(reader)?.unwrap_or_default();
-                let topic = Topic { name, partitions: BTreeMap::new() };
+                let topic = Topic { name, leader_epochs: BTreeMap::new() };
                 self.topics.insert(read_uuid(reader)?, topic);
             }
             key::PARTITION => {
-                let partition_index = i32::from_be_bytes(reader.array()?);
+                let partition_index = i32::from_be_bytes(reader.read_array()?);
                 let topic = read_uuid(reader)?;
                 for list in ["Replicas", "Isr", "RemovingReplicas", "AddingReplicas"] {
                     reader.enter(list);
                     skip_array(reader, 4)?;
                 }
 
-                let _leader = i32::from_be_bytes(reader.array()?);
-                let leader_epoch = i32::from_be_bytes(reader.array()?);
-                let _partition_epoch = i32::from_be_bytes(reader.array()?);
+                let _leader = i32::from_be_bytes(reader.read_array()?);
+                let leader_epoch = i32::from_be_bytes(reader.read_array()?);
+                let _partition_epoch = i32::from_be_bytes(reader.read_array()?);
                 // Newer versions also list the log directory of each replica.
                 if version > 0 {
                     skip_array(reader, 16)?;
                 }
                 if let Some(topic) = self.topics.get_mut(&topic) {
-                    topic.partitions.insert(partition_index, leader_epoch);
+                    topic.leader_epochs.insert(partition_index, leader_epoch);
                 }
             }
             key::PARTITION_CHANGE => {
-                let partition_index = i32::from_be_bytes(reader.array()?);
+                let partition_index = i32::from_be_bytes(reader.read_array()?);
                 let topic = read_uuid(reader)?;
                 let mut leader = NO_LEADER_CHANGE;
                 // The tagged field 1 is the new leader.
                 reader.tagged(|tag, reader| {
                     if tag == 1 {
-                        leader = i32::from_be_bytes(reader.array()?);
+                        leader = i32::from_be_bytes(reader.read_array()?);
                     }
                     Ok(tag == 1)
                 })?;
 
-                let partitions = self.topics.get_mut(&topic).map(|topic| &mut topic.partitions);
+                let partitions = self.topics.get_mut(&topic).map(|topic| &mut topic.leader_epochs);
                 if let Some(epoch) = partitions.and_then(|epochs| epochs.get_mut(&partition_index))
                     && leader != NO_LEADER_CHANGE
                 {
@@ -255,7 +253,7 @@ impl KraftMetadata {
                 }
             }
             key::CONFIG => {
-                let [resource_type] = reader.array()?;
+                let [resource_type] = reader.read_array()?;
                 let resource = read_compact_string(reader)?.unwrap_or_default();
                 let name = read_compact_string(reader)?.unwrap_or_default();
                 let value = read_compact_string(reader)?;
@@ -266,9 +264,9 @@ impl KraftMetadata {
                 }
             }
             key::PRODUCER_IDS => {
-                let _broker = reader.array::<4>()?;
-                let _broker_epoch = reader.array::<8>()?;
-                self.next_producer_id = i64::from_be_bytes(reader.array()?);
+                let _broker = reader.read_array::<4>()?;
+                let _broker_epoch = reader.read_array::<8>()?;
+                self.next_producer_id = i64::from_be_bytes(reader.read_array()?);
             }
             key::ACCESS_CONTROL_ENTRY => self.count_unsupported(ACLS, 1),
             key::REMOVE_ACCESS_CONTROL_ENTRY => self.count_unsupported(ACLS, -1),
@@ -283,7 +281,7 @@ impl KraftMetadata {
     }
 
     fn count_unsupported(&mut self, kind: &'static str, delta: i64) {
-        let count = self.others.entry(kind).or_default();
+        let count = self.unsupported_counts.entry(kind).or_default();
         *count = (*count + delta).max(0);
     }
 }
@@ -307,19 +305,19 @@ fn set_config(
 }
 
 fn read_uuid(reader: &mut Reader<'_>) -> Result<Uuid, DecodeError> {
-    Ok(Uuid::from_bytes(reader.array()?))
+    Ok(Uuid::from_bytes(reader.read_array()?))
 }
 
 /// A compact string; `None` is null.
 fn read_compact_string(reader: &mut Reader<'_>) -> Result<Option<String>, DecodeError> {
-    let Some(len) = reader.uvarint()?.checked_sub(1) else { return Ok(None) };
+    let Some(len) = reader.read_uvarint()?.checked_sub(1) else { return Ok(None) };
     let len = reader.length(len)?;
-    Ok(Some(reader.text(len)?.to_string()))
+    Ok(Some(reader.read_str(len)?.to_string()))
 }
 
 /// A compact array of entries of a fixed width.
 fn skip_array(reader: &mut Reader<'_>, width: usize) -> Result<(), DecodeError> {
-    let Some(count) = reader.uvarint()?.checked_sub(1) else { return Ok(()) };
+    let Some(count) = reader.read_uvarint()?.checked_sub(1) else { return Ok(()) };
     let count = reader.length(count)?;
     reader.take(count.saturating_mul(width)).map(|_| ())
 }

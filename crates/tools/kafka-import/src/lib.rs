@@ -12,5 +12,5 @@ mod source;
 mod target;
 
 pub use self::error::ImportError;
-pub use self::source::{Partition, Plan, Topic, plan};
-pub use self::target::{copy, operations};
+pub use self::source::{ImportPlan, Partition, Topic, plan_import};
+pub use self::target::{copy_partitions, metadata_operations};

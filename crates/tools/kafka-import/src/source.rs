@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use config::{BrokerConfig, TopicConfig, validate_broker_override, validate_topic_override};
 use env::Disk;
 use env::disk::OpenMode;
-use log::dump::{Dump, Entry};
-use log::{Epochs, names};
+use log::dump::{Dump, DumpEntry};
+use log::{LeaderEpochCache, names};
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
@@ -27,8 +27,7 @@ const SKIPPED_STATE_TOPICS: [(&str, &str); 2] =
 
 /// What the import will copy.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7237943:Plan:ImportPlan"]
-pub struct Plan {
+pub struct ImportPlan {
     /// The id of Kafka's cluster, which the new one keeps.
     pub cluster_id: String,
     /// The topics.
@@ -37,8 +36,7 @@ pub struct Plan {
     pub(crate) broker_configs: BTreeMap<String, String>,
     pub(crate) next_producer_id: i64,
     /// Descriptions of what is not imported.
-    #[deprecated = "RN:pub:9592982:left_out:not_imported"]
-    pub left_out: Vec<String>,
+    pub not_imported: Vec<String>,
     /// Whether Kafka had ACLs or SCRAM users.
     pub is_secured: bool,
 }
@@ -66,7 +64,7 @@ pub struct Partition {
     pub(crate) files: Vec<String>,
     pub(crate) bytes: u64,
     pub(crate) log_start: Offset,
-    /// Set by [`Plan::check`], like the fields below.
+    /// Set by [`ImportPlan::check`], like the fields below.
     pub(crate) log_end: Offset,
     /// The number of its records.
     pub records: u64,
@@ -81,13 +79,11 @@ pub(crate) struct OffsetGap {
     /// Name of the segment's `.log` file.
     pub file: String,
     pub leader_epoch: LeaderEpoch,
-    #[deprecated = "RN:pub:2470966:first:start_offset"]
-    pub first: Offset,
-    #[deprecated = "RN:pub:6936455:end:end_offset"]
-    pub end: Offset,
+    pub start_offset: Offset,
+    pub end_offset: Offset,
 }
 
-impl Plan {
+impl ImportPlan {
     /// The partitions of all topics.
     pub fn partitions(&self) -> impl Iterator<Item = &Partition> {
         self.topics.iter().flat_map(|topic| &topic.partitions)
@@ -109,7 +105,7 @@ impl Plan {
                 on_progress(partition.bytes);
             }
             if partitions_with_open_txn > 0 {
-                self.left_out.push(format!(
+                self.not_imported.push(format!(
                     "topic {}: the outcome of open transactions in {partitions_with_open_txn} partitions; they hold up \
                      readers with read_committed until kafka-transactions.sh aborts them",
                     topic.name
@@ -127,7 +123,7 @@ impl Partition {
     fn check(&mut self, disk: &dyn Disk) -> Result<bool, ImportError> {
         let mut open_transactions = BTreeSet::new();
         let epochs = disk.read(&self.dir.join(names::EPOCHS), SMALL_FILE_MAX);
-        let epochs = epochs.ok().and_then(|file| Epochs::decode(&file));
+        let epochs = epochs.ok().and_then(|file| LeaderEpochCache::decode(&file));
         let mut last_epoch = LeaderEpoch::NONE;
         let mut previous_segment: Option<&String> = None;
         for name in &self.files {
@@ -144,13 +140,14 @@ impl Partition {
                 }
                 if base_offset > self.log_end {
                     let gap_start = self.log_end;
-                    let cached_epoch = epochs.as_ref().and_then(|epochs| epochs.of(gap_start));
+                    let cached_epoch =
+                        epochs.as_ref().and_then(|epochs| epochs.epoch_for_offset(gap_start));
                     let leader_epoch = cached_epoch.unwrap_or(last_epoch);
                     self.gaps.push(OffsetGap {
                         file: file.clone(),
                         leader_epoch,
-                        first: gap_start,
-                        end: base_offset,
+                        start_offset: gap_start,
+                        end_offset: base_offset,
                     });
                 }
             }
@@ -160,7 +157,7 @@ impl Partition {
                 .map_err(|error| ImportError::Failed(error.to_string()))?;
             for entry in entries {
                 match entry {
-                    Entry::Batch(batch) if batch.crc_is_valid => {
+                    DumpEntry::Batch(batch) if batch.crc_is_valid => {
                         let header = batch.header;
                         if header.base_offset < self.log_end {
                             return Err(ImportError::Failed(format!(
@@ -199,12 +196,11 @@ impl Partition {
 }
 
 /// Plans an import: reads Kafka's KRaft metadata, and finds each of its partitions in the broker's `log_dirs`. Fails if a partition is missing, or if the directories are of different clusters.
-#[deprecated = "RN:pub:713651:plan:plan_import"]
-pub fn plan(
+pub fn plan_import(
     disk: &dyn Disk,
     log_dirs: &[PathBuf],
     metadata_dir: Option<&Path>,
-) -> Result<Plan, ImportError> {
+) -> Result<ImportPlan, ImportError> {
     let mut cluster_id = None;
     let mut log_starts = BTreeMap::new();
     for dir in log_dirs {
@@ -230,12 +226,12 @@ pub fn plan(
     };
 
     let kraft = kraft::read_metadata_log(disk, &metadata_dir)?;
-    let mut plan = Plan {
+    let mut plan = ImportPlan {
         cluster_id: cluster_id.unwrap_or_default(),
         topics: Vec::new(),
         broker_configs: BTreeMap::new(),
         next_producer_id: kraft.next_producer_id,
-        left_out: Vec::new(),
+        not_imported: Vec::new(),
         is_secured: false,
     };
 
@@ -244,12 +240,12 @@ pub fn plan(
         if let Some((name, owner)) =
             SKIPPED_STATE_TOPICS.iter().find(|(name, _)| *name == topic.name)
         {
-            plan.left_out.push(format!("the states of {owner} in topic {name}"));
+            plan.not_imported.push(format!("the states of {owner} in topic {name}"));
             continue;
         }
 
         let mut partitions = Vec::new();
-        for (partition_index, leader_epoch) in &topic.partitions {
+        for (partition_index, leader_epoch) in &topic.leader_epochs {
             let name = names::partition_dir(&topic.name, *partition_index);
             match log_dirs.iter().map(|dir| dir.join(&name)).find(|dir| disk.exists(dir)) {
                 Some(dir) => {
@@ -262,7 +258,8 @@ pub fn plan(
         }
 
         let configs = kraft.topic_configs.get(&topic.name);
-        let (configs, resolved) = supported_topic_configs(&topic.name, configs, &mut plan.left_out);
+        let (configs, resolved) =
+            supported_topic_configs(&topic.name, configs, &mut plan.not_imported);
         plan.topics.push(Topic {
             id: *id,
             name: topic.name.clone(),
@@ -413,7 +410,7 @@ fn supported_topic_configs(
 }
 
 /// Copies the supported cluster-wide broker settings from Kafka's metadata into `plan`. Lists the other broker settings, and the kinds of metadata that are not imported, in `plan.not_imported`.
-fn plan_other_metadata(kraft: &KraftMetadata, plan: &mut Plan) {
+fn plan_other_metadata(kraft: &KraftMetadata, plan: &mut ImportPlan) {
     for (node, configs) in &kraft.broker_configs {
         for (key, value) in configs {
             // The imported cluster has one node, which could not satisfy a higher value.
@@ -424,13 +421,13 @@ fn plan_other_metadata(kraft: &KraftMetadata, plan: &mut Plan) {
                 }
                 _ => {
                     let scope = if node.is_empty() { "all brokers" } else { node.as_str() };
-                    plan.left_out.push(format!("setting of {scope}: {key}={value}"));
+                    plan.not_imported.push(format!("setting of {scope}: {key}={value}"));
                 }
             }
         }
     }
-    for (kind, count) in kraft.others.iter().filter(|(_, count)| **count > 0) {
-        plan.left_out.push(format!("{count} {kind}"));
+    for (kind, count) in kraft.unsupported_counts.iter().filter(|(_, count)| **count > 0) {
+        plan.not_imported.push(format!("{count} {kind}"));
         plan.is_secured |= [super::kraft::ACLS, super::kraft::SCRAM].contains(kind);
     }
 }

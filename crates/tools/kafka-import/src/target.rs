@@ -6,7 +6,7 @@ use std::path::Path;
 
 use env::Disk;
 use env::disk::OpenMode;
-use log::{FullSpeed, LogDir};
+use log::{LogDir, Unthrottled};
 use metadata::{
     AdoptedTopic, ConfigAlteration, ConfigChange, ConfigResource, NodeId, Operation, TopicId,
 };
@@ -15,15 +15,14 @@ use records::{
     recompress_section,
 };
 
-use super::source::{OffsetGap, Plan, Topic};
+use super::source::{ImportPlan, OffsetGap, Topic};
 use crate::error::ImportError;
 
 /// Copies the planned Kafka partitions into the new log directory `dir`, and checks the copies. Calls `on_progress` with the size of each partition twice: after its copy and after its check.
-#[deprecated = "RN:pub:3083292:copy:copy_partitions"]
-pub fn copy(
+pub fn copy_partitions(
     disk: &dyn Disk,
     dir: &LogDir,
-    plan: &Plan,
+    plan: &ImportPlan,
     on_progress: &dyn Fn(u64),
 ) -> Result<(), ImportError> {
     let target_root = dir.path();
@@ -47,8 +46,8 @@ pub fn copy(
 /// Appends empty batches for the offsets that Kafka's cleaner has removed at the end of a segment. Walser's logs need them to tell a compacted segment from a truncated one.
 fn fill_offset_gap(disk: &dyn Disk, dir: &Path, gap: &OffsetGap) -> Result<(), ImportError> {
     let file = disk.open(&dir.join(&gap.file), OpenMode::Write)?;
-    let mut next_offset = gap.first;
-    while next_offset < gap.end {
+    let mut next_offset = gap.start_offset;
+    while next_offset < gap.end_offset {
         let header = BatchHeader {
             base_offset: next_offset,
             batch_length: 0,
@@ -56,7 +55,7 @@ fn fill_offset_gap(disk: &dyn Disk, dir: &Path, gap: &OffsetGap) -> Result<(), I
             magic: 2,
             crc: 0,
             attributes: Attributes::default(),
-            last_offset_delta: i32::try_from(gap.end - next_offset - 1).unwrap_or(i32::MAX),
+            last_offset_delta: i32::try_from(gap.end_offset - next_offset - 1).unwrap_or(i32::MAX),
             base_timestamp: Timestamp::NONE,
             max_timestamp: Timestamp::NONE,
             producer_id: None,
@@ -92,13 +91,13 @@ fn verify_copied_logs(
                 range,
             )
             .map_err(|error| import_error(&error))?;
-        log.scrub(&FullSpeed).map_err(|error| import_error(&error))?;
+        log.scrub(&Unthrottled).map_err(|error| import_error(&error))?;
 
-        if let Some(damage) = log.damages().first() {
+        if let Some(damage) = log.damaged_ranges().first() {
             return Err(ImportError::Failed(format!(
                 "the copy of {} is damaged from offset {} on: {}; nothing was imported",
                 partition.dir.display(),
-                damage.first,
+                damage.start_offset,
                 damage.what
             )));
         }
@@ -120,8 +119,7 @@ fn verify_copied_logs(
 
 /// The metadata operations that give the new cluster its topics and settings.
 #[must_use]
-#[deprecated = "RN:pub:4687131:operations:metadata_operations"]
-pub fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
+pub fn metadata_operations(node: NodeId, plan: &ImportPlan) -> Vec<Operation> {
     let adopt = |topic: &Topic| {
         // The new epoch must exceed that of the last Kafka leader, which is in the records.
         let epochs =
@@ -147,6 +145,6 @@ pub fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
         Operation::AlterConfigs { alterations }
     });
     let mark_secured =
-        plan.is_secured.then(|| Operation::ChangePolicy(vec![access::Change::MarkSecured]));
+        plan.is_secured.then(|| Operation::ChangePolicy(vec![access::PolicyChange::MarkSecured]));
     plan.topics.iter().map(adopt).chain(settings).chain(mark_secured).collect()
 }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use access::Secret;
-use config::{Store, TlsSettings};
+use config::{KeyStoreSource, TlsSettings};
 use tokio_postgres::Config;
 use tokio_postgres::config::ChannelBinding;
 
@@ -30,8 +30,7 @@ const ENV_VARIABLES: [(&str, &str); 7] = [
 
 /// Where a database is, and how to log in.
 #[derive(Clone)]
-#[deprecated = "RN:pub:7240480:Address:DatabaseAddress"]
-pub struct Address {
+pub struct DatabaseAddress {
     pub(crate) config: Config,
     /// Each as `HOST:PORT`. The first one that can write is used.
     pub(crate) servers: Vec<String>,
@@ -45,7 +44,7 @@ fn invalid(reason: impl Into<String>) -> OutboxError {
     OutboxError::Invalid(reason.into())
 }
 
-impl Address {
+impl DatabaseAddress {
     /// Parses a PostgreSQL URL as libpq, JDBC or a framework writes it. Settings that it lacks come from libpq's environment variables, through `get_env`.
     ///
     /// Other users can see a command line, so a URL from there must have no password.
@@ -53,7 +52,7 @@ impl Address {
         url: &str,
         is_from_command_line: bool,
         get_env: impl Fn(&str) -> Option<String>,
-    ) -> Result<Address, OutboxError> {
+    ) -> Result<DatabaseAddress, OutboxError> {
         let mut settings = url::parse_url(url).map_err(invalid)?;
         if is_from_command_line && settings.contains_key("password") {
             return Err(invalid(
@@ -72,7 +71,7 @@ impl Address {
         let format_server = |(host, port): (&str, u16)| {
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         };
-        Ok(Address {
+        Ok(DatabaseAddress {
             config: driver_config(&settings)?,
             servers: hosts.into_iter().map(format_server).collect(),
             tls: tls_settings(&settings, is_local)?,
@@ -184,6 +183,6 @@ fn tls_settings(settings: &Settings, is_local: bool) -> Result<Option<TlsSetting
         Some("require" | "verify-ca") => ca_file.is_some() && get("sslaccept") != Some("strict"),
         Some(_) => return Err(invalid("sslmode is disable, require, verify-ca or verify-full")),
     };
-    let trust = ca_file.map(|path| Store::File(path, Secret::default()));
-    Ok(Some(TlsSettings { trust, ignores_host, ..TlsSettings::default() }))
+    let trust = ca_file.map(|path| KeyStoreSource::File(path, Secret::default()));
+    Ok(Some(TlsSettings { truststore: trust, ignores_host, ..TlsSettings::default() }))
 }

@@ -16,10 +16,10 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_postgres::{Client, Row};
 
-use crate::address::Address;
+use crate::address::DatabaseAddress;
 use crate::error::OutboxError;
 use crate::limits::DATABASE_WAIT;
-use crate::schema::{QUEUE_SUFFIX, RelayTables, Table};
+use crate::schema::{OutboxTable, QUEUE_SUFFIX, RelayTables};
 
 /// The first version of PostgreSQL that can end an idle session.
 const VERSION_MIN: i32 = 14;
@@ -34,7 +34,7 @@ const PROBE_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 /// An outbox in a database. Dropping it closes the connection at once.
 pub struct Database {
     pub(crate) client: Client,
-    pub(crate) table: Table,
+    pub(crate) table: OutboxTable,
     connection_task: AbortHandle,
 }
 
@@ -43,8 +43,8 @@ impl Database {
     #[env::boxed]
     pub async fn connect(
         env: &Env,
-        address: &Address,
-        table: &Table,
+        address: &DatabaseAddress,
+        table: &OutboxTable,
     ) -> Result<Database, OutboxError> {
         let attempt = |server| async move {
             (
@@ -72,7 +72,7 @@ impl Database {
 
     /// Finds the tables that the relay keeps for an outbox: its queue and its batch state. They are in the relay's schema, or in that of the outbox.
     pub(crate) async fn find_relay_tables(&self) -> Result<RelayTables, OutboxError> {
-        let Table { outbox, name, schema, relay_schema } = &self.table;
+        let OutboxTable { outbox, name, schema, relay_schema } = &self.table;
         let sql = "SELECT nspname::text, relowner IN (SELECT relowner FROM pg_class WHERE oid = to_regclass($1))
             FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
             WHERE relname = $2::text::name AND nspname::text IN ($3, $4) ORDER BY pg_class.oid";
@@ -110,7 +110,7 @@ impl Database {
     pub(crate) async fn require_dedicated_session(
         &self,
         env: &Env,
-        address: &Address,
+        address: &DatabaseAddress,
     ) -> Result<(), OutboxError> {
         let session = with_database_timeout(self.session_id()).await?;
         // A role or a pool may allow only one connection.
@@ -143,9 +143,9 @@ impl Database {
     /// Connects to one server, and checks its version, its encoding and that it is not read-only.
     async fn connect_to_server(
         env: &Env,
-        address: &Address,
+        address: &DatabaseAddress,
         server: &str,
-        table: &Table,
+        table: &OutboxTable,
     ) -> Result<Database, OutboxError> {
         let mut config = address.config.clone();
         config.ssl_mode(if address.tls.is_some() { SslMode::Require } else { SslMode::Disable });

@@ -27,12 +27,10 @@ pub enum OutboxError {
     NotFound(String),
     /// PostgreSQL rejects a statement.
     #[error("PostgreSQL says: {0}")]
-    #[deprecated = "RN:pub:5890241:Refused:StatementFailed"]
-    Refused(String),
+    StatementFailed(String),
     /// Another relay or a command has changed the queue while this relay was publishing.
     #[error("another program has changed the queue")]
-    #[deprecated = "RN:pub:8704753:Overtaken:Fenced"]
-    Overtaken,
+    Fenced,
     /// The broker fails.
     #[error(transparent)]
     Broker(#[from] ClientError),
@@ -42,7 +40,7 @@ impl OutboxError {
     /// Whether a later attempt can succeed without an operator's help.
     pub(crate) fn is_retriable(&self) -> bool {
         match self {
-            OutboxError::Unreachable(_) | OutboxError::Overtaken => true,
+            OutboxError::Unreachable(_) | OutboxError::Fenced => true,
             OutboxError::Broker(error) => {
                 error.is_retriable() || matches!(error, ClientError::Resolve { .. })
             }
@@ -50,7 +48,7 @@ impl OutboxError {
             | OutboxError::Denied(_)
             | OutboxError::NotSetUp(_)
             | OutboxError::NotFound(_)
-            | OutboxError::Refused(_) => false,
+            | OutboxError::StatementFailed(_) => false,
         }
     }
 }
@@ -87,7 +85,7 @@ impl From<tokio_postgres::Error> for OutboxError {
         match code.code().get(..2) {
             _ if *code == SqlState::INSUFFICIENT_PRIVILEGE => OutboxError::Denied(text),
             _ if *code == SqlState::UNDEFINED_TABLE => OutboxError::NotSetUp(text),
-            _ if *code == SqlState::LOCK_NOT_AVAILABLE => OutboxError::Refused(
+            _ if *code == SqlState::LOCK_NOT_AVAILABLE => OutboxError::StatementFailed(
                 "an open transaction holds the table; nothing was changed".to_owned(),
             ),
             // The SQLSTATE classes for an unknown database or schema, and for failed authentication.
@@ -97,7 +95,7 @@ impl From<tokio_postgres::Error> for OutboxError {
             _ if *code == SqlState::PROTOCOL_VIOLATION => classify_pooler_error(text),
             // The connection, the resources, or a start or stop of the server.
             Some("08" | "53" | "57") => OutboxError::Unreachable(text),
-            _ => OutboxError::Refused(text),
+            _ => OutboxError::StatementFailed(text),
         }
     }
 }

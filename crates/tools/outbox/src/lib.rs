@@ -20,11 +20,11 @@ mod sending;
 mod setup;
 mod status;
 
-pub use address::Address;
+pub use address::DatabaseAddress;
 pub use database::Database;
 pub use error::OutboxError;
 pub use options::Options;
 pub use relay::run;
-pub use schema::Table;
+pub use schema::OutboxTable;
 pub use setup::{Columns, InstalledOutbox, Setup};
-pub use status::{Refused, Status};
+pub use status::{RejectedRow, Status};

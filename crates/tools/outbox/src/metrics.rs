@@ -25,8 +25,7 @@ use crate::status::Status;
 pub(crate) struct RelayCounters {
     pub is_active: Cell<bool>,
     pub published: Cell<usize>,
-    #[deprecated = "RN:pub:3840181:refused:rejected"]
-    pub refused: Cell<usize>,
+    pub rejected: Cell<usize>,
     pub database_errors: Cell<usize>,
     pub broker_errors: Cell<usize>,
 }
@@ -41,7 +40,7 @@ pub(crate) async fn serve_metrics(
     options: &Options,
     counters: &RelayCounters,
 ) -> Result<(), OutboxError> {
-    let Some(address) = options.metrics else { return Ok(()) };
+    let Some(address) = options.metrics_address else { return Ok(()) };
     let mut listener = env.net.listen(address).await.map_err(|error| {
         OutboxError::Invalid(format!("cannot serve the metrics on {address}: {error}"))
     })?;
@@ -83,7 +82,8 @@ fn format_metrics(counters: &RelayCounters, status: Option<Status>) -> String {
         format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
     };
 
-    let RelayCounters { is_active, published, refused, database_errors, broker_errors } = counters;
+    let RelayCounters { is_active, published, rejected: refused, database_errors, broker_errors } =
+        counters;
     let relay_lines = [
         line(
             "active",

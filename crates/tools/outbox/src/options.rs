@@ -6,15 +6,15 @@ use std::time::Duration;
 use client::ClientOptions;
 use env::Env;
 
-use crate::address::Address;
-use crate::schema::Table;
+use crate::address::DatabaseAddress;
+use crate::schema::OutboxTable;
 
 /// The settings of a relay.
 pub struct Options {
     /// The database.
-    pub address: Address,
+    pub address: DatabaseAddress,
     /// The outbox.
-    pub table: Table,
+    pub table: OutboxTable,
     /// The environment for connections to the broker, with TLS if that needs it.
     pub broker_env: Env,
     /// Brokers, as `HOST:PORT` with commas between.
@@ -24,9 +24,7 @@ pub struct Options {
     /// What the names of all topics begin with.
     pub topic_prefix: String,
     /// The pause after a poll that has found the queue empty.
-    #[deprecated = "RN:pub:9479929:poll:poll_interval"]
-    pub poll: Duration,
+    pub poll_interval: Duration,
     /// Where to serve the metrics.
-    #[deprecated = "RN:pub:3113576:metrics:metrics_address"]
-    pub metrics: Option<SocketAddr>,
+    pub metrics_address: Option<SocketAddr>,
 }

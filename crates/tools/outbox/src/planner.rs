@@ -26,22 +26,19 @@ const KEYLESS_ROWS_PER_PARTITION: i64 = 100;
 /// A row of the queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct QueuedRow {
-    #[deprecated = "RN:pub:425458:number:row_number"]
-    pub number: i64,
+    pub row_number: i64,
     /// When the row was created, as the time since 1970.
     pub created: Duration,
     pub id: Option<String>,
     /// The topic's name without the relay's prefix.
     pub topic: String,
     pub key: Option<Vec<u8>>,
-    #[deprecated = "RN:pub:8692085:kind:event_type"]
-    pub kind: Option<String>,
+    pub event_type: Option<String>,
     pub payload: Option<Vec<u8>>,
     /// About the size of its record.
     pub bytes: i64,
     /// An older row of its topic and key is on hold, after the broker has rejected it.
-    #[deprecated = "RN:pub:3478569:follows_held:is_blocked"]
-    pub follows_held: bool,
+    pub is_blocked: bool,
 }
 
 /// All that is needed to send the same batch again. The database stores it as JSON.
@@ -86,17 +83,13 @@ pub(crate) enum SendOutcome {
 /// The changes to the queue at the end of a round. Other rows go into the next one.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueueUpdate {
-    #[deprecated = "RN:pub:715386:stored:published_rows"]
-    pub stored: Vec<i64>,
+    pub published_rows: Vec<i64>,
     /// The rows to put on hold, by number. A rejected row has its reason. A row that only follows a rejected one of its key has none.
-    #[deprecated = "RN:pub:5064936:held:rows_on_hold"]
-    pub held: Vec<(i64, Option<String>)>,
+    pub rows_on_hold: Vec<(i64, Option<String>)>,
     /// The batches whose outcome is unknown. They stay in the database's list.
-    #[deprecated = "RN:pub:5800457:open:unresolved_batches"]
-    pub open: Vec<PlannedBatch>,
+    pub unresolved_batches: Vec<PlannedBatch>,
     /// The topics that have rejected some rows. The next rounds leave them out, so that they cannot fill every round.
-    #[deprecated = "RN:pub:6150596:troubled:rejecting_topics"]
-    pub troubled: Vec<Arc<str>>,
+    pub rejecting_topics: Vec<Arc<str>>,
 }
 
 /// A topic, or why it cannot be used.
@@ -161,7 +154,7 @@ impl BatchPlanner {
             let key = row.key.as_deref().map(|key| (&*row.topic, key));
             // An error puts the row on hold. It has no reason if the row only follows another one on hold.
             let topic = match &topics[&*row.topic] {
-                _ if row.follows_held || key.is_some_and(|key| blocked_keys.contains(&key)) => {
+                _ if row.is_blocked || key.is_some_and(|key| blocked_keys.contains(&key)) => {
                     Err(None)
                 }
                 _ if row.bytes > ROW_BYTES_MAX => {
@@ -173,13 +166,13 @@ impl BatchPlanner {
             let topic = match topic {
                 Ok(topic) => topic,
                 Err(reason) => {
-                    update.held.push((row.number, reason));
+                    update.rows_on_hold.push((row.row_number, reason));
                     blocked_keys.extend(key);
                     continue;
                 }
             };
 
-            let keyless_key = (row.number / KEYLESS_ROWS_PER_PARTITION).to_be_bytes();
+            let keyless_key = (row.row_number / KEYLESS_ROWS_PER_PARTITION).to_be_bytes();
             let partition_key = row.key.as_deref().unwrap_or(&keyless_key);
             let topic_partition =
                 (topic.name.clone(), partition_for_key(partition_key, topic.partitions.len()));
@@ -209,7 +202,7 @@ impl BatchPlanner {
             // Rows that are left out count too, so that no later one overtakes them.
             *bytes += row.bytes;
             if batch.rows.is_empty() || (batch.rows.len() < rows_max && *bytes <= ROUND_BYTES_MAX) {
-                batch.rows.push(row.number);
+                batch.rows.push(row.row_number);
                 batch.newest = batch.newest.max(row.created);
             }
         }
@@ -234,7 +227,7 @@ impl BatchPlanner {
 
         match outcome {
             SendOutcome::Stored => {
-                update.stored.extend(&batch.rows);
+                update.published_rows.extend(&batch.rows);
                 self.sequences
                     .insert((topic_partition.clone(), batch.topic_id), batch.next_sequence());
                 if let Some(active_bisection) = self
@@ -247,19 +240,19 @@ impl BatchPlanner {
             }
             SendOutcome::StaleProducer => self.producer = None,
             SendOutcome::AllRejected(reason) => {
-                update.held.extend(
+                update.rows_on_hold.extend(
                     batch.rows.iter().map(|row_number| (*row_number, Some(reason.clone()))),
                 );
             }
             SendOutcome::RecordsRejected { reason, record_errors } => {
-                update.troubled.push(batch.topic.clone());
-                let on_hold_before = update.held.len();
+                update.rejecting_topics.push(batch.topic.clone());
+                let on_hold_before = update.rows_on_hold.len();
                 let hold_entry =
                     |(index, reason): (usize, _)| Some((*batch.rows.get(index)?, Some(reason)));
-                update.held.extend(record_errors.into_iter().filter_map(hold_entry));
-                if update.held.len() == on_hold_before {
+                update.rows_on_hold.extend(record_errors.into_iter().filter_map(hold_entry));
+                if update.rows_on_hold.len() == on_hold_before {
                     if batch.rows.len() == 1 {
-                        update.held.push((last_row_number, Some(reason)));
+                        update.rows_on_hold.push((last_row_number, Some(reason)));
                     }
                     let rows_max = batch.rows.len().div_ceil(2);
                     self.bisections

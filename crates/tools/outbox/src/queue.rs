@@ -106,15 +106,15 @@ fn row_number_condition(array: &str) -> String {
 
 fn parse_row(row: &tokio_postgres::Row) -> Result<QueuedRow, tokio_postgres::Error> {
     Ok(QueuedRow {
-        number: row.try_get(0)?,
+        row_number: row.try_get(0)?,
         id: row.try_get(1)?,
         topic: row.try_get::<_, Option<_>>(2)?.unwrap_or_default(),
         key: row.try_get(3)?,
-        kind: row.try_get(4)?,
+        event_type: row.try_get(4)?,
         payload: row.try_get(5)?,
         bytes: row.try_get(6)?,
         created: row.try_get::<_, SystemTime>(7)?.duration_since(UNIX_EPOCH).unwrap_or_default(),
-        follows_held: row.try_get(8)?,
+        is_blocked: row.try_get(8)?,
     })
 }
 
@@ -278,15 +278,15 @@ impl<'a> OutboxQueue<'a> {
     pub(crate) async fn apply_update(&mut self, update: &QueueUpdate) -> Result<(), OutboxError> {
         // PostgreSQL's text cannot hold a NUL.
         let (rows_on_hold, reasons): (Vec<i64>, Vec<Option<String>>) = update
-            .held
+            .rows_on_hold
             .iter()
             .map(|(row, reason)| (*row, reason.as_ref().map(|reason| reason.replace('\0', ""))))
             .unzip();
         let client = &self.database.client;
-        let unresolved_batches = batches_to_json(&update.open)?;
+        let unresolved_batches = batches_to_json(&update.unresolved_batches)?;
         let changed_rows = with_database_timeout(client.execute(
             &self.update_statement,
-            &[&self.version, &update.stored, &rows_on_hold, &reasons, &unresolved_batches],
+            &[&self.version, &update.published_rows, &rows_on_hold, &reasons, &unresolved_batches],
         ))
         .await?;
         self.advance_version(changed_rows)
@@ -295,6 +295,6 @@ impl<'a> OutboxQueue<'a> {
     /// Follows the version in the state table after a statement. If that has changed no row, another program has fenced this relay.
     fn advance_version(&mut self, changed: u64) -> Result<(), OutboxError> {
         self.version += 1;
-        if changed == 1 { Ok(()) } else { Err(OutboxError::Overtaken) }
+        if changed == 1 { Ok(()) } else { Err(OutboxError::Fenced) }
     }
 }

@@ -91,7 +91,7 @@ impl Relay<'_> {
             }
 
             last_error = text;
-            sleep(env::doubled(PAUSES.0, PAUSES.1, earlier_failures)).await;
+            sleep(env::exponential_backoff(PAUSES.0, PAUSES.1, earlier_failures)).await;
         }
         Ok(())
     }
@@ -120,7 +120,7 @@ impl Relay<'_> {
             loop {
                 match self.publish_loop(&database, &tables, &cluster).await {
                     // A command or another relay has changed the queue, so take it over again.
-                    Err(OutboxError::Overtaken) => {}
+                    Err(OutboxError::Fenced) => {}
                     outcome => return outcome,
                 }
             }
@@ -183,17 +183,19 @@ impl Relay<'_> {
                     .await?;
                 let producer = match publisher.planner.producer() {
                     Some(producer) => producer,
-                    None => cluster.new_producer().await?,
+                    None => cluster.init_producer_id().await?,
                 };
                 let (batches, update) = publisher.planner.plan(producer, &rows, &topics);
                 publisher.queue.save_batches(&batches).await?;
-                rejecting_topics =
-                    publisher.send_batches(batches, &rows, Attempt::First, update).await?.troubled;
+                rejecting_topics = publisher
+                    .send_batches(batches, &rows, Attempt::First, update)
+                    .await?
+                    .rejecting_topics;
                 if !rejecting_topics.is_empty() {
                     rejecting_topics.extend(earlier_rejecting);
                 }
             } else if excluded_topics.is_empty() {
-                sleep(self.options.poll).await;
+                sleep(self.options.poll_interval).await;
             }
             self.consecutive_failures.set(0);
         }
@@ -257,14 +259,14 @@ impl Publisher<'_> {
                     self.planner.record_outcome(&batch, outcome, last_attempt, &mut update);
                 }
                 Err(error) => {
-                    update.open.push(batch);
+                    update.unresolved_batches.push(batch);
                     failure = Some(error);
                 }
             }
         }
         self.queue.apply_update(&update).await?;
 
-        let reasons = update.held.iter().filter_map(|(_, reason)| reason.as_deref());
+        let reasons = update.rows_on_hold.iter().filter_map(|(_, reason)| reason.as_deref());
         if reasons.clone().any(|reason| reason.ends_with(AUTO_RETRY_SUFFIX)) {
             self.next_retry.get_or_insert_with(|| Deadline::after(RETRY_PAUSE));
         }
@@ -283,8 +285,8 @@ impl Publisher<'_> {
                 "rows are set aside; 'walser outbox status' lists them"
             );
         }
-        increment(&self.counters.published, update.stored.len());
-        increment(&self.counters.refused, reasons.len());
+        increment(&self.counters.published, update.published_rows.len());
+        increment(&self.counters.rejected, reasons.len());
         failure.map_or(Ok(update), |error| Err(error.into()))
     }
 }
@@ -294,7 +296,7 @@ async fn heartbeat(database: &Database, tables: &RelayTables) -> Result<Infallib
     let mut quiet_until = Deadline::after(Duration::ZERO);
     loop {
         if database.find_relay_tables().await?.queue != tables.queue {
-            return Err(OutboxError::Overtaken);
+            return Err(OutboxError::Fenced);
         }
         if !with_database_timeout(database.has_trigger()).await? && quiet_until.has_passed() {
             quiet_until = Deadline::after(WARNING_PAUSE);

@@ -14,8 +14,7 @@ pub(crate) const HELD_INDEX: &str = "_walser_held";
 
 /// An outbox.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:8110900:Table:OutboxTable"]
-pub struct Table {
+pub struct OutboxTable {
     /// The quoted name of the table into which programs insert, with its schema.
     pub outbox: String,
     pub(crate) name: String,
@@ -56,9 +55,9 @@ pub(crate) fn quote_literal(text: &str) -> String {
     format!("{prefix}'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
-impl Table {
+impl OutboxTable {
     /// Checks the names of an outbox and its schema, and derives the name of the relay's schema. Names are case-sensitive.
-    pub fn new(schema: &str, table: &str) -> Result<Table, OutboxError> {
+    pub fn new(schema: &str, table: &str) -> Result<OutboxTable, OutboxError> {
         if table.contains('.') {
             return Err(OutboxError::Invalid(
                 "give the table without its schema, and that with --schema".to_owned(),
@@ -73,7 +72,7 @@ impl Table {
         if relay_schema.len() > NAME_BYTES_MAX {
             relay_schema = format!("walser_{:08x}", murmur2(base_name.as_bytes()));
         }
-        Ok(Table {
+        Ok(OutboxTable {
             outbox: format!("{}.{}", quote_identifier(schema), quote_identifier(table)),
             name: table.to_owned(),
             schema: schema.to_owned(),
@@ -102,14 +101,14 @@ mod tests {
 
     #[test]
     fn a_name_stays_a_name() {
-        let table = Table::new("My Shop", "a\"; DROP TABLE b; --").unwrap();
+        let table = OutboxTable::new("My Shop", "a\"; DROP TABLE b; --").unwrap();
         assert_eq!(
             table.relay_tables(&table.schema).queue,
             r#""My Shop"."a""; DROP TABLE b; --_walser""#
         );
         assert_eq!(quote_literal(r"a'\"), r"E'a''\\'");
         for name in ["", "public.outbox", "a$walser$b", "a\0", &"x".repeat(51)] {
-            assert!(Table::new("public", name).is_err(), "{name}");
+            assert!(OutboxTable::new("public", name).is_err(), "{name}");
         }
     }
 
@@ -117,7 +116,7 @@ mod tests {
     #[test]
     fn the_name_of_the_own_schema_stays() {
         let long = "x".repeat(50);
-        let own = |schema, table| Table::new(schema, table).unwrap().relay_schema;
+        let own = |schema, table| OutboxTable::new(schema, table).unwrap().relay_schema;
         assert_eq!(own("public", "outbox"), "walser_outbox");
         assert_eq!(own("shop", "events"), "walser_shop_events");
         assert_eq!(own("public", &long), format!("walser_{long}"));

@@ -110,16 +110,16 @@ impl<'a> BatchSender<'a> {
         let records = encode_batch(batch, rows, Timestamp(env.clock.wall_ms()))?;
         let mut backoff = Backoff::new(env, PAUSES.0, PAUSES.1 / 4, BROKER_WAIT);
         let mut unknown_topic_deadline = None;
-        let AppendError { error, blamed: record_errors } = loop {
+        let AppendError { error, record_errors } = loop {
             let Err(failure) = self
                 .cluster
-                .append(&topic_partition, batch.topic_id, records.clone(), Acks::All)
+                .produce_batch(&topic_partition, batch.topic_id, records.clone(), Acks::All)
                 .await
             else {
                 return Ok((SendOutcome::Stored, attempt));
             };
 
-            self.cluster.forget_topic(&topic_partition.topic);
+            self.cluster.invalidate_topic(&topic_partition.topic);
             // A node may not know a new topic yet.
             let may_appear = if is_unknown_topic(&failure.error) {
                 let deadline =
@@ -145,7 +145,7 @@ impl<'a> BatchSender<'a> {
             return Err(error);
         } else if attempt == Attempt::Resend && self.may_be_stored(batch, &topic_partition).await? {
             SendOutcome::AllRejected(format!("{reason}; {MAYBE_STORED_SUFFIX}"))
-        } else if error.is_identity_lost() {
+        } else if error.is_producer_state_lost() {
             SendOutcome::StaleProducer
         } else if is_record_error(&error) || violates_policy {
             SendOutcome::RecordsRejected { reason, record_errors }
@@ -183,7 +183,7 @@ fn encode_batch(
     );
     for row in batch.rows.iter().filter_map(|row_number| find_row(rows, *row_number)) {
         // Debezium's consumers read `id`, and Walser's other protocols `message-id`.
-        let header_values = [("id", &row.id), ("message-id", &row.id), ("type", &row.kind)];
+        let header_values = [("id", &row.id), ("message-id", &row.id), ("type", &row.event_type)];
         let headers = header_values
             .iter()
             .filter_map(|(name, value)| Some((*name, Some(value.as_ref()?.as_bytes()))));
@@ -198,5 +198,5 @@ fn encode_batch(
 
 /// The row with this number among `rows`, which are in order.
 pub(crate) fn find_row(rows: &[QueuedRow], number: i64) -> Option<&QueuedRow> {
-    rows.get(rows.binary_search_by_key(&number, |row| row.number).ok()?)
+    rows.get(rows.binary_search_by_key(&number, |row| row.row_number).ok()?)
 }

@@ -4,8 +4,8 @@ use crate::database::Database;
 use crate::error::OutboxError;
 use crate::limits::NAME_BYTES_MAX;
 use crate::schema::{
-    ADD_FUNCTION, GUARD_FUNCTION, HELD_INDEX, QUEUE_SUFFIX, STATE_TABLE_SUFFIX, Table, check_name,
-    quote_identifier, quote_literal,
+    ADD_FUNCTION, GUARD_FUNCTION, HELD_INDEX, OutboxTable, QUEUE_SUFFIX, STATE_TABLE_SUFFIX,
+    check_name, quote_identifier, quote_literal,
 };
 
 /// The comments on the queue, by which a later run knows what the trigger does.
@@ -35,8 +35,7 @@ pub struct Setup {
     /// Whether rows stay in the outbox after their commit.
     pub keeps_rows: bool,
     /// Whether the rows that it has now are published too.
-    #[deprecated = "RN:pub:3116230:takes_existing:publishes_existing"]
-    pub takes_existing: bool,
+    pub publishes_existing: bool,
 }
 
 /// An outbox that is set up.
@@ -48,10 +47,9 @@ pub struct InstalledOutbox {
     pub notes: Vec<String>,
 }
 
-impl Table {
+impl OutboxTable {
     /// Builds the SQL that installs an outbox: it creates the missing tables, and replaces the trigger that copies new rows to the relay's queue table.
-    #[deprecated = "RN:pub:8474505:sql:setup_sql"]
-    pub fn sql(&self, setup: &Setup) -> Result<String, OutboxError> {
+    pub fn setup_sql(&self, setup: &Setup) -> Result<String, OutboxError> {
         let Columns { id, topic, key, kind, payload } = &setup.columns;
         let kind = Some(kind).filter(|kind| !kind.is_empty());
         let names = Vec::from_iter(
@@ -99,7 +97,7 @@ impl Table {
             new_columns = Vec::from_iter(names.iter().map(|name| of_new(name))).join(", "),
             deletion = deletion.trim_end(),
             keeps_rows = setup.keeps_rows,
-            takes_existing = setup.takes_existing,
+            takes_existing = setup.publishes_existing,
             keeps_comment = KEEPS_ROWS_COMMENT,
             comment = if setup.keeps_rows { KEEPS_ROWS_COMMENT } else { DELETES_ROWS_COMMENT },
         ))
@@ -107,18 +105,20 @@ impl Table {
 }
 
 impl Database {
-    /// Runs [`Table::sql`].
+    /// Runs [`OutboxTable::setup_sql`].
     #[env::boxed]
     pub async fn set_up(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
-        let sql =
-            format!("BEGIN ISOLATION LEVEL READ COMMITTED;\n{}COMMIT", self.table.sql(setup)?);
+        let sql = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED;\n{}COMMIT",
+            self.table.setup_sql(setup)?
+        );
         self.client.batch_execute(&sql).await?;
         self.transaction(self.inspect_setup(setup)).await
     }
 
     /// Collects warnings about an outbox that was just set up.
     async fn inspect_setup(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
-        let Table { outbox, relay_schema, .. } = &self.table;
+        let OutboxTable { outbox, relay_schema, .. } = &self.table;
         let queue = self.find_relay_tables().await?.queue;
         let sql = format!(
             "SELECT EXISTS (SELECT FROM {outbox}), EXISTS (SELECT FROM pg_class WHERE relname = 'alembic_version'),

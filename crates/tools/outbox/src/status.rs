@@ -26,8 +26,7 @@ pub struct Status {
 
 /// A row that is held with an error: it was refused, or waits for its topic.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:989498:Refused:RejectedRow"]
-pub struct Refused {
+pub struct RejectedRow {
     /// Its number in the queue.
     pub number: i64,
     /// Its id, topic and key as the program has inserted them, and the reason.
@@ -89,11 +88,10 @@ impl Database {
 
     /// Lists the oldest `count` rows of the outbox's queue table that are on hold with an error.
     #[env::boxed]
-    #[deprecated = "RN:pub:1027890:refused:list_rejected"]
-    pub async fn refused(&self, count: i64) -> Result<Vec<Refused>, OutboxError> {
+    pub async fn list_rejected(&self, count: i64) -> Result<Vec<RejectedRow>, OutboxError> {
         let parse_row = |row: &tokio_postgres::Row| {
             let texts = [row.try_get(1)?, row.try_get(2)?, row.try_get(3)?, row.try_get(4)?];
-            Ok(Refused { number: row.try_get(0)?, texts })
+            Ok(RejectedRow { number: row.try_get(0)?, texts })
         };
         self.transaction(async {
             let queue = self.find_relay_tables().await?.queue;

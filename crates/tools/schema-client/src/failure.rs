@@ -1,7 +1,7 @@
 //! Why a call has failed.
 
 use client::ClientError;
-use registry::{Code, Refusal};
+use registry::{RegistryErrorCode, SchemaRegistryError};
 
 /// The kind of a failure, which decides how a caller reacts.
 #[derive(Clone, Debug)]
@@ -22,76 +22,84 @@ pub enum RegistryFailureKind {
 
 /// A failure, with one or more whole messages.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:6473946:Failure:RegistryClientError"]
-pub struct Failure {
+pub struct RegistryClientError {
     /// Its kind.
-    #[deprecated = "RN:pub:1336060:meaning:kind"]
-    pub meaning: RegistryFailureKind,
+    pub kind: RegistryFailureKind,
     /// The messages. That of [`RegistryFailureKind::Broker`] is not among them.
-    #[deprecated = "RN:pub:3159879:lines:messages"]
-    pub lines: Vec<String>,
+    pub messages: Vec<String>,
 }
 
-impl Failure {
+impl RegistryClientError {
     /// With one message.
-    pub fn new(kind: RegistryFailureKind, message: impl Into<String>) -> Failure {
-        Failure { meaning: kind, lines: vec![message.into()] }
+    pub fn new(kind: RegistryFailureKind, message: impl Into<String>) -> RegistryClientError {
+        RegistryClientError { kind, messages: vec![message.into()] }
     }
 
-    pub(crate) fn failed(message: impl Into<String>) -> Failure {
-        Failure::new(RegistryFailureKind::Failed, message)
+    pub(crate) fn failed(message: impl Into<String>) -> RegistryClientError {
+        RegistryClientError::new(RegistryFailureKind::Failed, message)
     }
 
-    pub(crate) fn usage(message: impl Into<String>) -> Failure {
-        Failure::new(RegistryFailureKind::Usage, message)
+    pub(crate) fn usage(message: impl Into<String>) -> RegistryClientError {
+        RegistryClientError::new(RegistryFailureKind::Usage, message)
     }
 
     pub(crate) fn is_unreachable(&self) -> bool {
-        match &self.meaning {
+        match &self.kind {
             RegistryFailureKind::Broker(error) => error.code().is_none() && error.is_retriable(),
             other => matches!(other, RegistryFailureKind::Unreachable),
         }
     }
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for RegistryClientError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let cause = if let RegistryFailureKind::Broker(error) = &self.meaning {
+        let cause = if let RegistryFailureKind::Broker(error) = &self.kind {
             Some(error.to_string())
         } else {
             None
         };
-        f.write_str(&Vec::from_iter(self.lines.iter().cloned().chain(cause)).join(": "))
+        f.write_str(&Vec::from_iter(self.messages.iter().cloned().chain(cause)).join(": "))
     }
 }
 
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Failure {
-        Failure { meaning: RegistryFailureKind::Broker(Box::new(error)), lines: Vec::new() }
+impl From<ClientError> for RegistryClientError {
+    fn from(error: ClientError) -> RegistryClientError {
+        RegistryClientError {
+            kind: RegistryFailureKind::Broker(Box::new(error)),
+            messages: Vec::new(),
+        }
     }
 }
 
 /// Whether the registry says that a subject, version, schema or setting does not exist. A plain 404 does not count: it comes from a
 /// wrong URL.
-pub(crate) fn is_missing(error: &Refusal) -> bool {
-    [Code::NO_SUBJECT, Code::NO_VERSION, Code::NO_SCHEMA, Code::NO_LEVEL, Code::NO_MODE]
-        .contains(&error.error_code)
+pub(crate) fn is_missing(error: &SchemaRegistryError) -> bool {
+    [
+        RegistryErrorCode::NO_SUBJECT,
+        RegistryErrorCode::NO_VERSION,
+        RegistryErrorCode::NO_SCHEMA,
+        RegistryErrorCode::NO_LEVEL,
+        RegistryErrorCode::NO_MODE,
+    ]
+    .contains(&error.error_code)
 }
 
-impl From<Refusal> for Failure {
-    fn from(error: Refusal) -> Failure {
+impl From<SchemaRegistryError> for RegistryClientError {
+    fn from(error: SchemaRegistryError) -> RegistryClientError {
         let kind = match error.error_code {
             _ if is_missing(&error) => RegistryFailureKind::NotFound,
-            Code::SUBJECT_DELETED | Code::VERSION_DELETED => RegistryFailureKind::NotFound,
-            Code::BAD_SCHEMA
-            | Code::BAD_VERSION
-            | Code::BAD_LEVEL
-            | Code::BAD_MODE
-            | Code::BAD_SUBJECT
-            | Code::TOO_LARGE => RegistryFailureKind::Usage,
+            RegistryErrorCode::SUBJECT_DELETED | RegistryErrorCode::VERSION_DELETED => {
+                RegistryFailureKind::NotFound
+            }
+            RegistryErrorCode::BAD_SCHEMA
+            | RegistryErrorCode::BAD_VERSION
+            | RegistryErrorCode::BAD_LEVEL
+            | RegistryErrorCode::BAD_MODE
+            | RegistryErrorCode::BAD_SUBJECT
+            | RegistryErrorCode::TOO_LARGE => RegistryFailureKind::Usage,
             code if matches!(code.status(), 401 | 403) => RegistryFailureKind::Denied,
             _ => RegistryFailureKind::Failed,
         };
-        Failure::new(kind, error.message)
+        RegistryClientError::new(kind, error.message)
     }
 }

@@ -1,33 +1,36 @@
-//! Copies a registry: [`read`] reads it, a [`Plan`] says what the target lacks, and [`carry_out`] writes that.
+//! Copies a registry: [`read_registry`] reads it, a [`ImportPlan`] says what the target lacks, and [`execute_plan`] writes that.
 //!
-//! A subject is in the mode IMPORT from its first change until [`restore`].
+//! A subject is in the mode IMPORT from its first change until [`restore_modes`].
 
 mod plan;
 
 use std::collections::BTreeSet;
 
-use registry::{Call, Config, Mode, Shown, Submission, Version, Which};
+use registry::{Config, DeletedFilter, Mode, RegistryCall, Submission, Version, VersionSelector};
 use serde_json::Value;
 
-pub use self::plan::{Contents, Plan, Step};
-use crate::failure::Failure;
-use crate::server::Server;
+pub use self::plan::{ImportPlan, ImportStep, RegistryContents};
+use crate::failure::RegistryClientError;
+use crate::server::RegistryClient;
 
 /// The texts of all versions are in memory.
 const TEXT_BYTES_MAX: usize = 1 << 30;
 
 /// Reads the versions and settings of all subjects of the `source` registry, except those in `skip`. Also returns the highest schema id, including the ids of the skipped subjects.
-#[deprecated = "RN:pub:6733823:read:read_registry"]
-pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), Failure> {
-    let subjects: Vec<String> =
-        source.get(Call::Subjects { prefix: String::new(), shown: Shown::All }).await?;
+pub async fn read_registry(
+    source: &RegistryClient,
+    skip: &[String],
+) -> Result<(RegistryContents, i32), RegistryClientError> {
+    let subjects: Vec<String> = source
+        .get(RegistryCall::Subjects { prefix: String::new(), shown: DeletedFilter::All })
+        .await?;
     if let Some(unknown) = skip.iter().find(|subject| !subjects.contains(subject)) {
-        return Err(Failure::usage(format!(
+        return Err(RegistryClientError::usage(format!(
             "--skip names '{unknown}', but the source has no such subject"
         )));
     }
 
-    let mut contents = Contents::default();
+    let mut contents = RegistryContents::default();
     contents.config = read_config(source, None, &mut contents.unsupported_settings).await?;
     let mut total_bytes = 0;
     let mut max_id = 0;
@@ -37,7 +40,7 @@ pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), F
         .into_iter()
         .filter(|subject| !(skip.contains(subject) && subject.starts_with(":.")))
     {
-        for (version_number, deleted) in source.numbers(&subject).await? {
+        for (version_number, deleted) in source.list_versions(&subject).await? {
             let version = source.fetch_version(&subject, version_number).await?;
             max_id = version.definition.id.max(max_id);
             if skip.contains(&subject) {
@@ -46,7 +49,7 @@ pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), F
 
             total_bytes += version.definition.schema.len();
             if total_bytes > TEXT_BYTES_MAX {
-                return Err(Failure::failed(
+                return Err(RegistryClientError::failed(
                     "the schemas have more than 1 GiB; use --skip SUBJECT",
                 ));
             }
@@ -66,11 +69,12 @@ pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), F
 
 /// Reads the settings of a subject, or of the registry for `None`. Adds the names of those that Walser does not support to `unsupported`.
 async fn read_config(
-    source: &Server,
+    source: &RegistryClient,
     subject: Option<&str>,
     unsupported: &mut Vec<(String, String)>,
-) -> Result<Config, Failure> {
-    let call = Call::Config { subject: subject.map(str::to_owned), default_to_global: false };
+) -> Result<Config, RegistryClientError> {
+    let call =
+        RegistryCall::Config { subject: subject.map(str::to_owned), default_to_global: false };
     let Some(response) = source.find::<Value>(call).await? else { return Ok(Config::default()) };
     // `whole` has the registry's original response.
     for (name, value) in response["whole"].as_object().into_iter().flatten() {
@@ -79,17 +83,17 @@ async fn read_config(
             unsupported.push((subject.unwrap_or("the registry").to_owned(), name.clone()));
         }
     }
-    serde_json::from_value(response)
-        .map_err(|error| Failure::failed(format!("the source has an unknown setting: {error}")))
+    serde_json::from_value(response).map_err(|error| {
+        RegistryClientError::failed(format!("the source has an unknown setting: {error}"))
+    })
 }
 
-/// Applies the steps of an import plan to the `target` registry. Each subject is put into the mode IMPORT first. It is added to `importing` before that, so that [`restore`] can undo it after a failure.
-#[deprecated = "RN:pub:2973230:carry_out:execute_plan"]
-pub async fn carry_out(
-    plan: &Plan<'_>,
-    target: &Server,
+/// Applies the steps of an import plan to the `target` registry. Each subject is put into the mode IMPORT first. It is added to `importing` before that, so that [`restore_modes`] can undo it after a failure.
+pub async fn execute_plan(
+    plan: &ImportPlan<'_>,
+    target: &RegistryClient,
     importing: &mut BTreeSet<String>,
-) -> Result<(), Failure> {
+) -> Result<(), RegistryClientError> {
     let mut in_import_mode = BTreeSet::new();
     for step in &plan.steps {
         if let Some(subject) = step.subject()
@@ -98,14 +102,16 @@ pub async fn carry_out(
             in_import_mode.insert(subject);
             importing.insert(subject.to_owned());
             let subject = Some(subject.to_owned());
-            target.get::<Value>(Call::SetMode { subject, mode: Mode::Import, force: true }).await?;
+            target
+                .get::<Value>(RegistryCall::SetMode { subject, mode: Mode::Import, force: true })
+                .await?;
         }
         // A registry may forget the mode of a subject with its last live version.
-        if let Step::Delete(version) = step {
+        if let ImportStep::Delete(version) = step {
             in_import_mode.remove(version.subject.as_str());
         }
         apply_step(step, target).await.map_err(|mut error| {
-            error.lines.insert(0, format!("cannot {step}"));
+            error.messages.insert(0, format!("cannot {step}"));
             error
         })?;
     }
@@ -113,9 +119,12 @@ pub async fn carry_out(
 }
 
 /// Applies one step of an import to the `target` registry. Fails if the target gives a registered version another number or id.
-async fn apply_step(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
+async fn apply_step(
+    step: &ImportStep<'_>,
+    target: &RegistryClient,
+) -> Result<(), RegistryClientError> {
     let call = match step {
-        Step::Register(Version { subject, version, definition, .. }) => {
+        ImportStep::Register(Version { subject, version, definition, .. }) => {
             let submission = Submission {
                 schema: definition.schema.clone(),
                 schema_type: definition.schema_type.to_string(),
@@ -127,42 +136,42 @@ async fn apply_step(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
                 guid: definition.guid.map(|guid| guid.to_string()),
             };
 
-            let call = Call::Register { subject: subject.clone(), submission, normalize: false };
+            let call =
+                RegistryCall::Register { subject: subject.clone(), submission, normalize: false };
             let registered: Version = target.get(call).await?;
             return match (registered.version, registered.definition.id) {
                 actual if actual == (*version, definition.id) => Ok(()),
-                (version, id) => Err(Failure::failed(format!(
+                (version, id) => Err(RegistryClientError::failed(format!(
                     "the target has it as version {version}, with id {id}"
                 ))),
             };
         }
-        Step::Delete(deleted) => {
+        ImportStep::Delete(deleted) => {
             let subject = deleted.subject.clone();
-            let which = Which::Number(deleted.version);
-            Call::DeleteVersion { subject, which, permanent: false }
+            let which = VersionSelector::Number(deleted.version);
+            RegistryCall::DeleteVersion { subject, which, permanent: false }
         }
-        Step::Configure(subject, config) => {
-            Call::SetConfig { subject: subject.map(str::to_owned), config: *config }
+        ImportStep::Configure(subject, config) => {
+            RegistryCall::SetConfig { subject: subject.map(str::to_owned), config: *config }
         }
     };
     target.get::<Value>(call).await.map(drop)
 }
 
 /// Takes the subjects in `importing` out of the mode IMPORT, and gives them the modes that they had before.
-#[deprecated = "RN:pub:7174742:restore:restore_modes"]
-pub async fn restore(
-    plan: &Plan<'_>,
-    target: &Server,
+pub async fn restore_modes(
+    plan: &ImportPlan<'_>,
+    target: &RegistryClient,
     importing: &BTreeSet<String>,
-) -> Result<(), Failure> {
+) -> Result<(), RegistryClientError> {
     for name in importing {
         let subject = Some(name.clone());
         let call = match plan.original_modes.get(name) {
-            Some(mode) => Call::SetMode { subject, mode: *mode, force: false },
-            None => Call::DeleteMode { subject },
+            Some(mode) => RegistryCall::SetMode { subject, mode: *mode, force: false },
+            None => RegistryCall::DeleteMode { subject },
         };
         target.find::<Value>(call).await.map_err(|mut error| {
-            error.lines.push(format!("{name} and others may still be in the mode IMPORT"));
+            error.messages.push(format!("{name} and others may still be in the mode IMPORT"));
             error
         })?;
     }

@@ -1,6 +1,6 @@
 //! A client of any schema registry: that of a Walser cluster, or one with Confluent's REST API.
 //!
-//! A [`Server`] takes calls. [`import`] copies one registry into another, for the command line and for mirrors.
+//! A [`RegistryClient`] takes calls. [`import`] copies one registry into another, for the command line and for mirrors.
 
 mod failure;
 pub mod import;
@@ -8,6 +8,6 @@ mod node;
 mod rest;
 mod server;
 
-pub use failure::{Failure, RegistryFailureKind};
-pub use rest::{Answer, variable};
-pub use server::Server;
+pub use failure::{RegistryClientError, RegistryFailureKind};
+pub use rest::{RegistryResponse, secret_env_variable};
+pub use server::RegistryClient;

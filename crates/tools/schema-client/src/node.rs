@@ -5,18 +5,18 @@ use std::time::Duration;
 use client::Cluster;
 use futures_util::future::BoxFuture;
 use gateway::{Kind, admin};
-use registry::{Call, Code};
+use registry::{RegistryCall, RegistryErrorCode};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use crate::failure::Failure;
-use crate::rest::Answer;
+use crate::failure::RegistryClientError;
+use crate::rest::RegistryResponse;
 
 /// Longer than a node waits for the registry's leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) type Connect =
-    Box<dyn Fn() -> BoxFuture<'static, Result<Cluster, Failure>> + Send + Sync>;
+    Box<dyn Fn() -> BoxFuture<'static, Result<Cluster, RegistryClientError>> + Send + Sync>;
 
 /// A cluster. The first call connects.
 pub(crate) struct BrokerTransport {
@@ -30,26 +30,29 @@ impl BrokerTransport {
     }
 
     /// Sends a schema registry call to any node. `None` if the broker has no registry: it is not Walser, or was built without one. The inner result is the registry's response or its error.
-    pub(crate) async fn send(&self, call: &Call) -> Result<Option<Answer<Value>>, Failure> {
+    pub(crate) async fn send(
+        &self,
+        call: &RegistryCall,
+    ) -> Result<Option<RegistryResponse<Value>>, RegistryClientError> {
         let cluster = self.cluster.get_or_try_init(&self.connect).await?;
-        let connection = cluster.any().await?;
+        let connection = cluster.connect_to_any().await?;
         if connection.versions().feature(wire::WALSER).is_none() {
             return Ok(None);
         }
 
         let response =
-            connection.ask_node(admin::encode(Call::NAME, call), REQUEST_TIMEOUT).await?;
-        let response = match admin::read(&response) {
+            connection.ask_node(admin::encode(RegistryCall::NAME, call), REQUEST_TIMEOUT).await?;
+        let response = match admin::decode_response(&response) {
             Ok(response) => response,
             Err(error) => Err(match error.kind {
                 // A node without a registry does not know this request.
                 Kind::Invalid => return Ok(None),
-                Kind::Denied => Code::DENIED,
-                Kind::Unavailable => Code::NO_LEADER,
-                Kind::TimedOut => Code::TIMED_OUT,
-                _ => Code::FAILED,
+                Kind::Denied => RegistryErrorCode::DENIED,
+                Kind::Unavailable => RegistryErrorCode::NO_LEADER,
+                Kind::TimedOut => RegistryErrorCode::TIMED_OUT,
+                _ => RegistryErrorCode::FAILED,
             }
-            .because(error.message)),
+            .with_message(error.message)),
         };
         Ok(Some(response))
     }

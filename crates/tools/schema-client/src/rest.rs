@@ -5,8 +5,7 @@
 
 mod routes;
 /// A registry's response to a call, or the error with which it rejects the call.
-#[deprecated = "RN:pub:4464037:Answer:RegistryResponse"]
-pub type Answer<T> = Result<T, Refusal>;
+pub type RegistryResponse<T> = Result<T, SchemaRegistryError>;
 
 #[cfg(test)]
 mod tests;
@@ -24,13 +23,13 @@ use env::Env;
 use gateway::dialing::RegistryAccess;
 use hyper::{StatusCode, Uri};
 use percent_encoding::percent_decode_str;
-use registry::{Call, Code, Refusal, Shown};
+use registry::{DeletedFilter, RegistryCall, RegistryErrorCode, SchemaRegistryError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
 use self::routes::Request;
-use crate::failure::{Failure, RegistryFailureKind};
+use crate::failure::{RegistryClientError, RegistryFailureKind};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,8 +42,7 @@ const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
 /// The name of the environment variable with the secret for a command line option, such as `WALSER_FROM_PASSWORD`. `suffix` is `PASSWORD` or `TOKEN`.
 #[must_use]
-#[deprecated = "RN:pub:621071:variable:secret_env_variable"]
-pub fn variable(option: &str, suffix: &str) -> String {
+pub fn secret_env_variable(option: &str, suffix: &str) -> String {
     format!("WALSER_{}_{suffix}", option.trim_start_matches('-').to_uppercase())
 }
 
@@ -63,19 +61,24 @@ impl RestTransport {
         env: &Env,
         url_option: &'static str,
         access: &RegistryAccess,
-    ) -> Result<RestTransport, Failure> {
+    ) -> Result<RestTransport, RegistryClientError> {
         let (base_url, user_info) = split_url(&access.url).ok_or_else(|| {
-            Failure::usage(format!("{url_option} must be one URL, such as http://localhost:8081"))
+            RegistryClientError::usage(format!(
+                "{url_option} must be one URL, such as http://localhost:8081"
+            ))
         })?;
         let env = if base_url.starts_with("https:") {
-            dial_with_tls(env, &access.tls).map_err(|error| Failure::usage(error.to_string()))?
-        } else if access.tls.trust.is_some() || access.tls.keys.is_some() {
+            dial_with_tls(env, &access.tls)
+                .map_err(|error| RegistryClientError::usage(error.to_string()))?
+        } else if access.tls.truststore.is_some() || access.tls.keystore.is_some() {
             let files = if url_option.starts_with('-') {
                 format!("{url_option}-ca and {url_option}-cert")
             } else {
                 "the registry's certificates".to_owned()
             };
-            return Err(Failure::usage(format!("{files} need a URL that begins with https://")));
+            return Err(RegistryClientError::usage(format!(
+                "{files} need a URL that begins with https://"
+            )));
         } else {
             env.clone()
         };
@@ -90,7 +93,10 @@ impl RestTransport {
     }
 
     /// Sends a call to a Confluent-compatible schema registry, and converts the response to the JSON that Walser's registry would return. Follows the pages of a list.
-    pub(crate) async fn send(&self, call: &Call) -> Result<Answer<Value>, Failure> {
+    pub(crate) async fn send(
+        &self,
+        call: &RegistryCall,
+    ) -> Result<RegistryResponse<Value>, RegistryClientError> {
         let request = Request::for_call(call);
         let response = match self.request_json(&request).await? {
             Ok(response) => response,
@@ -98,21 +104,28 @@ impl RestTransport {
         };
         match call {
             // Before version 8, Confluent's registry responds with the id alone.
-            Call::Register { subject, submission, normalize } if response["schema"].is_null() => {
+            RegistryCall::Register { subject, submission, normalize }
+                if response["schema"].is_null() =>
+            {
                 let subject = subject.clone();
                 let normalize = *normalize;
                 let submission =
                     registry::Submission { id: None, version: None, ..submission.clone() };
-                let call = Call::LookUp { subject, submission, normalize, shown: Shown::Live };
+                let call = RegistryCall::LookUp {
+                    subject,
+                    submission,
+                    normalize,
+                    shown: DeletedFilter::Live,
+                };
                 self.request_json(&Request::for_call(&call)).await
             }
-            Call::Subjects { prefix, .. } => {
+            RegistryCall::Subjects { prefix, .. } => {
                 let subjects = self.collect_pages::<String>(&request, response).await?;
                 Ok(subjects.map(|names| {
                     names.into_iter().filter(|name| name.starts_with(prefix)).collect()
                 }))
             }
-            Call::Versions { .. } => {
+            RegistryCall::Versions { .. } => {
                 Ok(self.collect_pages::<i32>(&request, response).await?.map(Value::from_iter))
             }
             _ => Ok(Ok(routes::normalize_response(call, response))),
@@ -125,7 +138,7 @@ impl RestTransport {
         &self,
         request: &Request,
         mut page: Value,
-    ) -> Result<Answer<BTreeSet<T>>, Failure> {
+    ) -> Result<RegistryResponse<BTreeSet<T>>, RegistryClientError> {
         let mut items = BTreeSet::new();
         loop {
             let page_items: Vec<T> =
@@ -139,7 +152,7 @@ impl RestTransport {
 
             if items.len() > LISTED_MAX {
                 let base = &self.base_url;
-                return Err(Failure::failed(format!(
+                return Err(RegistryClientError::failed(format!(
                     "a list of {base} has over {LISTED_MAX} items"
                 )));
             }
@@ -155,10 +168,13 @@ impl RestTransport {
     }
 
     /// Sends one HTTP request with a timeout, and parses the JSON of the response. The outer error is a failed transport, and the inner one the registry's rejection.
-    async fn request_json(&self, request: &Request) -> Result<Answer<Value>, Failure> {
-        let url: Uri = format!("{}{}", self.base_url, request.target)
-            .parse()
-            .map_err(|error| Failure::usage(format!("the subject fits in no URL: {error}")))?;
+    async fn request_json(
+        &self,
+        request: &Request,
+    ) -> Result<RegistryResponse<Value>, RegistryClientError> {
+        let url: Uri = format!("{}{}", self.base_url, request.target).parse().map_err(|error| {
+            RegistryClientError::usage(format!("the subject fits in no URL: {error}"))
+        })?;
         let result = env::clock::timeout(REQUEST_TIMEOUT, self.send_http(request, &url)).await;
         let result =
             result.unwrap_or_else(|| Err(format!("{REQUEST_TIMEOUT:?} have passed").into()));
@@ -168,7 +184,7 @@ impl RestTransport {
                 cause = source;
             }
             let message = format!("the registry at {} does not answer: {cause}", self.base_url);
-            Failure::new(RegistryFailureKind::Unreachable, message)
+            RegistryClientError::new(RegistryFailureKind::Unreachable, message)
         })?;
 
         match status {
@@ -185,7 +201,7 @@ impl RestTransport {
         &self,
         request: &Request,
         url: &Uri,
-    ) -> Result<(StatusCode, Bytes), web::Failure> {
+    ) -> Result<(StatusCode, Bytes), web::HttpError> {
         let mut headers =
             vec![("accept", "application/vnd.schemaregistry.v1+json, application/json")];
         headers.extend(request.body.as_ref().map(|_| ("content-type", MEDIA_TYPE)));
@@ -211,36 +227,36 @@ impl RestTransport {
                     response => response?,
                 };
             let status_and_body =
-                (response.status(), web::body(response, RESPONSE_BYTES_MAX).await?);
+                (response.status(), web::read_body(response, RESPONSE_BYTES_MAX).await?);
             *idle = Some(connection);
             return Ok(status_and_body);
         }
     }
 
     /// Turns a schema registry's HTTP error response into an error, with advice for missing credentials and for a wrong URL.
-    fn parse_error(&self, status: StatusCode, body: &[u8]) -> Refusal {
+    fn parse_error(&self, status: StatusCode, body: &[u8]) -> SchemaRegistryError {
         let base_url = &self.base_url;
         let url_option = self.url_option;
-        let http_code = Code(status.as_u16().into());
-        match serde_json::from_slice::<Refusal>(body) {
-            _ if status == StatusCode::UNAUTHORIZED => http_code.because(match self.authorization {
+        let http_code = RegistryErrorCode(status.as_u16().into());
+        match serde_json::from_slice::<SchemaRegistryError>(body) {
+            _ if status == StatusCode::UNAUTHORIZED => http_code.with_message(match self.authorization {
                 Some(_) => format!("{base_url} does not accept the credentials"),
                 None if !url_option.starts_with('-') => format!("{base_url} needs credentials"),
                 None => format!(
                     "{base_url} needs credentials; give {url_option}-user, and set {}",
-                    variable(url_option, "PASSWORD")
+                    secret_env_variable(url_option, "PASSWORD")
                 ),
             }),
             Ok(error) if error.error_code.0 != 404 => error,
-            _ if status == StatusCode::NOT_FOUND => http_code.because(format_args!(
+            _ if status == StatusCode::NOT_FOUND => http_code.with_message(format_args!(
                 "{base_url} answers {status}; is that the registry's URL? Walser's ends in /registry"
             )),
-            _ => http_code.because(format_args!("{base_url} answers {status}")),
+            _ => http_code.with_message(format_args!("{base_url} answers {status}")),
         }
     }
 
-    fn not_a_registry(&self) -> Failure {
-        Failure::failed(format!(
+    fn not_a_registry(&self) -> RegistryClientError {
+        RegistryClientError::failed(format!(
             "{} does not answer like a schema registry; Walser's URL ends in /registry",
             self.base_url
         ))
@@ -273,7 +289,7 @@ fn authorization_header(
     url_option: &str,
     access: &RegistryAccess,
     user_info: Option<String>,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, RegistryClientError> {
     let expose =
         |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.expose_text().to_owned());
     let user = access.user.as_deref().filter(|user| !user.is_empty());
@@ -288,8 +304,10 @@ fn authorization_header(
     };
 
     let credentials = credentials.ok_or_else(|| {
-        let name = variable(url_option, "PASSWORD");
-        Failure::usage(format!("authentication at the registry needs a password; set {name}"))
+        let name = secret_env_variable(url_option, "PASSWORD");
+        RegistryClientError::usage(format!(
+            "authentication at the registry needs a password; set {name}"
+        ))
     })?;
     Ok(Some(format!("Basic {}", STANDARD.encode(credentials))))
 }

@@ -9,16 +9,16 @@ use env::Env;
 use env::clock::{Deadline, sleep};
 use gateway::dialing::RegistryAccess;
 use registry::{
-    Bundle, Call, Config, Definition, Import, Mark, Mode, ModeView, Reference, Shown, Version,
-    Which,
+    Config, DeletedFilter, Import, Mode, ModeView, Reference, RegistryCall, SchemaDefinition,
+    SchemaId, SchemaWithImports, Version, VersionSelector,
 };
 use schemas::limits::BUNDLE_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::failure::{Failure, is_missing};
+use crate::failure::{RegistryClientError, is_missing};
 use crate::node::BrokerTransport;
-use crate::rest::{Answer, RestTransport};
+use crate::rest::{RegistryResponse, RestTransport};
 
 /// How long a repeatable call is retried. The election of a new leader takes less.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,11 +27,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const IMPORTS_MAX: usize = 1_000;
 
 /// A client of a schema registry.
-#[deprecated = "RN:pub:4985116:Server:RegistryClient"]
-pub struct Server {
+pub struct RegistryClient {
     transport: Transport,
     /// Receives the calls if the broker has no registry. An error in its configuration is reported only then.
-    fallback: Option<Result<Box<RestTransport>, Failure>>,
+    fallback: Option<Result<Box<RestTransport>, RegistryClientError>>,
     has_responded: AtomicBool,
     broker_lacks_registry: AtomicBool,
 }
@@ -41,14 +40,13 @@ enum Transport {
     Rest(Box<RestTransport>),
 }
 
-impl Server {
+impl RegistryClient {
     /// A client of the registry inside a cluster. The first call uses `connect`.
-    #[deprecated = "RN:pub:4444100:of_cluster:for_cluster"]
-    pub fn of_cluster<F>(connect: impl Fn() -> F + Send + Sync + 'static) -> Server
+    pub fn for_cluster<F>(connect: impl Fn() -> F + Send + Sync + 'static) -> RegistryClient
     where
-        F: Future<Output = Result<Cluster, Failure>> + Send + 'static,
+        F: Future<Output = Result<Cluster, RegistryClientError>> + Send + 'static,
     {
-        Server::with_transport(Transport::Nodes(Box::new(BrokerTransport::new(Box::new(
+        RegistryClient::with_transport(Transport::Nodes(Box::new(BrokerTransport::new(Box::new(
             move || Box::pin(connect()),
         )))))
     }
@@ -57,28 +55,30 @@ impl Server {
     ///
     /// `option` is the command line option that gave the URL, such as `--from`. Messages derive the names of related options and
     /// variables from it.
-    #[deprecated = "RN:pub:7835604:at:for_url"]
-    pub fn at(env: &Env, option: &'static str, access: &RegistryAccess) -> Result<Server, Failure> {
-        Ok(Server::with_transport(Transport::Rest(Box::new(RestTransport::new(
+    pub fn for_url(
+        env: &Env,
+        option: &'static str,
+        access: &RegistryAccess,
+    ) -> Result<RegistryClient, RegistryClientError> {
+        Ok(RegistryClient::with_transport(Transport::Rest(Box::new(RestTransport::new(
             env, option, access,
         )?))))
     }
 
     /// Sends the calls to the REST registry that `access` describes if the broker has no registry. An error in `access` is only reported then. `option` is the command line option that gave the URL.
     #[must_use]
-    #[deprecated = "RN:pub:6375444:or_at:with_fallback"]
-    pub fn or_at(
+    pub fn with_fallback(
         self,
         env: &Env,
         option: &'static str,
-        access: Result<RegistryAccess, Failure>,
-    ) -> Server {
+        access: Result<RegistryAccess, RegistryClientError>,
+    ) -> RegistryClient {
         let rest = access.and_then(|access| RestTransport::new(env, option, &access));
-        Server { fallback: Some(rest.map(Box::new)), ..self }
+        RegistryClient { fallback: Some(rest.map(Box::new)), ..self }
     }
 
-    fn with_transport(transport: Transport) -> Server {
-        Server {
+    fn with_transport(transport: Transport) -> RegistryClient {
+        RegistryClient {
             transport,
             fallback: None,
             has_responded: false.into(),
@@ -92,20 +92,25 @@ impl Server {
     }
 
     /// Whether this is the registry of a Walser cluster, as far as the calls have shown.
-    #[deprecated = "RN:pub:6945180:is_own:is_walser"]
-    pub fn is_own(&self) -> bool {
+    pub fn is_walser(&self) -> bool {
         let uses_fallback =
             self.fallback.is_some() && self.broker_lacks_registry.load(Ordering::Relaxed);
         matches!(self.transport, Transport::Nodes(_)) && !uses_fallback
     }
 
     /// Makes a call that has to succeed. `T` is the type that the call names.
-    pub async fn get<T: DeserializeOwned>(&self, call: Call) -> Result<T, Failure> {
+    pub async fn get<T: DeserializeOwned>(
+        &self,
+        call: RegistryCall,
+    ) -> Result<T, RegistryClientError> {
         Ok(self.call(call).await??)
     }
 
     /// Makes a call, and returns `None` if the subject, version, schema or setting does not exist.
-    pub async fn find<T: DeserializeOwned>(&self, call: Call) -> Result<Option<T>, Failure> {
+    pub async fn find<T: DeserializeOwned>(
+        &self,
+        call: RegistryCall,
+    ) -> Result<Option<T>, RegistryClientError> {
         match self.call(call).await? {
             Err(error) if is_missing(&error) => Ok(None),
             response => Ok(Some(response?)),
@@ -113,7 +118,10 @@ impl Server {
     }
 
     /// Makes a schema registry call, and retries a repeatable one after a transient failure. The outer error is a failed transport, and the inner one the registry's rejection.
-    pub async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<Answer<T>, Failure> {
+    pub async fn call<T: DeserializeOwned>(
+        &self,
+        call: RegistryCall,
+    ) -> Result<RegistryResponse<T>, RegistryClientError> {
         let deadline = Deadline::after(RETRY_TIMEOUT);
         let response = loop {
             let response = Box::pin(self.send_once(&call)).await;
@@ -137,14 +145,19 @@ impl Server {
         self.has_responded.store(true, Ordering::Relaxed);
         match response {
             Ok(value) => serde_json::from_value(value).map(Ok).map_err(|error| {
-                Failure::failed(format!("the registry's answer cannot be read: {error}"))
+                RegistryClientError::failed(format!(
+                    "the registry's answer cannot be read: {error}"
+                ))
             }),
             Err(rejection) => Ok(Err(rejection)),
         }
     }
 
     /// Sends a call once, to the fallback if the broker turns out to have no registry.
-    async fn send_once(&self, call: &Call) -> Result<Answer<Value>, Failure> {
+    async fn send_once(
+        &self,
+        call: &RegistryCall,
+    ) -> Result<RegistryResponse<Value>, RegistryClientError> {
         let response = match &self.transport {
             Transport::Rest(rest) => return rest.send(call).await,
             Transport::Nodes(nodes) => nodes.send(call).await,
@@ -154,40 +167,49 @@ impl Server {
             (Some(response), _) => Ok(response),
             (None, Some(Ok(rest))) => rest.send(call).await,
             (None, Some(Err(error))) => Err(error.clone()),
-            (None, None) => Err(Failure::failed(
+            (None, None) => Err(RegistryClientError::failed(
                 "the broker has no schema registry; name one with --registry URL",
             )),
         }
     }
 
     /// Fetches a schema with all the schemas that it refers to. `None` if the registry has no schema with this id or GUID.
-    #[deprecated = "RN:pub:4968184:bundle:fetch_bundle"]
-    pub async fn bundle(&self, mark: Mark) -> Result<Option<Bundle>, Failure> {
+    pub async fn fetch_bundle(
+        &self,
+        mark: SchemaId,
+    ) -> Result<Option<SchemaWithImports>, RegistryClientError> {
         // Only Walser's registry has that call, and the first call may go to the fallback.
-        if self.is_own() && self.fallback.is_none() {
-            return self.find(Call::Bundle { mark }).await;
+        if self.is_walser() && self.fallback.is_none() {
+            return self.find(RegistryCall::Bundle { mark }).await;
         }
-        let Some(definition) = self.find::<Definition>(Call::Schema { mark }).await? else {
+        let Some(definition) = self.find::<SchemaDefinition>(RegistryCall::Schema { mark }).await?
+        else {
             return Ok(None);
         };
-        let imports = self.imports(&definition.references).await?;
-        Ok(Some(Bundle { definition, imports }))
+        let imports = self.fetch_imports(&definition.references).await?;
+        Ok(Some(SchemaWithImports { definition, imports }))
     }
 
     /// Fetches all schemas that `references` lead to, each after those that it uses itself.
-    #[deprecated = "RN:pub:3691405:imports:fetch_imports"]
-    pub async fn imports(&self, references: &[Reference]) -> Result<Vec<Import>, Failure> {
+    pub async fn fetch_imports(
+        &self,
+        references: &[Reference],
+    ) -> Result<Vec<Import>, RegistryClientError> {
         let mut walk = ReferenceWalk::new(references);
         while let Some(reference) = walk.next_reference() {
             let which = match reference.version {
-                -1 => Which::Latest,
-                number => Which::Number(number),
+                -1 => VersionSelector::Latest,
+                number => VersionSelector::Number(number),
             };
-            let visibility = if which == Which::Latest { Shown::Live } else { Shown::All };
+            let visibility = if which == VersionSelector::Latest {
+                DeletedFilter::Live
+            } else {
+                DeletedFilter::All
+            };
             let subject = reference.subject.clone();
             let version: Version =
-                self.get(Call::Version { subject, which, shown: visibility }).await?;
-            walk.add_schema(reference, &version.definition).map_err(Failure::failed)?;
+                self.get(RegistryCall::Version { subject, which, shown: visibility }).await?;
+            walk.add_schema(reference, &version.definition).map_err(RegistryClientError::failed)?;
         }
         Ok(walk.imports)
     }
@@ -197,20 +219,22 @@ impl Server {
         &self,
         subject: &str,
         number: i32,
-    ) -> Result<Version, Failure> {
+    ) -> Result<Version, RegistryClientError> {
         let subject = subject.to_owned();
-        let which = Which::Number(number);
-        self.get(Call::Version { subject, which, shown: Shown::All }).await
+        let which = VersionSelector::Number(number);
+        self.get(RegistryCall::Version { subject, which, shown: DeletedFilter::All }).await
     }
 
     /// Lists the version numbers of a subject, each with whether it is soft-deleted.
-    #[deprecated = "RN:pub:8335705:numbers:list_versions"]
-    pub async fn numbers(&self, subject: &str) -> Result<BTreeMap<i32, bool>, Failure> {
+    pub async fn list_versions(
+        &self,
+        subject: &str,
+    ) -> Result<BTreeMap<i32, bool>, RegistryClientError> {
         let mut versions = BTreeMap::new();
         // The second call overwrites the entries of the live versions.
-        for (visibility, is_deleted) in [(Shown::All, true), (Shown::Live, false)] {
+        for (visibility, is_deleted) in [(DeletedFilter::All, true), (DeletedFilter::Live, false)] {
             let listed_numbers: Option<Vec<i32>> = self
-                .find(Call::Versions { subject: subject.to_owned(), shown: visibility })
+                .find(RegistryCall::Versions { subject: subject.to_owned(), shown: visibility })
                 .await?;
             versions
                 .extend(listed_numbers.into_iter().flatten().map(|number| (number, is_deleted)));
@@ -219,21 +243,27 @@ impl Server {
     }
 
     /// The settings that a subject has itself, or those of the registry.
-    #[deprecated = "RN:pub:72150:own_config:explicit_config"]
-    pub async fn own_config(&self, subject: Option<&str>) -> Result<Config, Failure> {
-        let call = Call::Config { subject: subject.map(str::to_owned), default_to_global: false };
+    pub async fn explicit_config(
+        &self,
+        subject: Option<&str>,
+    ) -> Result<Config, RegistryClientError> {
+        let call =
+            RegistryCall::Config { subject: subject.map(str::to_owned), default_to_global: false };
         Ok(self.find(call).await?.unwrap_or_default())
     }
 
     /// The mode that a subject has itself, or that of the registry.
-    #[deprecated = "RN:pub:1148533:own_mode:explicit_mode"]
-    pub async fn own_mode(&self, subject: Option<&str>) -> Result<Option<Mode>, Failure> {
-        let call = Call::Mode { subject: subject.map(str::to_owned), default_to_global: false };
+    pub async fn explicit_mode(
+        &self,
+        subject: Option<&str>,
+    ) -> Result<Option<Mode>, RegistryClientError> {
+        let call =
+            RegistryCall::Mode { subject: subject.map(str::to_owned), default_to_global: false };
         Ok(self.find::<ModeView>(call).await?.map(|view| view.mode))
     }
 }
 
-impl std::fmt::Debug for Server {
+impl std::fmt::Debug for RegistryClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Server")
     }
@@ -276,7 +306,7 @@ impl ReferenceWalk {
     pub(crate) fn add_schema(
         &mut self,
         reference: Reference,
-        definition: &Definition,
+        definition: &SchemaDefinition,
     ) -> Result<(), String> {
         self.bytes += definition.schema.len();
         if self.bytes > BUNDLE_BYTES_MAX
@@ -294,12 +324,12 @@ impl ReferenceWalk {
 }
 
 /// Whether a second call does no more than the first, and has the same response.
-fn is_repeatable(call: &Call) -> bool {
+fn is_repeatable(call: &RegistryCall) -> bool {
     !matches!(
         call,
-        Call::DeleteSubject { .. }
-            | Call::DeleteVersion { .. }
-            | Call::DeleteConfig { .. }
-            | Call::DeleteMode { .. }
+        RegistryCall::DeleteSubject { .. }
+            | RegistryCall::DeleteVersion { .. }
+            | RegistryCall::DeleteConfig { .. }
+            | RegistryCall::DeleteMode { .. }
     )
 }

@@ -77,7 +77,7 @@ impl LogFile {
             opened => opened?,
         };
         let inode = rustix::fs::fstat(file.fd().ok_or(ErrorKind::Unsupported)?)?.st_ino;
-        let id = FileId { inode, born_ns: file.born_ns() };
+        let id = FileId { inode, born_ns: file.created_ns() };
         let modified_ms = file.modified_ms()?;
         let is_current = generation == Generation::Current;
         Ok(Some(LogFile {

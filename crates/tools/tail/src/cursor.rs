@@ -70,8 +70,11 @@ impl FileCursor {
     }
 
     /// Reads the next chunk of a log file's lines, moves past them, and returns those that are not blank. A last line without a line end is read only if the file is finished. Skips lines longer than [`LINE_BYTES_MAX`].
-    #[deprecated = "RN:pub:4065744:read:read_lines"]
-    pub fn read(&mut self, file: &mut LogFile, state: WriteState) -> io::Result<Vec<Vec<u8>>> {
+    pub fn read_lines(
+        &mut self,
+        file: &mut LogFile,
+        state: WriteState,
+    ) -> io::Result<Vec<Vec<u8>>> {
         let is_finished = state == WriteState::Finished;
         let start = self.bytes;
         let mut bytes = file.read(start, CHUNK_BYTES)?;

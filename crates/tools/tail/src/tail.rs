@@ -82,8 +82,7 @@ impl Tail {
     }
 
     /// Lists the log's current and rotated files, and gives each new one a read cursor: a new cursor, or that of the file it was copied from. Returns false if a file was truncated meanwhile, so that the caller has to scan again.
-    #[deprecated = "RN:pub:7822596:look:scan_files"]
-    pub fn look(&mut self) -> io::Result<bool> {
+    pub fn scan_files(&mut self) -> io::Result<bool> {
         self.detach_truncated()?;
         let listed_files = files::open_log_files(&*self.env.disk, &self.path)?;
         self.listed_ids = listed_files.iter().map(|file| file.id).collect();
@@ -129,7 +128,7 @@ impl Tail {
 
     /// Returns the next lines of the log that are not blank, without their line ends, and moves the position past them. Reads rotated files before the current one. Empty if there is nothing new.
     pub fn read(&mut self) -> io::Result<Vec<Vec<u8>>> {
-        if !self.look()? {
+        if !self.scan_files()? {
             return Ok(Vec::new());
         }
 
@@ -144,7 +143,7 @@ impl Tail {
                 continue;
             };
             let position_before = cursor.bytes;
-            let lines = match cursor.read(file, state) {
+            let lines = match cursor.read_lines(file, state) {
                 Err(error) if file.is_compressed() => {
                     eprintln!("left out the rest of {}: {error}", file.path.display());
                     Vec::new()

@@ -3,7 +3,10 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use broker::access::{APPS, Action, NAMES, ResourceKind, SCHEMAS, SUBJECTS, typed_principal};
+use broker::access::{
+    Action, MQTT_ACL_PREFIX, NATS_ACL_PREFIX, NOTIFY_APP_ACL_PREFIX, ResourceKind,
+    SCHEMA_ACL_PREFIX, principal_from_input,
+};
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::connection::ConnectionArgs;
@@ -263,7 +266,7 @@ fn parse_quota_limit(text: &str) -> Result<QuotaLimit, String> {
 }
 
 fn parse_principal(text: &str) -> Result<String, &'static str> {
-    parse_user_name(text).map(|_| typed_principal(text))
+    parse_user_name(text).map(|_| principal_from_input(text))
 }
 
 fn parse_action(text: &str) -> Result<Action, String> {
@@ -276,13 +279,14 @@ fn parse_action(text: &str) -> Result<Action, String> {
 /// Kafka has no resource types for MQTT topics, NATS subjects, AMQP exchanges, notification apps or schema subjects. Walser models them as topics whose names have a reserved prefix.
 fn parse_resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
     if let Some(app) = text.strip_prefix("notify:") {
-        return Ok((ResourceKind::Topic, format!("{APPS}{app}")));
+        return Ok((ResourceKind::Topic, format!("{NOTIFY_APP_ACL_PREFIX}{app}")));
     }
     if let Some(subject) = text.strip_prefix("schema:") {
-        return Ok((ResourceKind::Topic, format!("{SCHEMAS}{subject}")));
+        return Ok((ResourceKind::Topic, format!("{SCHEMA_ACL_PREFIX}{subject}")));
     }
 
-    let reserved_prefixes = [broker::access::AMQP, NAMES, SUBJECTS, "@"];
+    let reserved_prefixes =
+        [broker::access::AMQP_ACL_PREFIX, MQTT_ACL_PREFIX, NATS_ACL_PREFIX, "@"];
     let is_prefixed_topic = reserved_prefixes.iter().any(|prefix| text.starts_with(prefix));
     let (kind, name) = match text.split_once(':') {
         Some(parts) if !is_prefixed_topic => parts,

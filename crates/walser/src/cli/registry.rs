@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use registry::{Refusal, Which};
+use registry::{SchemaRegistryError, VersionSelector};
 
 /// Arguments of every command that uses schemas.
 #[derive(Args, Clone, Debug, Default)]
@@ -60,11 +60,11 @@ pub(crate) struct EncodeArgs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SubjectVersion {
     pub(crate) subject: String,
-    pub(crate) version: Option<Which>,
+    pub(crate) version: Option<VersionSelector>,
 }
 
 /// Parses `SUBJECT[:VERSION]`. The text after the last colon is a version only if it is a number or `latest`.
-pub(super) fn parse_subject_version(text: &str) -> Result<SubjectVersion, Refusal> {
+pub(super) fn parse_subject_version(text: &str) -> Result<SubjectVersion, SchemaRegistryError> {
     let is_version =
         |suffix: &str| suffix.parse::<i64>().is_ok() || suffix.eq_ignore_ascii_case("latest");
     Ok(match text.trim().rsplit_once(':').filter(|(_, suffix)| is_version(suffix)) {

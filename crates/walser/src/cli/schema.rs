@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use registry::{Format, Level, Mark, Mode, Reference, Which};
+use registry::{Format, Level, Mode, Reference, SchemaId, VersionSelector};
 
 use super::cluster::Consent;
 use super::connection::ConnectionArgs;
@@ -68,7 +68,7 @@ pub(crate) struct ShowArgs {
     pub(crate) place: Option<SubjectVersion>,
     /// The schema with this id or GUID.
     #[arg(long, conflicts_with = "place", value_parser = parse_schema_id)]
-    pub(crate) id: Option<Mark>,
+    pub(crate) id: Option<SchemaId>,
     #[command(flatten)]
     pub(crate) target: RegistryTarget,
 }
@@ -130,9 +130,9 @@ pub(crate) struct DiffArgs {
     /// The subject.
     pub(crate) subject: String,
     /// The old version. The default is the one before the latest; with --file, the latest.
-    pub(crate) old: Option<Which>,
+    pub(crate) old: Option<VersionSelector>,
     /// The new version. The default is the latest.
-    pub(crate) new: Option<Which>,
+    pub(crate) new: Option<VersionSelector>,
     /// Take the new schema from this file; - is standard input.
     #[arg(short, long, conflicts_with = "new")]
     pub(crate) file: Option<PathBuf>,
@@ -231,9 +231,9 @@ fn parse_nonempty_subject(text: &str) -> Result<SubjectVersion, String> {
 }
 
 /// Parses the id or the GUID of a schema.
-fn parse_schema_id(text: &str) -> Result<Mark, &'static str> {
-    let guid = || text.trim().parse().ok().map(Mark::Guid);
-    text.trim().parse().ok().map(Mark::Id).or_else(guid).ok_or("write a number or a GUID")
+fn parse_schema_id(text: &str) -> Result<SchemaId, &'static str> {
+    let guid = || text.trim().parse().ok().map(SchemaId::Guid);
+    text.trim().parse().ok().map(SchemaId::Id).or_else(guid).ok_or("write a number or a GUID")
 }
 
 fn parse_schema_type(text: &str) -> Result<Format, &'static str> {
@@ -249,6 +249,6 @@ fn parse_reference(text: &str) -> Result<Reference, String> {
     let (name, subject_text) =
         text.rsplit_once('=').ok_or("write NAME=SUBJECT or NAME=SUBJECT:VERSION")?;
     let SubjectVersion { subject, version } = parse_nonempty_subject(subject_text)?;
-    let version = if let Some(Which::Number(number)) = version { number } else { -1 };
+    let version = if let Some(VersionSelector::Number(number)) = version { number } else { -1 };
     Ok(Reference { name: name.trim().to_owned(), subject, version })
 }

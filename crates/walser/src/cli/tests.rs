@@ -37,7 +37,7 @@ fn the_variables_of_commands_do_not_stop_a_broker() {
     for variable in words.filter(|word| word.starts_with("WALSER_") && !word.ends_with('_')) {
         let setting = variable.trim_start_matches("WALSER_").to_lowercase().replace('_', ".");
         let is_reserved = broker::config::RESERVED_VARIABLES.contains(&variable);
-        assert!(is_reserved || broker::config::rows(&setting).is_ok(), "{variable}");
+        assert!(is_reserved || broker::config::find_in_all_scopes(&setting).is_ok(), "{variable}");
     }
 }
 

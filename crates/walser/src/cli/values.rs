@@ -137,7 +137,7 @@ impl FromStr for Position {
         }
 
         if let Some(Ok(unix_time)) = text.strip_prefix('@').map(str::parse) {
-            let time = forms::time::of_either_unit(unix_time).map(Timestamp::from_millisecond);
+            let time = forms::time::from_seconds_or_ms(unix_time).map(Timestamp::from_millisecond);
             return time.and_then(Result::ok).map(Position::Time).ok_or_else(|| {
                 format!("{unix_time} is not a recent time in seconds or milliseconds since 1970")
             });

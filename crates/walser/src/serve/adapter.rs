@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use broker::{Broker, WaitingNode};
+use broker::{Broker, NodeInStartup};
 use env::Env;
 use gateway::Gateway;
 
@@ -49,7 +49,7 @@ pub(super) trait Adapter: Send + Sync {
     /// Serves clients while the node still waits for its cluster. `None` leaves their connections waiting.
     fn serve_during_startup<'a>(
         &'a mut self,
-        _waiting_node: &'a WaitingNode,
+        _waiting_node: &'a NodeInStartup,
     ) -> Option<EndlessFuture<'a>> {
         None
     }

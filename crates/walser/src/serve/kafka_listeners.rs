@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use broker::WaitingNode;
+use broker::NodeInStartup;
 use broker::config::{BrokerConfig, Listener, Source};
 use env::Env;
 use env::net::Listener as Socket;
@@ -37,12 +37,12 @@ impl KafkaListeners {
             let bound = listeners::bind::bind(env, &listener.host_and_port(), may_move_port).await;
             let (mut socket, _) = bound.map_err(to_start_error)?;
             if has_default_host(config) {
-                socket = listeners::bind::on_both_loopbacks(env, socket).await;
+                socket = listeners::bind::bind_both_loopbacks(env, socket).await;
             }
 
             addresses.push(socket.local_address().map_err(to_start_error)?);
             // Marks the socket if the settings put a load balancer in front of it.
-            sockets.push(listeners::proxy::behind(socket, &config.security));
+            sockets.push(listeners::proxy::apply_proxy_settings(socket, &config.security));
         }
 
         let names: Vec<String> =
@@ -68,7 +68,7 @@ impl KafkaListeners {
     /// Serves other nodes on the inter-broker listener while this node still waits for its cluster, until [`Self::close_startup_listener`]. Returns `None` if there is no such listener.
     pub(super) fn open_startup_listener(
         &mut self,
-        waiting_node: &WaitingNode,
+        waiting_node: &NodeInStartup,
     ) -> Option<StartupListener> {
         let index = self.inter_broker_index?;
         Some(StartupListener {

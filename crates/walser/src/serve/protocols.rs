@@ -16,7 +16,7 @@ mod stomp;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use broker::WaitingNode;
+use broker::NodeInStartup;
 use broker::config::BrokerConfig;
 use env::Env;
 use gateway::Gateway;
@@ -93,7 +93,10 @@ impl Protocols {
     }
 
     /// Serves clients while the node still waits for its cluster, until the future is dropped.
-    pub(super) async fn serve_during_startup(&mut self, waiting_node: &WaitingNode) -> Infallible {
+    pub(super) async fn serve_during_startup(
+        &mut self,
+        waiting_node: &NodeInStartup,
+    ) -> Infallible {
         let serving = self
             .adapters
             .iter_mut()
@@ -200,7 +203,7 @@ mod tests {
     #[test]
     fn the_guide_names_every_metric_and_alert() {
         let guide = include_str!("../../../../docs/guide/monitoring.md");
-        let mut names = monitor::metrics::names(&metrics());
+        let mut names = monitor::metrics::metric_and_alert_names(&metrics());
         names.retain(|name| !guide.contains(name));
         assert_eq!(names, [""; 0]);
     }

@@ -23,15 +23,14 @@ pub(super) struct ListenerSetting {
 impl ListenerSetting {
     /// Whether the settings ask for such a listener. A default does not count.
     pub(super) fn is_requested(&self, config: &BrokerConfig) -> bool {
-        config.beside_kafka(self.protocol).is_some()
+        config.derived_listener(self.protocol).is_some()
             || (config.has_listeners_of(self.protocol) && !(self.read_addresses)(config).is_empty())
     }
 }
 
 /// A bound listener of a protocol other than Kafka and HTTP.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:8783528:Listening:BoundListener"]
-pub struct Listening {
+pub struct BoundListener {
     /// What it serves.
     pub protocol: Protocol,
     /// The first word of its line in the output of `walser start`.
@@ -43,7 +42,7 @@ pub struct Listening {
 /// Where the protocols of a node listen, in the order of binding.
 #[derive(Default)]
 pub(super) struct BoundAddresses {
-    pub(super) listeners: Vec<Listening>,
+    pub(super) listeners: Vec<BoundListener>,
     pub(super) console_urls: Vec<String>,
 }
 
@@ -68,9 +67,9 @@ impl Binder<'_> {
     pub(super) async fn bind(&mut self, setting: &ListenerSetting) -> Result<Sockets, StartError> {
         let config = self.config;
         let protocol = setting.protocol;
-        let setting_name = protocol.setting();
+        let setting_name = protocol.listeners_setting();
         let is_default = !config.has_listeners_of(protocol);
-        let derived_listener = config.beside_kafka(protocol);
+        let derived_listener = config.derived_listener(protocol);
         let (configured_addresses, requires_tls) = match &derived_listener {
             Some((listener, has_tls)) => (vec![listener.host_and_port()], *has_tls),
             None => (
@@ -103,17 +102,21 @@ impl Binder<'_> {
             };
 
             let needs_protection = !address.ip().is_loopback() && !config.security.allows_insecure;
-            if needs_protection && !config.security.is_enforced {
+            if needs_protection && !config.security.enforces_acls {
                 return Err(StartError::Settings(format!(
                     "{setting_name}={configured_address} lets other machines in without authentication; start with --secure, \
                      or with --insecure on a network that you trust"
                 )));
             }
 
-            let socket = listeners::proxy::behind(socket, &config.security);
+            let socket = listeners::proxy::apply_proxy_settings(socket, &config.security);
             let tls = if requires_tls || needs_protection { Tls::Required } else { Tls::Optional };
             sockets.push(BoundSocket { socket, address, tls });
-            self.addresses.listeners.push(Listening { protocol, label: setting.label, address });
+            self.addresses.listeners.push(BoundListener {
+                protocol,
+                label: setting.label,
+                address,
+            });
         }
         Ok(sockets)
     }

@@ -3,11 +3,12 @@
 use std::net::Ipv4Addr;
 
 use broker::access::{
-    AMQP, APPS, Acl, Action, Defect, NAMES, Resource, ResourceKind, SCHEMAS, SUBJECTS, WILDCARD,
-    principal_of, typed_principal,
+    AMQP_ACL_PREFIX, Acl, Action, MQTT_ACL_PREFIX, NATS_ACL_PREFIX, NOTIFY_APP_ACL_PREFIX,
+    PolicyMistake, Resource, ResourceKind, SCHEMA_ACL_PREFIX, WILDCARD, principal_from_input,
+    principal_of,
 };
 use client::{Admin, ClientError, Cluster};
-use insight::permission::{PermissionQuery, Verdict};
+use insight::permission::{PermissionDecision, PermissionQuery};
 use insight::request::InsightRequest;
 use serde_json::json;
 use wire::ErrorCode;
@@ -123,7 +124,8 @@ async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure>
     let cluster = connect(&args.of.connection).await?;
     let authorizer = Authorizer::detect(&cluster, &acls).await?;
     for acl in &acls {
-        if let Some(reason) = authorizer.find_defect(acl).and_then(|defect| defect.refusal_of(acl))
+        if let Some(reason) =
+            authorizer.find_defect(acl).and_then(|defect| defect.rejection_message(acl))
         {
             return Err(Failure::usage(reason));
         }
@@ -142,7 +144,7 @@ enum Authorizer {
 impl Authorizer {
     /// Finds out whether the broker is Walser or Kafka. Fetches Walser's super users only if one of `acls` is a denial, which would not apply to them.
     async fn detect(cluster: &Cluster, acls: &[Acl]) -> Result<Authorizer, Failure> {
-        let broker = cluster.any().await?;
+        let broker = cluster.connect_to_any().await?;
         if broker.versions().feature(wire::WALSER).is_none() {
             return Ok(Authorizer::Kafka);
         }
@@ -157,12 +159,15 @@ impl Authorizer {
     }
 
     /// Returns why `acl` can have no effect on this broker, or `None` if it works.
-    fn find_defect(&self, acl: &Acl) -> Option<Defect> {
+    fn find_defect(&self, acl: &Acl) -> Option<PolicyMistake> {
         match self {
-            Authorizer::Walser { super_users } => acl.defect(super_users),
+            Authorizer::Walser { super_users } => acl.find_mistake(super_users),
             // Kafka has more actions, and its authorizers may know groups of users.
-            Authorizer::Kafka => acl.defect(&[]).filter(|defect| {
-                !matches!(defect, Defect::UncheckedAction { .. } | Defect::NotAUser(_))
+            Authorizer::Kafka => acl.find_mistake(&[]).filter(|defect| {
+                !matches!(
+                    defect,
+                    PolicyMistake::UncheckedAction { .. } | PolicyMistake::NotAUser(_)
+                )
             }),
         }
     }
@@ -171,7 +176,7 @@ impl Authorizer {
 /// Whether a stored ACL belongs to `principal` as the user has typed it. Earlier releases stored blanks, and `Group:x` as `User:Group:x`.
 fn matches_principal(acl: &Acl, principal: &str) -> bool {
     let name = acl.principal.strip_prefix("User:").unwrap_or(&acl.principal);
-    acl.principal == principal || typed_principal(name) == principal
+    acl.principal == principal || principal_from_input(name) == principal
 }
 
 /// Converts a pattern for topics to the pattern for their pseudo-topics `@purge:TOPIC`. Denying reads there forbids purging the queues in those topics. Returns `None` for other resources, and for pseudo-topics.
@@ -181,7 +186,7 @@ fn purge_pattern(pattern: &ResourcePattern) -> Option<ResourcePattern> {
     let is_real_topic = kind == ResourceKind::Topic && !name.contains(['@', ':']);
     is_real_topic.then(|| ResourcePattern {
         kind,
-        name: format!("{}{name}", broker::access::PURGES),
+        name: format!("{}{name}", broker::access::PURGE_ACL_PREFIX),
         is_prefix,
     })
 }
@@ -204,7 +209,7 @@ async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
     }
     let cluster = connect(&args.of.connection).await?;
     let admin = Admin::new(&cluster);
-    let mut acls = admin.acls().await.map_err(explain_security_disabled)?;
+    let mut acls = admin.list_acls().await.map_err(explain_security_disabled)?;
     let authorizer = Authorizer::detect(&cluster, &acls).await?;
     let wildcard_principal = principal_of(WILDCARD);
     let wildcard_has_permissions = args.of.principal != wildcard_principal
@@ -246,7 +251,7 @@ async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
 /// Prints all ACLs, or those that apply to one user, which include the ACLs for all users.
 async fn list_acls(args: &ListAclsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
-    let mut acls = Admin::new(&cluster).acls().await.map_err(explain_security_disabled)?;
+    let mut acls = Admin::new(&cluster).list_acls().await.map_err(explain_security_disabled)?;
     if let Some(principal) = &args.principal {
         acls.retain(|acl| {
             matches_principal(acl, principal) || acl.principal == principal_of(WILDCARD)
@@ -270,8 +275,8 @@ async fn test_permission(args: &TestAclArgs) -> Result<(), Failure> {
 
     // Changes of ACLs go to the controller too, so its response reflects those made before.
     let cluster = connect(&args.of.connection).await?;
-    let controller_client = NodeClient::from(cluster.controller().await?);
-    let verdict: Verdict =
+    let controller_client = NodeClient::from(cluster.connect_to_controller().await?);
+    let verdict: PermissionDecision =
         controller_client.call_admin(InsightRequest::TestPermission(query)).await?;
 
     let yes_or_no = if verdict.allowed { "yes" } else { "no" };
@@ -306,7 +311,9 @@ fn resource_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
         .topic
         .iter()
         // An AMQP permission is a regular expression, so its commas separate nothing.
-        .flat_map(|list| list.splitn(if list.starts_with(AMQP) { 1 } else { usize::MAX }, ','))
+        .flat_map(|list| {
+            list.splitn(if list.starts_with(AMQP_ACL_PREFIX) { 1 } else { usize::MAX }, ',')
+        })
         .map(|topic| (ResourceKind::Topic, topic.trim()));
     let groups = args.group.iter().map(|group| (ResourceKind::Group, group.as_str()));
     let transactional_ids =
@@ -316,21 +323,22 @@ fn resource_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
     let mut patterns = Vec::new();
     for (kind, text) in topics.chain(groups).chain(transactional_ids).chain(cluster) {
         // Regular expressions and filters have wildcards of their own.
-        let has_own_syntax =
-            [AMQP, NAMES, SUBJECTS].iter().any(|reserved| text.starts_with(reserved));
+        let has_own_syntax = [AMQP_ACL_PREFIX, MQTT_ACL_PREFIX, NATS_ACL_PREFIX]
+            .iter()
+            .any(|reserved| text.starts_with(reserved));
         let prefix = text.strip_suffix('*').filter(|_| text != WILDCARD && !has_own_syntax);
         let name = prefix.unwrap_or(text).to_owned();
         patterns.push(ResourcePattern { kind, name, is_prefix: prefix.is_some() });
     }
     for filter in &args.mqtt {
-        patterns.push(ResourcePattern::topic(format!("{NAMES}{filter}")));
+        patterns.push(ResourcePattern::topic(format!("{MQTT_ACL_PREFIX}{filter}")));
     }
     for filter in &args.subject {
-        patterns.push(ResourcePattern::topic(format!("{SUBJECTS}{filter}")));
+        patterns.push(ResourcePattern::topic(format!("{NATS_ACL_PREFIX}{filter}")));
     }
 
-    let apps = args.notify.iter().map(|app| (APPS, app));
-    let schema_subjects = args.schema.iter().map(|subject| (SCHEMAS, subject));
+    let apps = args.notify.iter().map(|app| (NOTIFY_APP_ACL_PREFIX, app));
+    let schema_subjects = args.schema.iter().map(|subject| (SCHEMA_ACL_PREFIX, subject));
     for (reserved, text) in apps.chain(schema_subjects) {
         let prefix = text.strip_suffix('*');
         let name = format!("{reserved}{}", prefix.unwrap_or(text));
@@ -380,17 +388,20 @@ fn explain_security_disabled(error: ClientError) -> Failure {
 /// Builds the resource patterns for `--queue` and `--exchange`. A queue's ACL is set on the topic that stores it, and an exchange's on a pseudo-topic that begins with `@`. Rejects a prefix that would also cover other topics.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn amqp_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
-    use amqp::naming::{exchange_resource, topic_of};
+    use amqp::naming::{exchange_resource, queue_topic_name};
     let vhost = args.vhost.as_deref().unwrap_or("/");
-    let options =
-        [(&args.queue, topic_of as fn(&str, &str) -> String), (&args.exchange, exchange_resource)];
+    let options = [
+        (&args.queue, queue_topic_name as fn(&str, &str) -> String),
+        (&args.exchange, exchange_resource),
+    ];
 
     let mut amqp_patterns = Vec::new();
     for (names, resource_name) in options {
         let is_real_topic = !resource_name("/", "").starts_with('@');
         for name in names {
             let prefix = name.strip_suffix('*');
-            let is_too_short = prefix.is_some_and(|prefix| topic_of("/", "").starts_with(prefix));
+            let is_too_short =
+                prefix.is_some_and(|prefix| queue_topic_name("/", "").starts_with(prefix));
             if vhost == "/" && is_real_topic && is_too_short {
                 return Err(Failure::usage(format!(
                     "'{name}' would also cover other topics and virtual hosts; name a longer prefix, or use --topic"
@@ -417,7 +428,7 @@ fn amqp_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
 /// Whether `acl` is an AMQP permission pattern of the virtual host `vhost`.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn is_amqp_pattern_in(vhost: &str, acl: &Acl) -> bool {
-    acl.amqp().is_some_and(|(acl_vhost, ..)| acl_vhost == amqp::naming::escaped_host(vhost))
+    acl.amqp_pattern().is_some_and(|(acl_vhost, ..)| acl_vhost == amqp::naming::escaped_host(vhost))
 }
 
 #[cfg(not(any(feature = "amqp", feature = "stomp")))]

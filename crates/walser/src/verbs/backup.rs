@@ -78,7 +78,7 @@ async fn restore(args: &RestoreArgs, bucket: &Bucket, progress: &Progress) -> Re
     if args.dry_run {
         return restoring.await;
     }
-    backup::while_restoring(&Env::system(), bucket, progress, restoring).await?
+    backup::with_restore_lock(&Env::system(), bucket, progress, restoring).await?
 }
 
 /// Adds a row with the [`COLUMNS`] of one backup.
@@ -91,7 +91,7 @@ fn push_backup_row(rows: &mut Rows, backup: &Backup) {
         json!(backup.bytes()),
         json!(backup.new_bytes),
         json!(backup.is_encrypted()),
-        json!(backup.lacks().is_empty()),
+        json!(backup.describe_missing_data().is_empty()),
         json!(backup.selection.to_string()),
     ]);
 }
@@ -119,7 +119,9 @@ async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Resu
 
     let backed_up_topics = backup.partitions.iter().map(|partition| &*partition.topic);
     // Warns of an `--exclude` pattern that matches no topic.
-    if let Err(unmatched_pattern) = topic_selection(&args.exclude, &[]).check(backed_up_topics) {
+    if let Err(unmatched_pattern) =
+        topic_selection(&args.exclude, &[]).check_patterns_match(backed_up_topics)
+    {
         eprintln!("warning: --exclude: {unmatched_pattern}");
     }
 
@@ -131,8 +133,11 @@ async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Resu
         format_size(backup.new_bytes)
     );
     let print_result = print_backup(args.connection.output, &backup, &text);
-    fail_on_problems(&backup.lacks(), "the backup is incomplete; the next one goes on from here")
-        .and(print_result)
+    fail_on_problems(
+        &backup.describe_missing_data(),
+        "the backup is incomplete; the next one goes on from here",
+    )
+    .and(print_result)
 }
 
 /// Prints the backups. A missing directory is only a warning, because the first backup creates it.
@@ -145,7 +150,7 @@ async fn list(args: &ListArgs, bucket: &Bucket) -> Result<(), Failure> {
 
     let mut rows = Rows::new(COLUMNS);
     let mut failures = Vec::new();
-    for id in Backup::ids(bucket).await.map_err(BackupError::from)? {
+    for id in Backup::list_ids(bucket).await.map_err(BackupError::from)? {
         match Backup::read(bucket, &id).await {
             Ok(backup) => push_backup_row(&mut rows, &backup),
             Err(error) => failures.push(error.into()),
@@ -165,10 +170,10 @@ async fn verify(args: &VerifyArgs, bucket: &Bucket, progress: &Progress) -> Resu
         result => drop(result?),
     }
 
-    let mut problems = backup.lacks();
+    let mut problems = backup.describe_missing_data();
     let check_partitions = async {
         for partition in &backup.partitions {
-            if let Err(error) = backup::verify(bucket, partition, progress).await {
+            if let Err(error) = backup::verify_partition(bucket, partition, progress).await {
                 common::ensure_bucket_reachable(bucket, &error).await?;
                 problems.push(error.to_string());
             }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use broker::questions::Question;
-use broker::{BalanceCommand, MoveView, NodeId, Overview, Service};
+use broker::questions::OperatorRequest;
+use broker::{BalanceCommand, BalanceOverview, NodeId, PartitionMove, ServiceState};
 use client::Admin;
 use env::clock::Deadline;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -52,11 +52,11 @@ async fn fetch_overview(
     connection: &ConnectionArgs,
     addresses: &str,
     planned_moves: PlannedMoves,
-) -> Result<Overview, Failure> {
+) -> Result<BalanceOverview, Failure> {
     let as_if_asked = planned_moves == PlannedMoves::AfterRebalanceRequest;
     NodeClient::connect_to_any(connection, addresses)
         .await?
-        .call_broker(&Question::Overview { as_if_asked })
+        .call_broker(&OperatorRequest::Overview { as_if_asked })
         .await
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn node_addresses(
     admin: &Admin,
     excluded_node: Option<i32>,
 ) -> Result<String, Failure> {
-    let mut nodes = admin.nodes().await?.brokers;
+    let mut nodes = admin.describe_nodes().await?.brokers;
     if let Some(node) =
         excluded_node.filter(|node| nodes.iter().all(|(broker, _)| broker.id != *node))
     {
@@ -82,8 +82,8 @@ pub(super) async fn node_addresses(
 pub(super) async fn wait_for_moves(
     connection: &ConnectionArgs,
     addresses: &str,
-    is_done: impl AsyncFn(&Overview) -> bool,
-) -> Result<Overview, Failure> {
+    is_done: impl AsyncFn(&BalanceOverview) -> bool,
+) -> Result<BalanceOverview, Failure> {
     let style = ProgressStyle::with_template("{bar:30} {percent}% {msg}")
         .unwrap_or_else(|_| ProgressStyle::default_bar());
     let bar =
@@ -100,8 +100,13 @@ pub(super) async fn wait_for_moves(
                 bar.finish_and_clear();
                 return Ok(overview);
             }
-            Ok(Overview {
-                running_count, planned_count, bytes_left, obstacle, running, ..
+            Ok(BalanceOverview {
+                running_count,
+                planned_count,
+                bytes_left,
+                obstacle,
+                running,
+                ..
             }) => {
                 // Each move counts as 64 KiB more, because empty partitions take time too.
                 let work_left = bytes_left + (((running_count + planned_count) as u64) << 16);
@@ -142,7 +147,7 @@ pub(super) async fn wait_for_moves(
 }
 
 /// Drains a node, which moves partition leadership away from it, or ends its drain, as `state` says. Prints the node's new state.
-pub(super) async fn set_drain_state(args: &NodeArgs, state: Service) -> Result<(), Failure> {
+pub(super) async fn set_drain_state(args: &NodeArgs, state: ServiceState) -> Result<(), Failure> {
     let connection = &args.connection;
     let node = args.node;
     // Called only to fail if the cluster has no such node.
@@ -156,15 +161,15 @@ pub(super) async fn set_drain_state(args: &NodeArgs, state: Service) -> Result<(
         .iter()
         .find(|status| status.node.0 == node)
         .map_or((0, false), |status| (status.leaders, status.is_alive));
-    if nodes.iter().all(|status| !status.is_alive || status.service != Service::Serving) {
+    if nodes.iter().all(|status| !status.is_alive || status.service != ServiceState::Serving) {
         eprintln!("warning: no live node serves, so drained ones lead");
     }
 
     let text = match (state, leader_count) {
-        (Service::Serving, _) if !is_alive => {
+        (ServiceState::Serving, _) if !is_alive => {
             format!("node {node} is not drained, but it is down\n")
         }
-        (Service::Serving, _) => format!("node {node} serves, and leads its share again\n"),
+        (ServiceState::Serving, _) => format!("node {node} serves, and leads its share again\n"),
         (_, 0) => format!("node {node} is drained, and leads nothing\n"),
         _ => format!(
             "node {node} is drained, but still leads partitions that no serving node has in sync: {leader_count}\n"
@@ -209,7 +214,7 @@ pub(super) async fn wait_for_replication_factor(
     args: &AlterTopicArgs,
     factor: u16,
 ) -> Result<(), Failure> {
-    let is_done = async |overview: &Overview| {
+    let is_done = async |overview: &BalanceOverview| {
         let is_moving = overview
             .running
             .iter()
@@ -233,7 +238,7 @@ pub(super) async fn wait_for_replication_factor(
 }
 
 /// Prints the balancer's state: a table of the nodes, and one of the running and planned replica moves.
-fn print_overview(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
+fn print_overview(overview: &BalanceOverview, format: OutputFormat) -> std::io::Result<()> {
     let mut nodes = Rows::new(&[
         "node",
         "service",
@@ -260,7 +265,7 @@ fn print_overview(overview: &Overview, format: OutputFormat) -> std::io::Result<
 
     let mut moves = Rows::new(&["topic", "partition", "from", "to", "bytes", "copied", "reason"]);
     let moves_max = if format == OutputFormat::Json { usize::MAX } else { LISTED_MOVES_MAX };
-    for MoveView { topic, partition, from, to, bytes, copied, reason } in
+    for PartitionMove { topic, partition, from, to, bytes, copied, reason } in
         overview.running.iter().chain(&overview.planned).take(moves_max)
     {
         let reason = reason.map_or_else(|| json!("running"), |reason| json!(reason));
@@ -275,7 +280,7 @@ fn print_overview(overview: &Overview, format: OutputFormat) -> std::io::Result<
         ]);
     }
 
-    let Overview {
+    let BalanceOverview {
         is_enabled,
         is_paused,
         is_evening: is_rebalancing,

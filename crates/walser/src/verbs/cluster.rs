@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Condition;
-use broker::Service;
+use broker::ClusterHealth;
+use broker::ServiceState;
 use client::{Admin, ClusterNodes, ConfigResource, LogDir, QuorumMembers, Topic};
 use insight::health::{Finding, Severity};
 use insight::request::InsightRequest;
@@ -30,9 +30,11 @@ pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     match verb {
         ClusterVerb::Status(args) => status(&args).await,
         ClusterVerb::Check(args) => check::run(&args).await,
-        ClusterVerb::Drain(args) => super::balance::set_drain_state(&args, Service::Drained).await,
+        ClusterVerb::Drain(args) => {
+            super::balance::set_drain_state(&args, ServiceState::Drained).await
+        }
         ClusterVerb::Undrain(args) => {
-            super::balance::set_drain_state(&args, Service::Serving).await
+            super::balance::set_drain_state(&args, ServiceState::Serving).await
         }
         ClusterVerb::Rebalance(args) => super::balance::rebalance(&args).await,
         ClusterVerb::Adopt(args) => adopt::run(&args).await,
@@ -95,15 +97,15 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     }
 
     match health {
-        Condition { is_waiting: true, .. } => {
+        ClusterHealth { is_waiting: true, .. } => {
             Err(Failure::failed("the node waits for its cluster"))
         }
-        Condition { has_majority: false, problems, .. }
+        ClusterHealth { has_majority: false, problems, .. }
             if problems.iter().all(|problem| problem.id != "no_majority") =>
         {
             Err(Failure::failed("the node serves no clients"))
         }
-        Condition { has_majority: false, .. } => {
+        ClusterHealth { has_majority: false, .. } => {
             Err(Failure::failed("the node reaches no majority"))
         }
         _ => Ok(()),
@@ -114,7 +116,7 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
 async fn collect_status(
     args: &ClusterStatusArgs,
     node: Option<&recover::NodeClient>,
-    health: Option<&Condition>,
+    health: Option<&ClusterHealth>,
 ) -> Result<(ClusterDescription, Vec<Finding>), Failure> {
     let fetch_description = async {
         if health.is_some_and(|health| health.is_waiting) {
@@ -153,17 +155,17 @@ struct ClusterDescription {
 async fn describe_cluster(
     args: &ClusterStatusArgs,
     node: Option<&recover::NodeClient>,
-    health: Option<&Condition>,
+    health: Option<&ClusterHealth>,
 ) -> Result<ClusterDescription, Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
-    let nodes = admin.nodes().await?;
-    let mut quorum = admin.quorum().await?;
+    let nodes = admin.describe_nodes().await?;
+    let mut quorum = admin.describe_quorum().await?;
     let topics = admin.list_topics().await?;
     let lacks_majority = health.is_some_and(|health| !health.has_majority);
 
     // Without a majority, dead nodes still count as alive, and asking them would keep the command waiting.
-    let log_dirs = if lacks_majority { Vec::new() } else { admin.log_dirs().await? };
+    let log_dirs = if lacks_majority { Vec::new() } else { admin.describe_log_dirs().await? };
     if lacks_majority {
         quorum.leader = None;
     }
@@ -238,7 +240,7 @@ async fn setting_by_node(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTre
 /// Builds the table of nodes: the state, the role in the metadata quorum, the partition counts and the disk usage of each. `health` is the contacted node's view, and `None` for a broker that is not Walser.
 fn node_rows(
     nodes: &ClusterNodes,
-    health: Option<&Condition>,
+    health: Option<&ClusterHealth>,
     quorum: &QuorumMembers,
     topics: &[Arc<Topic>],
     log_dirs: &[LogDir],
@@ -292,9 +294,9 @@ fn node_rows(
                 Some(health) if health.silent.contains(&id) => "no answer",
                 Some(_) => "no majority",
                 None if *is_alive => match health.and_then(|health| health.services.get(&id)) {
-                    Some(Service::Drained) => "drained",
-                    Some(Service::Leaving) => "leaving",
-                    Some(Service::Serving) | None => "alive",
+                    Some(ServiceState::Drained) => "drained",
+                    Some(ServiceState::Leaving) => "leaving",
+                    Some(ServiceState::Serving) | None => "alive",
                 },
                 None => "down",
             }),

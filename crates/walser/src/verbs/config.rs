@@ -5,7 +5,7 @@ mod set;
 
 use std::collections::BTreeMap;
 
-use broker::config::{self, ConfigKey, Scope, Update};
+use broker::config::{self, ConfigKey, Scope, UpdateMode};
 use client::{ClientError, Cluster};
 use serde_json::{Value, json};
 use wire::messages::describe_configs::{
@@ -67,8 +67,8 @@ async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
 
 /// Prints the documentation of a setting, and its current value: on the topic or broker that `args` name, or else on any running broker.
 async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
-    let definitions =
-        config::rows(&args.key).map_err(|error| Failure::not_found(error.to_string()))?;
+    let definitions = config::find_in_all_scopes(&args.key)
+        .map_err(|error| Failure::not_found(error.to_string()))?;
     let mut ack_description = None;
     let mut broker_values = None;
     let resource_entry = match selected_resource(&args.resource) {
@@ -228,7 +228,7 @@ impl LiveValue {
         let explicit = candidates().find(|(_, entry, _)| entry.config_source != DEFAULT_SOURCE);
         match explicit.or_else(|| candidates().next()) {
             Some((synonym, entry, value)) => LiveValue {
-                value: Some(synonym.scaled(value)),
+                value: Some(synonym.convert_unit(value)),
                 source: format!(
                     "{}={value}, {}",
                     synonym.name,
@@ -255,7 +255,7 @@ async fn describe_acknowledgement(
     }
     Ok(match values.as_slice() {
         [durability, flush_messages, flush_ms] => {
-            config::acknowledgement(durability, flush_messages, flush_ms)
+            config::describe_acknowledgement(durability, flush_messages, flush_ms)
         }
         _ => None,
     })
@@ -312,13 +312,13 @@ async fn describe_configs(
         None
     };
     let broker = match broker_id {
-        Some(id) => cluster.node(id).await.map_err(|error| match error {
+        Some(id) => cluster.connect_to_node(id).await.map_err(|error| match error {
             ClientError::UnknownNode { .. } => Failure::not_found(format!(
                 "there is no broker with the number {id}; leave out --broker for all settings"
             )),
             other => other.into(),
         })?,
-        None => cluster.any().await?,
+        None => cluster.connect_to_any().await?,
     };
 
     let response = broker.send(&request).await?;
@@ -372,8 +372,8 @@ fn describe_default(key: &ConfigKey) -> Option<String> {
 
 fn describe_update_mode(key: &ConfigKey) -> &'static str {
     match key.update {
-        Update::Live => "live",
-        Update::Restart => "at start",
+        UpdateMode::Live => "live",
+        UpdateMode::Restart => "at start",
     }
 }
 
@@ -385,10 +385,10 @@ fn definition_json(key: &ConfigKey) -> Value {
         "type": key.value_type.name(),
         "default": key.default,
         "default_from": key.synonyms.iter().map(|synonym| synonym.name).collect::<Vec<_>>(),
-        "values": key.valid_words(),
+        "values": key.describe_valid_values(),
         "change": describe_update_mode(key),
         "importance": key.importance.name(),
-        "environment": key.variable(),
+        "environment": key.environment_variable(),
         "differs_from_kafka": key.differs,
         "documentation": key.doc,
     })
@@ -399,13 +399,13 @@ fn format_definition(key: &ConfigKey) -> String {
     let mut lines = vec![
         format!("{} ({} setting)", key.name, key.scope.name()),
         format!("  {}", key.doc),
-        format!("  type         {}: {}", key.value_type.name(), key.valid_words()),
+        format!("  type         {}: {}", key.value_type.name(), key.describe_valid_values()),
         format!("  default      {}", describe_default(key).as_deref().unwrap_or("none")),
         format!("  change       {}", describe_update_mode(key)),
         format!("  importance   {}", key.importance.name()),
     ];
 
-    lines.extend(key.variable().map(|variable| format!("  environment  {variable}")));
+    lines.extend(key.environment_variable().map(|variable| format!("  environment  {variable}")));
     lines.extend(key.differs.map(|difference| format!("  differs      {difference}")));
     lines.push(String::new());
     lines.join("\n")

@@ -186,8 +186,8 @@ impl AnyConsumer {
     /// while there is more to read.
     fn blocked_partitions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         match self {
-            AnyConsumer::Standalone(consumer) => consumer.held_up(),
-            AnyConsumer::GroupMember(member) => member.held_up(),
+            AnyConsumer::Standalone(consumer) => consumer.blocked_by_transactions(),
+            AnyConsumer::GroupMember(member) => member.blocked_by_transactions(),
         }
     }
 }

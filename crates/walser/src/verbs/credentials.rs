@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use broker::access::Secret;
-use broker::config::{Store, TlsSettings};
+use broker::config::{KeyStoreSource, TlsSettings};
 use broker::security::dial_as_node;
 use client::Login;
 use env::Env;
@@ -23,7 +23,11 @@ pub(crate) fn resolve(
         ca: credentials.ca.as_deref(),
         cert: credentials.cert.as_deref(),
     };
-    Ok(dialing::resolve(&Env::system(), &read_command_config(credentials)?, overrides)?)
+    Ok(dialing::resolve_connection_settings(
+        &Env::system(),
+        &read_command_config(credentials)?,
+        overrides,
+    )?)
 }
 
 impl From<ClientSettingsError> for Failure {
@@ -44,9 +48,13 @@ pub(crate) fn node_certificate_env(credentials: &Credentials) -> Result<Option<E
     let (Some(cert), None) = (&credentials.cert, &credentials.user) else { return Ok(None) };
     let env = Env::system();
     let sibling_ca = Some(cert.with_file_name("ca.pem")).filter(|path| env.disk.exists(path));
-    let store = |path: PathBuf| Store::File(path, Secret::default());
+    let store = |path: PathBuf| KeyStoreSource::File(path, Secret::default());
     let trust = credentials.ca.clone().or(sibling_ca).map(store);
-    let tls = TlsSettings { trust, keys: Some(store(cert.clone())), ..TlsSettings::default() };
+    let tls = TlsSettings {
+        truststore: trust,
+        keystore: Some(store(cert.clone())),
+        ..TlsSettings::default()
+    };
     Ok(Some(dial_as_node(&env, &tls)?))
 }
 

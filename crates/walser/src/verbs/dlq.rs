@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use client::{Admin, Cluster, ConfigResource, ConsumedRecord};
-use dead_letters::{Action, DeadLetter, Originals};
+use dead_letters::{DeadLetter, OriginalFinder, SettleAction};
 use records::Timestamp;
 use serde_json::{Map, Value, json};
 use wire::ErrorCode;
@@ -34,9 +34,10 @@ pub(crate) async fn run(verb: DlqVerb) -> Result<(), Failure> {
         DlqVerb::List(args) => list(&args).await,
         DlqVerb::Show(args) => show(&args).await,
         DlqVerb::Redrive(args) => {
-            settle::run(&args.settle, Action::Redrive { to: args.to.as_deref() }).await
+            settle::run(&args.settle, SettleAction::Redrive { target_topic: args.to.as_deref() })
+                .await
         }
-        DlqVerb::Discard(args) => settle::run(&args, Action::Discard).await,
+        DlqVerb::Discard(args) => settle::run(&args, SettleAction::Discard).await,
     }
 }
 
@@ -67,7 +68,8 @@ async fn list(args: &ListDeadLettersArgs) -> Result<(), Failure> {
 
         let topic = || json!(target.topic);
         // An empty topic gets a row, except an AMQP queue that only receives delayed messages by their expiry: that is no dead-letter topic.
-        let is_listed = !args.topics.is_empty() || !dead_letters.unfiltered.settles_expired;
+        let is_listed =
+            !args.topics.is_empty() || !dead_letters.unfiltered.treats_expired_as_settled;
         if counts.is_empty() && is_listed {
             rows.push([topic(), Value::Null, Value::Null, json!(0), Value::Null, Value::Null]);
         }
@@ -133,7 +135,7 @@ async fn show(args: &ShowDeadLettersArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(&args.connection).await?;
     let mut dead_letters =
         DeadLetterReader::open(&cluster, &node, &args.target, &args.letters).await?;
-    let mut originals = Originals::new(&cluster);
+    let mut originals = OriginalFinder::new(&cluster);
     let mut rows = Rows::new(&[
         "partition",
         "offset",
@@ -148,7 +150,7 @@ async fn show(args: &ShowDeadLettersArgs) -> Result<(), Failure> {
 
     for _ in 0..args.max {
         let Some(dead_letter) = dead_letters.next().await? else { break };
-        let original = originals.of(&dead_letter).await?;
+        let original = originals.find(&dead_letter).await?;
         if args.connection.output == OutputFormat::Json {
             output::print(&format!("{}\n", dead_letter_json(&dead_letter, original.as_ref())))?;
             continue;
@@ -160,7 +162,7 @@ async fn show(args: &ShowDeadLettersArgs) -> Result<(), Failure> {
             time_json(dead_letter.record.timestamp),
             json!(dead_letter.group),
             json!(format!("{}@{}", dead_letter.source, dead_letter.source_offset)),
-            json!(dead_letter.deliveries),
+            json!(dead_letter.delivery_count),
             original.as_ref().map_or(Value::Null, |record| preview_bytes(record.key.as_ref())),
             original
                 .as_ref()
@@ -201,7 +203,7 @@ fn dead_letter_json(dead_letter: &DeadLetter, original: Option<&ConsumedRecord>)
         "source_topic": *dead_letter.source.topic,
         "source_partition": dead_letter.source.partition,
         "source_offset": dead_letter.source_offset.0,
-        "deliveries": dead_letter.deliveries,
+        "deliveries": dead_letter.delivery_count,
         "reason": dead_letter.reason,
         "record": record,
     })

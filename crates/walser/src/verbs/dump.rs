@@ -8,7 +8,7 @@ use std::io::{BufWriter, Write};
 use std::sync::Arc;
 
 use env::{Env, File, disk::OpenMode};
-use log::dump::{BatchEntry, DumpError, Entry};
+use log::dump::{BatchEntry, DumpEntry, DumpError};
 use records::Batch;
 use serde_json::{Map, Value, json};
 
@@ -37,7 +37,7 @@ pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
             OutputFormat::Table => writeln!(out, "{entry}")?,
             OutputFormat::Json => writeln!(out, "{}", entry_json(&entry))?,
         }
-        if let Entry::Batch(batch) = &entry
+        if let DumpEntry::Batch(batch) = &entry
             && args.records
             && batch.crc_is_valid
         {
@@ -65,19 +65,21 @@ fn open_failure(error: &DumpError) -> Failure {
 }
 
 /// Converts one entry of a dumped segment, index, snapshot or checkpoint file to JSON.
-fn entry_json(entry: &Entry) -> Value {
+fn entry_json(entry: &DumpEntry) -> Value {
     match entry {
-        Entry::Batch(batch) => batch_json(batch),
-        Entry::Offset { offset, position } => json!({ "offset": offset.0, "position": position }),
-        Entry::Time { timestamp, offset } => {
+        DumpEntry::Batch(batch) => batch_json(batch),
+        DumpEntry::Offset { offset, position } => {
+            json!({ "offset": offset.0, "position": position })
+        }
+        DumpEntry::Time { timestamp, offset } => {
             json!({ "timestamp": timestamp.0, "offset": offset.0 })
         }
-        Entry::Aborted(aborted) => json!({
+        DumpEntry::Aborted(aborted) => json!({
             "producer_id": aborted.producer_id.0,
-            "first_offset": aborted.first.0,
-            "marker": aborted.last.0,
+            "first_offset": aborted.first_offset.0,
+            "marker": aborted.marker_offset.0,
         }),
-        Entry::Producer(entry) => json!({
+        DumpEntry::Producer(entry) => json!({
             "producer_id": entry.producer.producer_id.0,
             "producer_epoch": entry.producer.epoch.0,
             "last_timestamp": entry.producer.last_timestamp.0,
@@ -87,12 +89,12 @@ fn entry_json(entry: &Entry) -> Value {
                 "first_offset": batch.first_offset().0,
             })).collect::<Vec<_>>(),
         }),
-        Entry::Epoch { epoch, start } => json!({ "epoch": epoch.0, "start_offset": start.0 }),
-        Entry::Partition { topic, partition, offset } => {
+        DumpEntry::Epoch { epoch, start } => json!({ "epoch": epoch.0, "start_offset": start.0 }),
+        DumpEntry::Partition { topic, partition, offset } => {
             json!({ "topic": topic, "partition": partition, "offset": offset.0 })
         }
-        Entry::Line(line) => json!({ "line": line }),
-        Entry::Damage { position, what } => json!({ "damaged_at": position, "what": what }),
+        DumpEntry::Line(line) => json!({ "line": line }),
+        DumpEntry::Damage { position, what } => json!({ "damaged_at": position, "what": what }),
     }
 }
 

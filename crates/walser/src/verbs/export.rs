@@ -5,9 +5,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use client::OffsetSpec;
-use export::{Compression, ExportError, Format, Options, Progress, RegistryError, Schemas};
+use export::{Compression, ExportError, Format, Options, Progress, RegistryError, SchemaSource};
 use records::{Offset, Timestamp};
-use registry::Mark;
+use registry::SchemaId;
 use schemas::Schema;
 use serde_json::json;
 
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let now_ms = cluster.env().clock.wall_ms();
     let options = Options {
         topic: args.topic.clone(),
-        to: match &bucket {
+        output_root: match &bucket {
             Some(_) => {
                 let name = format!("walser-export-{:016x}", cluster.env().random.next_u64());
                 let path = std::env::temp_dir().join(name);
@@ -97,14 +97,14 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     }
     if url.is_some() {
         // The temporary directory has only empty files by now, so a failure to delete it does not matter.
-        let _ = cluster.env().disk.remove_dir_all(&options.to);
+        let _ = cluster.env().disk.remove_dir_all(&options.output_root);
     }
 
     // The user knows the bucket's URL, and not the temporary directory.
     let describe_error = |error: &ExportError| match url {
-        Some(url) => {
-            error.to_string().replace(&*options.to.to_string_lossy(), url.trim_end_matches('/'))
-        }
+        Some(url) => error
+            .to_string()
+            .replace(&*options.output_root.to_string_lossy(), url.trim_end_matches('/')),
         None => error.to_string(),
     };
 
@@ -113,7 +113,7 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         ExportError::Registry(_) => {
             Failure::new(registry.last_failure_kind.get(), error.to_string())
         }
-        ExportError::OtherFormat { .. } => Failure::usage(describe_error(&error)),
+        ExportError::FormatMismatch { .. } => Failure::usage(describe_error(&error)),
         _ => Failure::failed(describe_error(&error)),
     })?;
 
@@ -193,9 +193,9 @@ struct ExportSchemas {
     last_failure_kind: Cell<FailureKind>,
 }
 
-impl Schemas for ExportSchemas {
+impl SchemaSource for ExportSchemas {
     /// Fetches a schema by its id or GUID. On a failure, remembers the exit code, and tells the export whether a retry may help.
-    async fn schema(&self, schema_id: Mark) -> Result<Option<Arc<Schema>>, RegistryError> {
+    async fn schema(&self, schema_id: SchemaId) -> Result<Option<Arc<Schema>>, RegistryError> {
         self.cache.schema(schema_id).await.map_err(|failure| {
             self.last_failure_kind.set(failure.kind);
             // `Failed` includes a registry that has no leader at the moment.

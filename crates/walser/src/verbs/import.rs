@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use env::{Disk, Env};
-use kafka_import::{ImportError, Plan};
+use kafka_import::{ImportError, ImportPlan};
 use serde_json::json;
 
 use super::new_data_dir::{BuildKind, NewDataDir};
@@ -23,7 +23,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     new_dir.check_unused(&*env.disk)?;
 
     let log_dirs = expand_dir_lists(&*env.disk, &args.from);
-    let plan = kafka_import::plan(&*env.disk, &log_dirs, args.metadata.as_deref())?;
+    let plan = kafka_import::plan_import(&*env.disk, &log_dirs, args.metadata.as_deref())?;
     let free_bytes = new_dir.free_bytes(&*env.disk)?;
     if args.output == OutputFormat::Table {
         eprintln!(
@@ -53,8 +53,9 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         runtime.block_on(async {
             let dir = new_dir.open(&env, &plan.cluster_id)?;
-            kafka_import::copy(&*env.disk, &dir, &plan, &|bytes| bar.inc(bytes))?;
-            let operations = kafka_import::operations(metadata::NodeId(new_dir.node_id), &plan);
+            kafka_import::copy_partitions(&*env.disk, &dir, &plan, &|bytes| bar.inc(bytes))?;
+            let operations =
+                kafka_import::metadata_operations(metadata::NodeId(new_dir.node_id), &plan);
             new_dir.finish(&env, dir, &plan.cluster_id, operations).await
         })?;
     }
@@ -95,7 +96,7 @@ fn to_u64(count: usize) -> u64 {
 }
 
 /// Prints what was imported, or would be in a dry run, and what was left out.
-fn print_summary(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
+fn print_summary(args: &ImportArgs, plan: &ImportPlan) -> Result<(), Failure> {
     let records: u64 = plan.partitions().map(|partition| partition.records).sum();
     let partitions = plan.partitions().count();
     if args.output == OutputFormat::Json {
@@ -104,12 +105,12 @@ fn print_summary(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
             "imported": !args.dry_run,
             "topics": plan.topics.iter().map(|topic| json!({
                 "name": topic.name,
-                "id": log::names::id_text(topic.id),
+                "id": log::names::format_id(topic.id),
                 "partitions": topic.partitions.len(),
                 "records": topic.partitions.iter().map(|partition| partition.records).sum::<u64>(),
                 "settings": topic.configs,
             })).collect::<Vec<_>>(),
-            "left_out": plan.left_out,
+            "left_out": plan.not_imported,
         }))?);
     }
 
@@ -122,9 +123,9 @@ fn print_summary(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
         plan.cluster_id
     );
 
-    if !plan.left_out.is_empty() {
+    if !plan.not_imported.is_empty() {
         text.push_str("not taken over:\n");
-        for item in &plan.left_out {
+        for item in &plan.not_imported {
             text.push_str(&format!("  {item}\n"));
         }
     }

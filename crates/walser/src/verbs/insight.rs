@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use insight::request::InsightRequest;
-use insight::{Backlog, Listing, Question, Step, backlog, connections, drops, peek, trace};
+use insight::{Backlog, Listing, Question, RouteStep, backlog, connections, drops, peek, trace};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -239,7 +239,7 @@ pub(crate) async fn run_route(args: RouteArgs) -> Result<(), Failure> {
     let RouteArgs { to, protocol, exchange, key, header, vhost, connection } = args;
     let query =
         Question { protocol, to, exchange, key, vhost, headers: header.into_iter().collect() };
-    let listing: Listing<Step> = fetch_view(&connection, InsightRequest::Route(query)).await?;
+    let listing: Listing<RouteStep> = fetch_view(&connection, InsightRequest::Route(query)).await?;
     let mut rows = Rows::new(&["kind", "name", "gets it", "why"]);
     for step in &listing.items {
         rows.push([

@@ -5,8 +5,10 @@ mod indexed;
 
 use broker::access::TRACE_TOPIC;
 use client::{ConsumedRecord, ConsumerOptions, Isolation, TopicPartition};
-use gateway::finding::Term;
-use messages::{FIRST_ID, ID_HEADER, KEY_HEADER, TAG_HEADER, derived_id, without_checksum};
+use gateway::finding::SearchTerm;
+use messages::{
+    ID_HEADER, KEY_HEADER, ORIGINAL_ID_HEADER, TAG_HEADER, derived_id, without_checksum,
+};
 use serde_json::{Map, Value, json};
 
 use super::decoded::Decoder;
@@ -47,8 +49,8 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
 
     let mut decoder = Decoder::new(&args.span.connection, &args.decode)?;
     let mut rows = Rows::new(&["partition", "offset", "time", "id", "tag", "keys", "value"]);
-    let key = || args.key.clone().map(|key| Term::Key(key.into()));
-    let term = args.id.clone().map(Term::Id).or_else(key);
+    let key = || args.key.clone().map(|key| SearchTerm::Key(key.into()));
+    let term = args.id.clone().map(SearchTerm::Id).or_else(key);
     for record in search_topic(&args.target, &args.span, term, args.max, is_match).await? {
         let decoded = decoder.decode(&record).await?;
         if args.span.connection.output == OutputFormat::Json {
@@ -84,7 +86,7 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     }
 
     let target = TopicSelector { topic: TRACE_TOPIC.to_owned(), partition: None };
-    let term = Some(Term::Key(args.id.clone().into()));
+    let term = Some(SearchTerm::Key(args.id.clone().into()));
     let result = search_topic(&target, &args.span, term, TRACE_EVENTS_MAX, |record| {
         has_key(record, &args.id)
     })
@@ -125,7 +127,7 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
 async fn search_topic(
     target: &TopicSelector,
     search_range: &SearchRangeArgs,
-    term: Option<Term>,
+    term: Option<SearchTerm>,
     max: usize,
     is_match: impl Fn(&ConsumedRecord) -> bool,
 ) -> Result<Vec<ConsumedRecord>, Failure> {
@@ -194,7 +196,7 @@ fn message_id(record: &ConsumedRecord) -> String {
     // A copied record has the id of its original in `FIRST_ID`.
     let stored = header_values(record, ID_HEADER)
         .last()
-        .or_else(|| header_values(record, FIRST_ID).last().map(without_checksum));
+        .or_else(|| header_values(record, ORIGINAL_ID_HEADER).last().map(without_checksum));
     stored.map_or_else(derived, str::to_owned)
 }
 

@@ -101,11 +101,13 @@ fn apply_selection_args(args: SelectionArgs, current: Choice) -> Choice {
 
 /// Returns the name of the mirror that keeps a topic read-only. `None` also from a broker that knows no mirrors.
 pub(super) async fn mirror_of_topic(cluster: &Cluster, topic: &str) -> Option<String> {
-    let node = cluster.any().await.ok()?;
+    let node = cluster.connect_to_any().await.ok()?;
     // Only a Walser node of this feature level or a later one is asked.
-    node.versions().feature(wire::WALSER).filter(|level| *level >= broker::read::STORED_SINCE)?;
+    node.versions()
+        .feature(wire::WALSER)
+        .filter(|level| *level >= broker::read::STORED_ISOLATION_FEATURE_LEVEL)?;
     let request = MirrorRequest::Of(topic.to_owned()).encode();
-    admin::read(&node.ask_node(request, RESPONSE_TIMEOUT).await.ok()?).ok()?
+    admin::decode_response(&node.ask_node(request, RESPONSE_TIMEOUT).await.ok()?).ok()?
 }
 
 /// Sends a request that changes a mirror, and prints a line such as "paused the mirror NAME". `outcome` is its first word.

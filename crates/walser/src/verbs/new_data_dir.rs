@@ -143,9 +143,9 @@ impl NewDataDir<'_> {
         let bootstrap = [
             Operation::Bootstrap { cluster_id: cluster_id.to_owned(), features: BTreeMap::new() },
             Operation::RegisterBroker {
-                previous: None,
+                previous_epoch: None,
                 directories: Vec::new(),
-                replaced: Vec::new(),
+                replaced_directories: Vec::new(),
                 node,
                 incarnation: Uuid::from_bytes(env.random.id()),
                 endpoints: Vec::new(),

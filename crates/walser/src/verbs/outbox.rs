@@ -2,8 +2,8 @@
 
 use env::Env;
 use outbox::{
-    Address, Columns, Database, InstalledOutbox, Options, OutboxError, Refused, Setup, Status,
-    Table,
+    Columns, Database, DatabaseAddress, InstalledOutbox, Options, OutboxError, OutboxTable,
+    RejectedRow, Setup, Status,
 };
 use serde_json::json;
 
@@ -37,7 +37,7 @@ impl From<OutboxError> for Failure {
             OutboxError::Unreachable(_) => FailureKind::Unreachable,
             OutboxError::Denied(_) => FailureKind::Denied,
             OutboxError::NotSetUp(_) | OutboxError::NotFound(_) => FailureKind::NotFound,
-            OutboxError::Refused(_) | OutboxError::Overtaken => FailureKind::Failed,
+            OutboxError::StatementFailed(_) | OutboxError::Fenced => FailureKind::Failed,
         };
         Failure::new(kind, error.to_string())
     }
@@ -52,7 +52,7 @@ fn database_url(args: &OutboxArgs) -> Option<String> {
 }
 
 /// Parses the PostgreSQL URL from the command line or from `WALSER_OUTBOX_URL`.
-fn database_address(args: &OutboxArgs) -> Result<Address, Failure> {
+fn database_address(args: &OutboxArgs) -> Result<DatabaseAddress, Failure> {
     let url = database_url(args).ok_or_else(|| {
         Failure::usage(
             "name the database as postgres://USER@HOST/DATABASE, or in WALSER_OUTBOX_URL",
@@ -60,19 +60,19 @@ fn database_address(args: &OutboxArgs) -> Result<Address, Failure> {
     })?;
     // Other users can see a command line, so a URL from there must have no password.
     let is_public = args.url.is_some();
-    Ok(Address::parse(&url, is_public, env_variable)?)
+    Ok(DatabaseAddress::parse(&url, is_public, env_variable)?)
 }
 
 /// The outbox table. Its schema is `--schema`, or else the one in the URL, or else `public`. The URL is parsed only if it names a
 /// schema, because `init --print` needs none.
-fn outbox_table(args: &OutboxArgs) -> Result<Table, Failure> {
+fn outbox_table(args: &OutboxArgs) -> Result<OutboxTable, Failure> {
     let schema = match &args.schema {
         None if database_url(args).is_some_and(|text| text.to_lowercase().contains("schema=")) => {
             database_address(args)?.schema
         }
         schema_arg => schema_arg.clone(),
     };
-    Ok(Table::new(schema.as_deref().unwrap_or("public"), &args.table)?)
+    Ok(OutboxTable::new(schema.as_deref().unwrap_or("public"), &args.table)?)
 }
 
 async fn open_database(args: &OutboxArgs) -> Result<Database, Failure> {
@@ -90,9 +90,9 @@ async fn init(args: InitArgs) -> Result<(), Failure> {
         kind: args.type_column,
         payload: args.payload_column,
     };
-    let setup = Setup { columns, keeps_rows: args.keep_rows, takes_existing: args.existing };
+    let setup = Setup { columns, keeps_rows: args.keep_rows, publishes_existing: args.existing };
     if args.print {
-        return Ok(output::print(&table.sql(&setup)?)?);
+        return Ok(output::print(&table.setup_sql(&setup)?)?);
     }
 
     let InstalledOutbox { queue, notes } =
@@ -127,8 +127,8 @@ async fn relay(args: RelayArgs) -> Result<(), Failure> {
         bootstrap: args.connection.bootstrap_server,
         client,
         topic_prefix: args.topic_prefix,
-        poll: args.poll,
-        metrics: args.metrics,
+        poll_interval: args.poll,
+        metrics_address: args.metrics,
     };
     let mut signals = StopSignals::listen()?;
     Ok(outbox::run(&Env::system(), &options, std::pin::pin!(signals.recv())).await?)
@@ -140,8 +140,8 @@ async fn status(args: &StatusArgs) -> Result<(), Failure> {
     let Status { has_relay, has_trigger, waiting, lag_seconds, refused, blocked } =
         database.status().await?;
     let mut rows = Rows::new(&["row", "id", "topic", "key", "reason"]);
-    for Refused { number: row_number, texts: [id, topic, key, reason] } in
-        database.refused(args.limit.into()).await?
+    for RejectedRow { number: row_number, texts: [id, topic, key, reason] } in
+        database.list_rejected(args.limit.into()).await?
     {
         rows.push([json!(row_number), json!(id), json!(topic), json!(key), json!(reason)]);
     }

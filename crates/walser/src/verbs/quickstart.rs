@@ -83,7 +83,7 @@ fn run_one_broker(
     let stop_waiting =
         async { was_interrupted = timeout(CLUSTER_WAIT, signals.recv()).await.is_some() };
     let running = match runtime.block_on(Box::pin(serve::serve(config.clone(), stop_waiting))) {
-        Ok(Some(running)) if running.is_alone() => running,
+        Ok(Some(running)) if running.is_single_node() => running,
         Ok(cluster_member) => {
             if let Some(running) = cluster_member {
                 runtime.block_on(running.stop())?;
@@ -104,7 +104,7 @@ fn run_one_broker(
             start::BUILD_NOTICE,
             start::moved::format_port_warnings(&config, &running)
         ))?;
-        let address = running.addresses.first().map(ToString::to_string).unwrap_or_default();
+        let address = running.kafka_addresses.first().map(ToString::to_string).unwrap_or_default();
         tokio::select! {
             demo_result = demonstrate(&env, &address, args.records) => demo_result?,
             () = signals.recv() => return Ok(running.stop().await?),
@@ -113,8 +113,8 @@ fn run_one_broker(
             return Ok(running.stop().await?);
         }
 
-        let console = running.urls.first().map(String::as_str);
-        if let Some(&kafka_address) = running.addresses.first() {
+        let console = running.console_urls.first().map(String::as_str);
+        if let Some(&kafka_address) = running.kafka_addresses.first() {
             output::print(&protocols::format_examples(
                 kafka_address,
                 console,

@@ -1,6 +1,6 @@
 //! `walser quota ...`
 
-use broker::access::{Entity, Name, QuotaKind, WILDCARD};
+use broker::access::{EntityName, QuotaEntity, QuotaKind, WILDCARD};
 use client::Admin;
 use serde_json::json;
 
@@ -27,7 +27,7 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     let entity_args = [("user", &args.name), ("client-id", &args.client_id), ("ip", &args.ip)];
     let parts =
         entity_args.into_iter().filter_map(|(kind, name)| Some((kind, Some(name.as_deref()?))));
-    let typed_entity = Entity::from_parts(parts).unwrap_or_default();
+    let typed_entity = QuotaEntity::from_parts(parts).unwrap_or_default();
     let limits = [
         (QuotaKind::Produce, args.produce),
         (QuotaKind::Fetch, args.consume),
@@ -41,9 +41,9 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     let is_removal = rates.iter().all(|(_, rate)| rate.is_none());
     // Both forms normalize the names, so that `*` means the default entity. Only a new quota is also validated.
     let entity = if is_removal {
-        typed_entity.as_meant()
+        typed_entity.normalized()
     } else {
-        typed_entity.to_effective().map_err(Failure::usage)?
+        typed_entity.normalize_and_check().map_err(Failure::usage)?
     };
 
     let admin = Admin::new(&connect(&args.connection).await?);
@@ -51,8 +51,8 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
 
     // The same words may have been stored as a literal name. No other command could name that entry.
     let removals = Vec::from_iter(rates.iter().map(|(kind, _)| (*kind, None)));
-    for stored in admin.quotas().await?.keys() {
-        if *stored != entity && stored.as_meant() == entity {
+    for stored in admin.list_quotas().await?.keys() {
+        if *stored != entity && stored.normalized() == entity {
             admin.set_quotas(stored, &removals).await?;
         }
     }
@@ -62,14 +62,15 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
 /// Prints a row for each quota, of all entities or of `only_entity`. The last column says why a quota can have no effect, and appears only if there is such a quota.
 async fn list(
     admin: &Admin,
-    only_entity: Option<&Entity>,
+    only_entity: Option<&QuotaEntity>,
     connection: &ConnectionArgs,
 ) -> Result<(), Failure> {
     let mut rows = Rows::new(&["user", "client id", "ip", "quota", "per second", "problem"]);
-    let name_json =
-        |part: &Option<Name>| json!(part.as_ref().map(|name| name.text().unwrap_or(WILDCARD)));
+    let name_json = |part: &Option<EntityName>| {
+        json!(part.as_ref().map(|name| name.text().unwrap_or(WILDCARD)))
+    };
     for (entity, rates) in admin
-        .quotas()
+        .list_quotas()
         .await?
         .iter()
         .filter(|(entity, _)| only_entity.is_none_or(|only_entity| only_entity == *entity))
@@ -82,7 +83,7 @@ async fn list(
                 name_json(&entity.ip),
                 json!(kind.name()),
                 rate,
-                json!(entity.defect().map(|defect| defect.to_string())),
+                json!(entity.find_mistake().map(|defect| defect.to_string())),
             ]);
         }
     }

@@ -56,7 +56,7 @@ pub(super) async fn resolve_ranges(
         let end = end.offset?;
         // A time after the last record means the end.
         let clamp = |offset: Option<Offset>| offset.unwrap_or(end).min(end).max(start);
-        Some((from.place, clamp(from.offset)..clamp(until.offset)))
+        Some((from.topic_partition, clamp(from.offset)..clamp(until.offset)))
     });
     Ok(ranges.collect())
 }

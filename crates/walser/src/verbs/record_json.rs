@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use client::{NewRecord, RecordHeader};
-use forms::record::Draft;
+use forms::record::RecordInput;
 use records::Timestamp;
 use serde_json::error::Category;
 use serde_json::value::RawValue;
@@ -78,11 +78,12 @@ pub(crate) fn parse_record(topic: &str, line: &str) -> Result<NewRecord, String>
         _ => return Err(r#"it is not an object such as {"key": "k", "value": "v"}"#.to_owned()),
     }
 
-    let fields: Draft = serde_json::from_str(&forms::json::compact(line)).map_err(|error| {
-        let location = format!(" at line {} column {}", error.line(), error.column());
-        error.to_string().replace(&location, "")
-    })?;
-    if !fields.names_value {
+    let fields: RecordInput =
+        serde_json::from_str(&forms::json::compact(line)).map_err(|error| {
+            let location = format!(" at line {} column {}", error.line(), error.column());
+            error.to_string().replace(&location, "")
+        })?;
+    if !fields.has_value_field {
         return Err("it has neither value nor value_hex; a record without a value has null".into());
     }
     if fields.partition.is_some_and(i32::is_negative) {
@@ -91,8 +92,8 @@ pub(crate) fn parse_record(topic: &str, line: &str) -> Result<NewRecord, String>
 
     let timestamp = match fields.timestamp {
         // A record that was exported from a log keeps its time, however odd. -1 stands for none. A typed time must be plausible.
-        Some(ms @ -1..) if fields.is_copy => Some(ms),
-        timestamp_ms => timestamp_ms.map(forms::time::plausible).transpose()?,
+        Some(ms @ -1..) if fields.has_offset => Some(ms),
+        timestamp_ms => timestamp_ms.map(forms::time::check_plausible_ms).transpose()?,
     };
     let header = |(name, value): (&str, Option<&[u8]>)| RecordHeader {
         name: name.to_owned(),

@@ -6,8 +6,8 @@ pub(super) mod topic;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use broker::questions::{CLIENT_ID, Question, read_answer};
-use broker::{Condition, NodeId};
+use broker::questions::{OPERATOR_CLIENT_ID, OperatorRequest, decode_response};
+use broker::{ClusterHealth, NodeId};
 use client::{ClientError, Connection};
 use gateway::Kind;
 use gateway::admin::{self, AdminRequest};
@@ -51,7 +51,7 @@ impl NodeClient {
         connection: &ConnectionArgs,
         addresses: &str,
     ) -> Result<NodeClient, Failure> {
-        let (env, options) = super::client_settings(connection, CLIENT_ID)?;
+        let (env, options) = super::client_settings(connection, OPERATOR_CLIENT_ID)?;
         let node_env = super::credentials::node_certificate_env(&connection.credentials)?;
         let mut failure = Failure::usage("--bootstrap-server names no broker");
         for item in addresses.split(',').map(str::trim).filter(|item| !item.is_empty()) {
@@ -80,8 +80,11 @@ impl NodeClient {
     }
 
     /// Fetches the node's view of the cluster's health. `None` if the broker does not tell, or is not Walser.
-    pub(super) async fn fetch_health(&self) -> Option<Condition> {
-        read_answer(&self.0.ask_node(Question::Condition.encode(), HEALTH_TIMEOUT).await.ok()?).ok()
+    pub(super) async fn fetch_health(&self) -> Option<ClusterHealth> {
+        decode_response(
+            &self.0.ask_node(OperatorRequest::Condition.encode(), HEALTH_TIMEOUT).await.ok()?,
+        )
+        .ok()
     }
 
     /// Sends an admin request to the node, and decodes the response.
@@ -100,7 +103,7 @@ impl NodeClient {
     ) -> Result<T, Failure> {
         let response =
             self.0.ask_node(request.encode(), RESPONSE_TIMEOUT.saturating_add(wait)).await?;
-        admin::read(&response).map_err(|error| {
+        admin::decode_response(&response).map_err(|error| {
             let advice =
                 (error.kind == Kind::Unsupported).then(|| VERSION_MISMATCH_ADVICE.to_owned());
             let mut failure = admin_failure(error);
@@ -128,9 +131,9 @@ impl NodeClient {
     /// Sends a request about recovery or balancing to the broker itself, past the gateway, and decodes the response.
     pub(super) async fn call_broker<T: DeserializeOwned>(
         &self,
-        request: &Question,
+        request: &OperatorRequest,
     ) -> Result<T, Failure> {
-        read_answer(&self.0.ask_node(request.encode(), RESPONSE_TIMEOUT).await?)
+        decode_response(&self.0.ask_node(request.encode(), RESPONSE_TIMEOUT).await?)
             .map_err(Failure::failed)
     }
 }

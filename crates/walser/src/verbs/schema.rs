@@ -13,7 +13,10 @@ mod subjects;
 
 use std::collections::BTreeMap;
 
-use registry::{Call, Definition, Page, Shown, Verdict, Version, Which};
+use registry::{
+    CompatibilityResult, DeletedFilter, Page, RegistryCall, SchemaDefinition, Version,
+    VersionSelector,
+};
 use serde_json::{Value, json};
 
 use self::subjects::{fetch_version, open_target, pretty_print, unknown_subject};
@@ -50,11 +53,14 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
     let registry = open_target(&args.target)?;
     let prefix = args.prefix.clone().unwrap_or_default();
     let list_subjects = |visibility| {
-        registry.get::<Vec<String>>(Call::Subjects { prefix: prefix.clone(), shown: visibility })
+        registry.get::<Vec<String>>(RegistryCall::Subjects {
+            prefix: prefix.clone(),
+            shown: visibility,
+        })
     };
-    let live_subjects = list_subjects(Shown::Live).await?;
+    let live_subjects = list_subjects(DeletedFilter::Live).await?;
     let mut names =
-        if args.deleted { list_subjects(Shown::All).await? } else { live_subjects.clone() };
+        if args.deleted { list_subjects(DeletedFilter::All).await? } else { live_subjects.clone() };
     names.sort();
 
     // Fetching the latest versions in pages saves calls. Not every registry supports that, so the missing ones are fetched one by one
@@ -64,8 +70,12 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
     let mut latest = BTreeMap::new();
     for offset in (0..live_subjects.len()).step_by(PAGE_VERSIONS) {
         let page = Page { offset, limit: Some(PAGE_VERSIONS) };
-        let call =
-            Call::All { prefix: prefix.clone(), shown: Shown::Live, latest_only: true, page };
+        let call = RegistryCall::All {
+            prefix: prefix.clone(),
+            shown: DeletedFilter::Live,
+            latest_only: true,
+            page,
+        };
         let Ok(page) = registry.call::<Vec<Version>>(call).await? else { break };
         latest.extend(page.iter().map(|entry| (entry.subject.clone(), summary(entry))));
     }
@@ -77,10 +87,11 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
         let mut latest_version = latest.remove(&subject);
         if latest_version.is_none() && is_live {
             let subject = subject.clone();
-            let which = Which::Latest;
+            let which = VersionSelector::Latest;
             // A user may be allowed to see a subject's name, and not its schemas.
-            let response =
-                registry.call(Call::Version { subject, which, shown: Shown::Live }).await?;
+            let response = registry
+                .call(RegistryCall::Version { subject, which, shown: DeletedFilter::Live })
+                .await?;
             latest_version = response.ok().as_ref().map(summary);
         }
 
@@ -117,7 +128,8 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
         }
         (None, schema_id) => {
             let schema_id = schema_id.ok_or_else(|| Failure::usage("give a subject or --id"))?;
-            let definition: Definition = registry.get(Call::Schema { mark: schema_id }).await?;
+            let definition: SchemaDefinition =
+                registry.get(RegistryCall::Schema { mark: schema_id }).await?;
             (json!(definition), definition)
         }
     };
@@ -141,7 +153,7 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
 /// Prints a table of a subject's versions. The soft-deleted ones appear only with `--deleted`.
 async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
     let registry = open_target(&args.target)?;
-    let mut is_deleted_by_version = registry.numbers(&args.subject).await?;
+    let mut is_deleted_by_version = registry.list_versions(&args.subject).await?;
     is_deleted_by_version.retain(|_, is_deleted| args.deleted || !*is_deleted);
     if is_deleted_by_version.is_empty() {
         return Err(unknown_subject(&registry, &args.subject).await);
@@ -150,7 +162,8 @@ async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["version", "id", "type", "registered", "state", "references"]);
     for (version_number, is_deleted) in is_deleted_by_version {
         let registered =
-            fetch_version(&registry, &args.subject, Some(Which::Number(version_number))).await?;
+            fetch_version(&registry, &args.subject, Some(VersionSelector::Number(version_number)))
+                .await?;
         let time = registered.ts.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let references = registered.definition.references.iter();
         rows.push([
@@ -174,7 +187,7 @@ async fn register(args: &RegisterArgs) -> Result<(), Failure> {
     let subject = args.subject.clone();
     let normalize = args.how.normalize;
     let registered: Version =
-        registry.get(Call::Register { subject, submission: new_schema, normalize }).await?;
+        registry.get(RegistryCall::Register { subject, submission: new_schema, normalize }).await?;
     let subject = escape_control_chars(&registered.subject);
     let id = registered.definition.id;
     let text = format!("the schema is version {} of {subject}, with id {id}\n", registered.version);
@@ -187,18 +200,18 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let subject = args.place.subject.clone();
     let against_version = args.place.version;
     let new_schema = file::load_schema_file(&registry, &args.file, &args.how).await?;
-    let call = Call::Check {
+    let call = RegistryCall::Check {
         subject,
         submission: new_schema,
         normalize: args.how.normalize,
         against: against_version,
     };
-    let verdict: Verdict = registry.get(call).await?;
+    let verdict: CompatibilityResult = registry.get(call).await?;
 
     // Any schema passes under a mistyped name.
     if verdict.is_compatible
         && registry
-            .numbers(&args.place.subject)
+            .list_versions(&args.place.subject)
             .await
             .is_ok_and(|versions| versions.values().all(|is_deleted| *is_deleted))
     {
@@ -223,7 +236,7 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
 async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let registry = open_target(&args.target)?;
     let name = &args.place.subject;
-    let mut to_delete = registry.numbers(name).await?;
+    let mut to_delete = registry.list_versions(name).await?;
     if to_delete.is_empty() {
         return Err(unknown_subject(&registry, name).await);
     }
@@ -261,9 +274,9 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let permanent_step = (is_confirmed && args.permanent).then_some(true);
     for permanent in [soft_step, permanent_step].into_iter().flatten() {
         let subject = name.clone();
-        let call = match only_version.map(Which::Number) {
-            Some(which) => Call::DeleteVersion { subject, which, permanent },
-            None => Call::DeleteSubject { subject, permanent },
+        let call = match only_version.map(VersionSelector::Number) {
+            Some(which) => RegistryCall::DeleteVersion { subject, which, permanent },
+            None => RegistryCall::DeleteSubject { subject, permanent },
         };
         registry.get::<Value>(call).await?;
     }

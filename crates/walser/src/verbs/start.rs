@@ -16,7 +16,7 @@ use super::StopSignals;
 use crate::cli::StartArgs;
 use crate::failure::{Failure, FailureKind};
 use crate::output;
-use walser::serve::{self, Running};
+use walser::serve::{self, RunningNode};
 
 /// A configuration file has a few kilobytes. Anything larger is not one.
 const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
 
         output::print(BUILD_NOTICE)?;
         output::print(&moved::format_port_warnings(&config, &running))?;
-        for problem in running.problems() {
+        for problem in running.critical_problems() {
             output::print(&format!("attention  {problem}\n"))?;
         }
 
@@ -82,7 +82,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         let program = output::program_name();
         let bootstrap_flag = bootstrap_option(&running);
         output::print(&format!("next       {program} topic create hello{bootstrap_flag}\n"))?;
-        let quorum = running.gateway().remote().node().quorum.clone();
+        let quorum = running.gateway().internal_client().node().quorum.clone();
         let serving = serve_until_stopped(running, signals, args.removal_marker.as_deref());
         let Some(marker) = &member_marker else { return serving.await };
         tokio::select! {
@@ -112,15 +112,15 @@ fn add_port_advice(failure: Failure) -> Failure {
 
 /// Serves until a stop signal arrives or the node is removed from its cluster, then stops cleanly. After a fatal error, returns at once.
 pub(crate) async fn serve_until_stopped(
-    running: Running,
+    running: RunningNode,
     mut signals: StopSignals,
     removal_marker: Option<&Path>,
 ) -> Result<(), Failure> {
     tokio::select! {
         () = signals.recv() => {}
-        () = running.removed() => record_removal(removal_marker),
+        () = running.wait_for_removal() => record_removal(removal_marker),
         // Nothing can be synced, and the other nodes take over as soon as the process ends.
-        error = running.failed() => return Err(error.into()),
+        error = running.wait_for_failure() => return Err(error.into()),
     }
     tracing::info!("stopping");
     env::spawn(async move {
@@ -161,12 +161,13 @@ pub(crate) fn prepare_runtime(config: &BrokerConfig) -> Result<tokio::runtime::R
 }
 
 /// Formats the lines that say where the broker listens, where its data is, and where its console is.
-pub(crate) fn format_locations(running: &Running, log_dirs: &[PathBuf]) -> String {
-    let addresses: Vec<String> = running.addresses.iter().map(ToString::to_string).collect();
+pub(crate) fn format_locations(running: &RunningNode, log_dirs: &[PathBuf]) -> String {
+    let addresses: Vec<String> = running.kafka_addresses.iter().map(ToString::to_string).collect();
     let canonical = |dir: &PathBuf| dir.canonicalize().unwrap_or_else(|_| dir.clone());
     let log_dirs: Vec<_> =
         log_dirs.iter().map(|dir| canonical(dir).display().to_string()).collect();
-    let console: String = running.urls.iter().flat_map(|url| ["console    ", url, "\n"]).collect();
+    let console: String =
+        running.console_urls.iter().flat_map(|url| ["console    ", url, "\n"]).collect();
     format!("listening  {}\ndata       {}\n{console}", addresses.join(", "), log_dirs.join(", "))
 }
 
@@ -186,7 +187,7 @@ impl ProtocolListener {
 }
 
 /// Returns the label and the address of each listener other than those of Kafka and HTTP.
-pub(crate) fn protocol_listeners(running: &Running) -> Vec<ProtocolListener> {
+pub(crate) fn protocol_listeners(running: &RunningNode) -> Vec<ProtocolListener> {
     let listeners = running.listeners().iter();
     listeners
         .map(|listener| ProtocolListener {
@@ -197,8 +198,8 @@ pub(crate) fn protocol_listeners(running: &Running) -> Vec<ProtocolListener> {
 }
 
 /// The option that other commands need to reach this broker. Empty if they find it by default.
-pub(crate) fn bootstrap_option(running: &Running) -> String {
-    match running.addresses.first() {
+pub(crate) fn bootstrap_option(running: &RunningNode) -> String {
+    match running.kafka_addresses.first() {
         Some(address) if address.to_string() != "127.0.0.1:9092" => {
             format!(" --bootstrap-server {address}")
         }
@@ -210,7 +211,7 @@ pub(crate) fn bootstrap_option(running: &Running) -> String {
 fn load_config(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     if let Some(bytes) = monitor::process::container_memory_bytes(env) {
-        settings.fit_defaults_into(bytes);
+        settings.set_memory_limit(bytes);
     }
 
     let mut errors = Vec::new();
@@ -223,7 +224,7 @@ fn load_config(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
             ))
         })?;
         let file_name = path.display().to_string();
-        errors.extend(settings.add_file(&file_name, Format::of(path), bytes));
+        errors.extend(settings.add_file(&file_name, Format::from_path(path), bytes));
     }
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -290,7 +291,7 @@ fn load_config(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
         .security
         .listeners
         .iter()
-        .all(|listener| listener.protocol.has_tls() && listener.has_login());
+        .all(|listener| listener.protocol.has_tls() && listener.has_authentication());
     if args.secure && !is_secure {
         return Err(Failure::usage(
             "the settings name listeners already; use SASL_SSL there, or add --listen HOST to replace them",
@@ -310,7 +311,9 @@ fn warn_of_surprising_settings(config: &BrokerConfig) {
     }
 
     for (listener, security) in config.listeners.iter().zip(&config.security.listeners) {
-        if !(listener.is_loopback() || (security.protocol.has_tls() && security.has_login())) {
+        if !(listener.is_loopback()
+            || (security.protocol.has_tls() && security.has_authentication()))
+        {
             tracing::warn!(
                 "{listener} is open to other machines, and lacks encryption or authentication"
             );
@@ -327,7 +330,7 @@ fn warn_of_surprising_settings(config: &BrokerConfig) {
         }
     }
 
-    for listener in &config.listeners_kept_local {
+    for listener in &config.loopback_only_listeners {
         tracing::warn!(
             "{listener} names no host, and is reachable from this machine alone; start with --insecure to \
              serve anyone who reaches the port, without encryption or authentication"

@@ -92,8 +92,10 @@ impl Sample {
                 .await;
         let mut sizes = PartitionValues::new();
         // A partition's size is that of its largest replica. A user who may not see the disks gets no sizes.
-        for replica in admin.log_dirs().await.into_iter().flatten().flat_map(|dir| dir.replicas) {
-            let size = sizes.entry(replica.place).or_default();
+        for replica in
+            admin.describe_log_dirs().await.into_iter().flatten().flat_map(|dir| dir.replicas)
+        {
+            let size = sizes.entry(replica.topic_partition).or_default();
             *size = replica.bytes.max(*size);
         }
         Ok(Sample { taken_at, topics, log_offsets, sizes, group_progress })

@@ -94,7 +94,7 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     match args.connection.output {
         OutputFormat::Json => output::print_json(&json!({
             "name": args.name,
-            "id": topic.id.map(log::names::id_text),
+            "id": topic.id.map(log::names::format_id),
             "created": was_new,
             "partitions": topic.partitions.len(),
             "replication_factor": replication_factor(&topic),

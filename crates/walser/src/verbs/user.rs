@@ -3,7 +3,7 @@
 use std::io::BufRead;
 
 use broker::access::scram::Mechanism;
-use broker::access::{Credential, Hash, Secret};
+use broker::access::{Credential, ScramHash, Secret};
 use broker::security::random_text;
 use client::{Admin, ClientOptions, Cluster, Login};
 use gateway::{CertificateRequest, PasswordSalt, UserRequest};
@@ -72,7 +72,7 @@ async fn set_password(
     let is_random = supplied_password.is_none();
     let cluster = connect(connection).await?;
     let admin = Admin::new(&cluster);
-    let is_new = !admin.users().await?.contains_key(name);
+    let is_new = !admin.list_users().await?.contains_key(name);
     match (is_new, expected) {
         (false, ExpectedUser::New) => {
             return Err(Failure::failed(format!(
@@ -101,9 +101,9 @@ async fn set_password(
         Disconnect::Always => true,
     };
     // This request also sets the password.
-    let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
+    let has_disconnected = disconnects && admin.reset_password_and_log_out(name, &password).await?;
     if !disconnects {
-        for hash in Hash::ALL {
+        for hash in ScramHash::ALL {
             admin.set_password(name, hash, Some(&password)).await?;
         }
     }
@@ -141,7 +141,7 @@ async fn is_new_password(
     let Some(salts) = salts else { return Ok(false) };
 
     for PasswordSalt { hash, salt, iterations } in &salts {
-        let salted = hash.salted(password.expose(), salt, *iterations);
+        let salted = hash.salted_password(password.expose(), salt, *iterations);
         let credential = Credential::new(*hash, &salted, salt, *iterations);
         let request = UserRequest::HasCredential(name.to_owned(), *hash, credential);
         if !node.call_admin::<bool>(request).await? {
@@ -155,8 +155,8 @@ async fn is_new_password(
 
 async fn list(connection: &ConnectionArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["user", "mechanisms"]);
-    for (user, hashes) in Admin::new(&connect(connection).await?).users().await? {
-        rows.push([json!(user), hashes.into_iter().map(Hash::mechanism).collect()]);
+    for (user, hashes) in Admin::new(&connect(connection).await?).list_users().await? {
+        rows.push([json!(user), hashes.into_iter().map(ScramHash::mechanism).collect()]);
     }
     Ok(rows.print(connection.output)?)
 }
@@ -173,7 +173,7 @@ async fn delete(
     if walser_check.is_none() {
         // Kafka knows only passwords, and removes them one by one.
         let admin = Admin::new(&connect(connection).await?);
-        let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown_user(name))?;
+        let hashes = admin.list_users().await?.remove(name).ok_or_else(|| unknown_user(name))?;
         if backlogs::stop_if_dry_run(consent) {
             return print_result(connection, &json!({"user": name, "dry_run": true}), "");
         }
@@ -227,8 +227,8 @@ async fn print_signing_key(args: &PasswordArgs) -> Result<(), Failure> {
         Credentials { user: Some(name.clone()), ..connection.credentials.clone() };
     let (env, login) = credentials::resolve(&user_credentials, password)?;
     let login = login.map(|login| Login {
-        mechanism: Mechanism::Scram(Hash::Sha512),
-        is_token: false,
+        mechanism: Mechanism::Scram(ScramHash::Sha512),
+        is_delegation_token: false,
         ..login
     });
     let cluster = Cluster::connect(
@@ -237,7 +237,8 @@ async fn print_signing_key(args: &PasswordArgs) -> Result<(), Failure> {
         ClientOptions { login, ..ClientOptions::default() },
     )
     .await?;
-    let key = cluster.any().await?.credential().map(|credential| credential.signing_key());
+    let key =
+        cluster.connect_to_any().await?.credential().map(|credential| credential.signing_key());
     let key = key.ok_or_else(|| Failure::usage("a key needs a listener with SCRAM-SHA-512"))?;
     print_result(connection, &json!({"user": name, "key": key}), &format!("{key}\n"))
 }

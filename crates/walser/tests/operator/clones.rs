@@ -95,7 +95,7 @@ fn check(uploads: usize) {
     fleet.stop(1);
     fleet.start(&[1]);
     until("the finding", || fleet.problem(1, "bucket_ahead").is_some());
-    env::thread::rest(Duration::from_secs(1));
+    env::thread::pause(Duration::from_secs(1));
     assert!(objects(&bucket(&fleet)).is_superset(&originals));
 
     // Neither a new leader nor the controller pauses again for the same uploads.
@@ -126,7 +126,7 @@ fn a_disk_in_a_new_place_deletes_no_object_until_it_is_adopted() {
 
     let uploaded = || has_records(&bucket(&fleet));
     fleet.out(1, "topic delete t --yes");
-    env::thread::rest(std::time::Duration::from_secs(2));
+    env::thread::pause(std::time::Duration::from_secs(2));
     assert!(uploaded(), "the clone has deleted the history of its original");
 
     assert_eq!(fleet.run(1, "cluster adopt").code, 2, "it needs a confirmation");

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use env::thread::rest;
+use env::thread::pause;
 
 use crate::operator::devices::{Line, PROTOCOLS};
 use crate::operator::fleet::Fleet;
@@ -99,7 +99,7 @@ impl Consumer {
         let mut consumer = Consumer { way, queue, line };
         consumer.subscribe(has_heartbeats);
         consumer.line.until_readable(32 << 10);
-        rest(Duration::from_millis(500));
+        pause(Duration::from_millis(500));
         consumer
     }
 
@@ -153,7 +153,7 @@ impl Consumer {
             (Way::Amqp10, Ending::Cancel) => self.line.send(performative(0x16, 2, b"\x43\x41")),
             (Way::Amqp10, _) => self.line.send(performative(0x17, 0, b"")),
         }
-        rest(Duration::from_millis(300));
+        pause(Duration::from_millis(300));
         match self.way {
             Way::Stomp | Way::WebSocket => self.say("DISCONNECT\n\n\0"),
             Way::Amqp091 => self.line.frame(1, 0, &[b"\0\x0a\0\x32\0\xc8\0\0\0\0\0"]),
@@ -168,7 +168,7 @@ impl Consumer {
             Way::Amqp091 => self.line.frame(8, 0, &[]),
             Way::Amqp10 => self.line.send(b"\0\0\0\x08\x02\0\0\0"),
         }
-        rest(Duration::from_millis(100));
+        pause(Duration::from_millis(100));
     }
 
     /// Reads all that comes. Returns its queue, and the numbers of the messages.
@@ -220,7 +220,7 @@ fn check(way: Way, endings: &[Ending]) {
         let queue = format!("{way:?}-{ending:?}-{}", pause.as_secs());
         let mut consumer = Consumer::paused(&fleet, way, queue, ending == Ending::Silence);
         consumer.end(ending);
-        rest(if ending == Ending::Silence { pause + LONG_PAUSE } else { pause });
+        pause(if ending == Ending::Silence { pause + LONG_PAUSE } else { pause });
         consumer.beat();
         judge(&fleet, consumer.read())
     });
@@ -258,7 +258,7 @@ fn a_stop_neither_loses_nor_doubles() {
     // Some send a heartbeat and read while the node stops, and the others read after its end.
     let mut seen = std::thread::scope(|scope| {
         scope.spawn(|| fleet.stop(1));
-        rest(Duration::from_secs(3));
+        pause(Duration::from_secs(3));
         each(early, |mut it| {
             it.beat();
             it.read()

@@ -94,7 +94,7 @@ fn back_from_a_snapshot_beside_a_node_that_is_behind(settings: &str) -> Fleet {
     fleet.restore_unnoticed(1);
 
     fleet.start(&[1, 3]);
-    env::thread::rest(std::time::Duration::from_secs(2));
+    env::thread::pause(std::time::Duration::from_secs(2));
     until("it waits for node 2", || {
         fleet.problem(1, "offline").is_some_and(|it| it.contains("node 2"))
     });

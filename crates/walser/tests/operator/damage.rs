@@ -117,7 +117,7 @@ fn damage_on_all_replicas_does_not_make_other_damage_count_as_hopeless() {
     queue.expect("\n\n17\0");
 
     // A reader of Kafka gets no error for damage that nobody has examined yet.
-    env::thread::rest(std::time::Duration::from_secs(2));
+    env::thread::pause(std::time::Duration::from_secs(2));
     flip(serde_json::from_value(fleet.partition(1, "t")["leader"].take()).unwrap(), 8);
     assert_eq!(fleet.out(1, "topic consume t --from 6"), "16\n17\n");
 }

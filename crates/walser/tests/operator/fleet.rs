@@ -25,7 +25,7 @@ pub fn until(what: &str, mut done: impl FnMut() -> bool) {
     let clock = env::Env::system().clock;
     while !done() {
         assert!(clock.monotonic() < PATIENCE, "never: {what}");
-        env::thread::rest(Duration::from_millis(100));
+        env::thread::pause(Duration::from_millis(100));
     }
 }
 

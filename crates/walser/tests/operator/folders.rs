@@ -57,7 +57,7 @@ fn a_snapshot_of_a_running_node_counts_as_old() {
     fleet.freeze(3, |fleet| fleet.back_up(3));
     for number in 10..13 {
         fleet.write(1, "t", number..number + 1);
-        env::thread::rest(Duration::from_secs(1));
+        env::thread::pause(Duration::from_secs(1));
     }
 
     fleet.until_whole(1, 3);
@@ -82,11 +82,11 @@ fn a_snapshot_counts_as_old_if_only_a_partition_with_one_replica_was_written() {
     let witness = leader % 3 + 1;
 
     // The changes of the metadata raise the incarnation too.
-    env::thread::rest(Duration::from_secs(3));
+    env::thread::pause(Duration::from_secs(3));
     fleet.freeze(leader, |fleet| fleet.back_up(leader));
     for number in 10..13 {
         fleet.write(leader, "t", number..number + 1);
-        env::thread::rest(Duration::from_secs(1));
+        env::thread::pause(Duration::from_secs(1));
     }
 
     fleet.kill(&[leader]);
@@ -119,7 +119,7 @@ fn a_copy_makes_no_majority_with_a_node_that_is_behind() {
     fleet.write(1, "t", 10..20);
 
     // Node 1 stores in the background that node 3 has run again.
-    env::thread::rest(std::time::Duration::from_secs(2));
+    env::thread::pause(std::time::Duration::from_secs(2));
     fleet.kill(&[1, 3]);
     fleet.restore(3, false);
     fleet.launch(&[2, 3]);
@@ -166,7 +166,7 @@ fn a_follower_deposes_a_leader_that_lacks_committed_records() {
     fleet.write(1, "t", 10..20);
 
     // The followers hear of the high watermark with their next answer, and save it when they stop.
-    env::thread::rest(Duration::from_secs(1));
+    env::thread::pause(Duration::from_secs(1));
     stop_in_order(&mut fleet);
     fleet.restore_unnoticed(3);
     fleet.start(&[3, 1]);
@@ -201,7 +201,7 @@ fn a_replica_that_left_when_nothing_could_be_committed_leads_and_knows_its_high_
     fleet.kill(&[behind]);
     fleet.until_in_sync(last, &[last, eligible]);
     fleet.write(last, "t", 10..20);
-    env::thread::rest(Duration::from_secs(1));
+    env::thread::pause(Duration::from_secs(1));
     fleet.stop(eligible);
     fleet.until_in_sync(last, &[last]);
     fleet.kill(&[last]);
@@ -254,7 +254,7 @@ fn tombstones_stay_until_every_replica_has_them() {
     put(&fleet, "account", "null");
     until("the value is compacted away", || !has(&fleet, "balance"));
     for _ in 0..10 {
-        env::thread::rest(Duration::from_millis(100));
+        env::thread::pause(Duration::from_millis(100));
         assert!(has(&fleet, "account"), "the tombstone is gone while node 3 has the value");
     }
     fleet.start(&[3]);

@@ -52,7 +52,7 @@ fn uploaded_to_one_node() -> (Fleet, i32) {
     until("the upload", || NODES.into_iter().any(|node| has_uploaded(&fleet, node)));
 
     // This only gives a wrong deletion the time to happen.
-    env::thread::rest(Duration::from_secs(2));
+    env::thread::pause(Duration::from_secs(2));
     until("all replicas have the records", || {
         NODES.into_iter().all(|node| has_first_segment(&fleet, node))
     });
@@ -71,7 +71,7 @@ fn records_outlive_the_only_node_that_has_the_bucket() {
     // The next leader has another bucket, so it must not delete them either.
     let survivor = owner % 3 + 1;
     fleet.until_holds(survivor, "t", 0..10);
-    env::thread::rest(Duration::from_secs(1));
+    env::thread::pause(Duration::from_secs(1));
     fleet.until_holds(survivor, "t", 0..10);
 }
 

@@ -71,7 +71,7 @@ fn a_lone_node_that_was_paused_stores_what_has_arrived_meanwhile() {
     let mut device = Device::connect(&fleet, 1, "device");
     fleet.freeze(1, |_| {
         device.post(1, "valve", "open");
-        env::thread::rest(Duration::from_secs(2));
+        env::thread::pause(Duration::from_secs(2));
     });
     device.expect(0x40);
 }
@@ -103,7 +103,7 @@ fn a_full_disk_holds_publishers_back_for_longer_than_a_call_may_take() {
     stomp.send("SEND\ndestination:/queue/q\n\nstomp\0SUBSCRIBE\nid:1\nack:client\ndestination:/queue/q\n\n\0");
     stomp.expect("before");
     let _devices = devices.map(|(_, it)| it.subscribe("other"));
-    env::thread::rest(Duration::from_secs(31));
+    env::thread::pause(Duration::from_secs(31));
     fleet.out(1, ROOMY);
 
     // connection.unblocked
@@ -220,7 +220,7 @@ fn what_a_session_loses_with_a_rule_a_topic_or_a_compaction_is_counted() {
         publisher.publish(1, name, words);
     }
 
-    env::thread::rest(Duration::from_millis(50));
+    env::thread::pause(Duration::from_millis(50));
     publisher.publish(1, "c/y", "last");
     until("a compaction", || words(&fleet, 1, "c") == "kept last");
 

@@ -82,7 +82,7 @@ fn a_follower_that_lacks_the_oldest_records_copies_them_again() {
     fleet.stop(second);
     fleet.start(&[late]);
     fleet.until_in_sync(first, &[first, late]);
-    env::thread::rest(std::time::Duration::from_secs(5));
+    env::thread::pause(std::time::Duration::from_secs(5));
     assert!(disk().exists(&mark), "the second-last copy was deleted");
 
     fleet.start(&[second]);
@@ -108,7 +108,10 @@ fn a_leader_does_not_pass_on_the_start_that_an_earlier_release_gave_it() {
     // What the retention of release 4a70d7a left: no record, and no `.start` file.
     let dir = LogDir::open(&env::Env::system(), &fleet.folder(late), late).unwrap();
     let (id, _) = dir.stored_partitions()[0];
-    dir.open_log("t", 0, id, LogConfig::default()).unwrap().restart_at(Offset(10)).unwrap();
+    dir.open_log("t", 0, id, LogConfig::default())
+        .unwrap()
+        .truncate_fully_and_start_at(Offset(10))
+        .unwrap();
     dir.close().unwrap();
     drop(dir);
 

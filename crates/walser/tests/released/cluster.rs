@@ -121,14 +121,15 @@ async fn abort_open_transaction(cluster: &Cluster) {
         ..InitProducerIdRequest::default()
     };
     loop {
-        let coordinator = cluster.coordinator(CoordinatorKind::Transaction, OPEN_TRANSACTION).await;
+        let coordinator =
+            cluster.connect_to_coordinator(CoordinatorKind::Transaction, OPEN_TRANSACTION).await;
         let answer = coordinator.unwrap().send(&request).await.unwrap();
         match ErrorCode::from_wire(answer.error_code) {
             ErrorCode::None => return,
             ErrorCode::ConcurrentTransactions => {}
             code => assert!(code.is_retriable(), "the transaction is not aborted: {code}"),
         }
-        cluster.forget_coordinator(CoordinatorKind::Transaction, OPEN_TRANSACTION);
+        cluster.invalidate_coordinator(CoordinatorKind::Transaction, OPEN_TRANSACTION);
         sleep(PAUSE).await;
     }
 }
@@ -138,10 +139,11 @@ async fn describe(cluster: &Cluster, sandbox: &Sandbox) -> Result<String, Client
     let mut text = contents(cluster, &GROUPS).await?;
     writeln!(text, "share group {SHARE_GROUP}").unwrap();
     for queue in Admin::new(cluster).share_offsets(SHARE_GROUP).await? {
-        let topic = queue.place.topic;
-        let partition = queue.place.partition;
+        let topic = queue.topic_partition.topic;
+        let partition = queue.topic_partition.partition;
         let left = queue.lag;
-        writeln!(text, "  {topic} {partition}: from {}, {left:?} left", queue.start).unwrap();
+        writeln!(text, "  {topic} {partition}: from {}, {left:?} left", queue.start_offset)
+            .unwrap();
     }
 
     let login = sandbox.write("app.properties", APP_LOGIN);

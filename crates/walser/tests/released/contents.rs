@@ -55,9 +55,9 @@ pub async fn contents(cluster: &Cluster, groups: &[&str]) -> Result<String, Clie
     for group in groups {
         writeln!(text, "group {group}").unwrap();
         let mut committed = admin.group_offsets(group, None).await?;
-        committed.sort_by(|one, other| one.place.cmp(&other.place));
+        committed.sort_by(|one, other| one.topic_partition.cmp(&other.topic_partition));
         for offset in committed {
-            let TopicPartition { topic, partition } = offset.place;
+            let TopicPartition { topic, partition } = offset.topic_partition;
             let note = offset.metadata.unwrap_or_default();
             writeln!(text, "  {topic} {partition}: {} {note:?}", offset.offset).unwrap();
         }

@@ -195,7 +195,7 @@ pub fn actor_state(port: u16, pattern: &str, subject: &str) -> String {
             line.send(&[format!("PUB {} {}\r\n{state}\r\n", words[3], state.len()).as_bytes()]);
         } else if message.starts_with("NATS/1.0 503") {
             // The node of the actor does not know the worker yet.
-            env::thread::rest(Duration::from_millis(100));
+            env::thread::pause(Duration::from_millis(100));
             line.send(&[call.as_bytes()]);
         } else {
             return message.trim_end().lines().last().unwrap().to_owned();

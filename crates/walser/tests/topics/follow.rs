@@ -48,7 +48,7 @@ impl Log {
     fn rename(&self, from: &str, to: &str) {
         disk().rename(&self.home.path(from), &self.home.path(to)).unwrap();
         // The time at which a file was created is coarse.
-        env::thread::rest(Duration::from_millis(20));
+        env::thread::pause(Duration::from_millis(20));
     }
 
     fn copy_and_truncate(&self, to: &str) {
@@ -61,7 +61,7 @@ impl Log {
     fn compress(&self, name: &str) {
         let status = Command::new("gzip").arg(self.home.path(name)).status().unwrap();
         assert!(status.success());
-        env::thread::rest(Duration::from_millis(20));
+        env::thread::pause(Duration::from_millis(20));
     }
 
     #[track_caller]
@@ -71,7 +71,7 @@ impl Log {
             if sent().len() > expected.len() {
                 break;
             }
-            env::thread::rest(Duration::from_millis(100));
+            env::thread::pause(Duration::from_millis(100));
         }
         assert_eq!(sent().trim_end(), expected);
     }
@@ -165,7 +165,7 @@ fn files_that_are_deleted_during_an_outage_are_sent() {
             target.is_ok_and(|it| it.ends_with("app.log"))
         };
         while !disk().read_dir(Path::new(&open_files)).unwrap_or_default().iter().any(is_log) {
-            env::thread::rest(Duration::from_millis(20));
+            env::thread::pause(Duration::from_millis(20));
         }
         log.rename("app.log", "app.log.1");
     }

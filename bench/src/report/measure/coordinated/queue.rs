@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use records::Timestamp;
-use walser_bench::topics::Control;
+use walser_bench::topics::BlockingClient;
 use wire::Str;
 use wire::messages::share_fetch::{
     AcknowledgementBatch, AcquiredRecords, FetchPartition, FetchTopic, ShareFetchRequest,
@@ -61,7 +61,8 @@ pub(super) fn run(broker: &BrokerProcess, group: &str, members: u32) -> Result<M
     }
 
     // Each partition also has the records that tested whether it accepts writes.
-    let high_watermarks = Control::connect(broker.address)?.high_watermarks(TOPIC, PARTITIONS)?;
+    let high_watermarks =
+        BlockingClient::connect(broker.address)?.high_watermarks(TOPIC, PARTITIONS)?;
     let written = u32::try_from(high_watermarks.iter().sum::<i64>())?;
     let accepted = AtomicU32::new(0);
     let (_, time_spent) = TimeSpent::measure(broker, || {

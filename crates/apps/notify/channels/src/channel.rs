@@ -6,15 +6,14 @@ use std::time::Duration;
 use crate::limits::{NAME_BYTES_MAX, PARALLEL, PAUSE, RETRIES_MAX, TIMEOUT};
 use crate::mail::Mail;
 use crate::notice::Notice;
-use crate::outcome::Outcome;
+use crate::outcome::AttemptOutcome;
 use crate::table::{ChannelTable, parse_duration};
 use crate::webhook::Webhook;
 use crate::wechat::WeChat;
 
 /// The protocol of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:9968923:Kind:ChannelKind"]
-pub enum Kind {
+pub enum ChannelKind {
     /// A signed POST, as in Standard Webhooks.
     Webhook,
     /// A mail through one SMTP relay.
@@ -23,14 +22,14 @@ pub enum Kind {
     WeChat,
 }
 
-impl Kind {
+impl ChannelKind {
     /// The kind's name in the file and in the API.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Webhook => "webhook",
-            Kind::Mail => "mail",
-            Kind::WeChat => "wechat",
+            ChannelKind::Webhook => "webhook",
+            ChannelKind::Mail => "mail",
+            ChannelKind::WeChat => "wechat",
         }
     }
 }
@@ -42,15 +41,13 @@ pub struct Channel {
     /// The name by which templates and messages choose it.
     pub name: String,
     /// Its protocol.
-    pub kind: Kind,
+    pub kind: ChannelKind,
     /// The most attempts at a time on one node.
-    #[deprecated = "RN:pub:7643612:parallel:concurrency"]
-    pub parallel: usize,
+    pub concurrency: usize,
     /// The time for one attempt.
     pub timeout: Duration,
     /// The pause before each retry.
-    #[deprecated = "RN:pub:324575:retries:retry_delays"]
-    pub retries: Vec<Duration>,
+    pub retry_delays: Vec<Duration>,
     apps: Vec<String>,
     sender: Sender,
 }
@@ -65,9 +62,9 @@ impl Channel {
     /// Builds a channel from its table in the channel file, with the defaults of its kind. An error is the text for the operator.
     pub(crate) fn from_table(name: &str, table: &ChannelTable<'_>) -> Result<Channel, String> {
         let (kind, profile) = match table.string("kind")? {
-            Some("webhook") => (Kind::Webhook, Webhook::DEFAULTS),
-            Some("mail") => (Kind::Mail, Mail::DEFAULTS),
-            Some("wechat") => (Kind::WeChat, WeChat::DEFAULTS),
+            Some("webhook") => (ChannelKind::Webhook, Webhook::DEFAULTS),
+            Some("mail") => (ChannelKind::Mail, Mail::DEFAULTS),
+            Some("wechat") => (ChannelKind::WeChat, WeChat::DEFAULTS),
             _ => return Err("kind must be \"webhook\", \"mail\" or \"wechat\"".to_owned()),
         };
 
@@ -92,25 +89,32 @@ impl Channel {
 
         let parallel = table.integer("parallel", &PARALLEL)?.unwrap_or(profile.parallel);
         let sender = match kind {
-            Kind::Webhook => Sender::Webhook(Webhook::from_table(table, parallel)?),
-            Kind::Mail => Sender::Mail(Mail::from_table(table)?),
-            Kind::WeChat => Sender::WeChat(WeChat::from_table(table)?),
+            ChannelKind::Webhook => Sender::Webhook(Webhook::from_table(table, parallel)?),
+            ChannelKind::Mail => Sender::Mail(Mail::from_table(table)?),
+            ChannelKind::WeChat => Sender::WeChat(WeChat::from_table(table)?),
         };
         let apps = apps.into_iter().map(str::to_owned).collect();
-        Ok(Channel { name: name.to_owned(), kind, parallel, timeout, retries, apps, sender })
+        Ok(Channel {
+            name: name.to_owned(),
+            kind,
+            concurrency: parallel,
+            timeout,
+            retry_delays: retries,
+            apps,
+            sender,
+        })
     }
 
     /// Whether an application may use this channel.
     #[must_use]
-    #[deprecated = "RN:pub:2660861:serves:allows_app"]
-    pub fn serves(&self, app: &str) -> bool {
+    pub fn allows_app(&self, app: &str) -> bool {
         self.apps.iter().any(|allowed| allowed == "*" || allowed == app)
     }
 
     /// Tries once to deliver a notice. Ends within [`Channel::timeout`].
-    pub async fn attempt(&self, notice: &Notice) -> Outcome {
+    pub async fn attempt(&self, notice: &Notice) -> AttemptOutcome {
         // A sender replaces this when it passes a point after which a timeout means something else.
-        let mut on_timeout = Outcome::retry(format!("no answer within {:?}", self.timeout));
+        let mut on_timeout = AttemptOutcome::retry(format!("no answer within {:?}", self.timeout));
         let attempt = Box::pin(async {
             match &self.sender {
                 Sender::Webhook(webhook) => webhook.attempt(notice, &mut on_timeout).await,

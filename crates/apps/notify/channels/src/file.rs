@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use env::{Env, Net};
-use forms::text::harmless;
+use forms::text::escape_controls;
 use toml::de::{DeTable, DeValue};
 
 use crate::channel::{Channel, is_valid_name};
@@ -27,7 +27,7 @@ impl Channels {
             let text = String::from_utf8(bytes).map_err(|_| "save the file as UTF-8")?;
             Channels::parse(env, path.parent().unwrap_or(path), &text)
         };
-        load().map_err(|error| format!("{}: {}", path.display(), harmless(&error)))
+        load().map_err(|error| format!("{}: {}", path.display(), escape_controls(&error)))
     }
 
     /// Parses and checks the TOML text that defines the delivery channels, one table for each. Relative paths in it begin at `directory`.

@@ -3,7 +3,7 @@
 //! Only the file names the servers that a channel connects to. Nothing in a notice or in an answer does.
 //!
 //! Deliberately absent: queues, the timing of retries, and the state of a delivery. The caller also enforces
-//! [`Channel::parallel`].
+//! [`Channel::concurrency`].
 
 mod channel;
 mod file;
@@ -18,8 +18,8 @@ mod table;
 mod webhook;
 mod wechat;
 
-pub use channel::{Channel, Kind};
+pub use channel::{Channel, ChannelKind};
 pub use file::Channels;
 pub use mail::check_address;
 pub use notice::Notice;
-pub use outcome::{Outcome, Verdict};
+pub use outcome::{AttemptOutcome, Verdict};

@@ -14,7 +14,7 @@ pub use self::compose::check_address;
 use self::relay::{Relay, describe_error};
 use crate::limits::LINGER;
 use crate::notice::Notice;
-use crate::outcome::{Outcome, Verdict, root_cause};
+use crate::outcome::{AttemptOutcome, Verdict, root_cause};
 use crate::profile::KindDefaults;
 use crate::table::ChannelTable;
 
@@ -44,14 +44,14 @@ impl Mail {
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
-        on_timeout: &mut Outcome,
-    ) -> Result<Outcome, Outcome> {
+        on_timeout: &mut AttemptOutcome,
+    ) -> Result<AttemptOutcome, AttemptOutcome> {
         let (to, text) = self
             .settings
             .compose(notice)
-            .map_err(|reason| Outcome::new(Verdict::Failed, reason))?;
+            .map_err(|reason| AttemptOutcome::new(Verdict::Failed, reason))?;
         let from = &self.settings.from.email;
-        let mut smtp = self.relay.connect(from.domain()).await.map_err(Outcome::retry)?;
+        let mut smtp = self.relay.connect(from.domain()).await.map_err(AttemptOutcome::retry)?;
         let secrets = [self.relay.password(), &notice.unsubscribe_token];
         // `expected` is the first digit of the SMTP reply code.
         let expect_reply = |step, reply, expected, if_permanent| {
@@ -68,7 +68,7 @@ impl Mail {
             )?;
             expect_reply("data", smtp.command(Data).await, 3, Verdict::Failed)?;
             let code = expect_reply("data", smtp.message(&text).await, 2, Verdict::Failed)?;
-            Ok(Outcome::new(Verdict::Delivered, format!("SMTP {code}")))
+            Ok(AttemptOutcome::new(Verdict::Delivered, format!("SMTP {code}")))
         };
 
         let submitted = submitted.await;
@@ -88,16 +88,16 @@ fn check_reply(
     expected: u16,
     if_permanent: Verdict,
     secrets: &[&str],
-) -> Result<u16, Outcome> {
+) -> Result<u16, AttemptOutcome> {
     match reply.map(|response| u16::from(response.code())) {
         Ok(code) if code / 100 == expected => Ok(code),
-        Ok(code) => Err(Outcome::retry(format!("{step}: SMTP {code} is out of turn"))),
+        Ok(code) => Err(AttemptOutcome::retry(format!("{step}: SMTP {code} is out of turn"))),
         Err(error) => {
             let is_final = error.is_permanent()
                 && error.status().map(u16::from) != Some(LOGIN_REQUIRED)
                 && !(step == "recipient" && is_about_sender(&root_cause(&error)));
             let verdict = if is_final { if_permanent } else { Verdict::RETRY };
-            Err(Outcome::new(verdict, describe_error(step, &error, secrets)))
+            Err(AttemptOutcome::new(verdict, describe_error(step, &error, secrets)))
         }
     }
 }

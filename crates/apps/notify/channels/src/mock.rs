@@ -8,7 +8,7 @@ use env::net::Listener;
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use security::Authority;
+use security::CertificateAuthority;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufStream};
 use tokio_rustls::TlsAcceptor;
 
@@ -64,7 +64,7 @@ pub(crate) fn notice() -> Notice {
 
 /// The server's side of TLS for 127.0.0.1. Its new authority goes into `/ca.pem`.
 pub(crate) fn tls_acceptor(env: &Env) -> TlsAcceptor {
-    let authority = Authority::create(env).unwrap();
+    let authority = CertificateAuthority::create(env).unwrap();
     env.disk.replace(Path::new("/ca.pem"), authority.certificate_pem().as_bytes()).unwrap();
     let pem = authority.issue_for_node(env, &["127.0.0.1".to_owned()]).unwrap();
     let chain = CertificateDer::pem_slice_iter(pem.expose()).map(Result::unwrap).collect();

@@ -7,8 +7,7 @@ use crate::limits::RESULT_BYTES_MAX;
 
 /// The end of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:8527686:Outcome:AttemptOutcome"]
-pub struct Outcome {
+pub struct AttemptOutcome {
     /// What becomes of the delivery.
     pub verdict: Verdict,
     /// One line of at most 200 bytes for the log of attempts. It holds no URL, token or secret.
@@ -38,15 +37,15 @@ impl Verdict {
     pub(crate) const RETRY: Verdict = Verdict::Retry { not_before: None };
 }
 
-impl Outcome {
-    pub(crate) fn new(verdict: Verdict, result: impl AsRef<str>) -> Outcome {
-        let mut result = forms::text::harmless(result.as_ref().trim_end()).into_owned();
+impl AttemptOutcome {
+    pub(crate) fn new(verdict: Verdict, result: impl AsRef<str>) -> AttemptOutcome {
+        let mut result = forms::text::escape_controls(result.as_ref().trim_end()).into_owned();
         result.truncate(result.floor_char_boundary(RESULT_BYTES_MAX));
-        Outcome { verdict, result }
+        AttemptOutcome { verdict, result }
     }
 
-    pub(crate) fn retry(result: impl AsRef<str>) -> Outcome {
-        Outcome::new(Verdict::RETRY, result)
+    pub(crate) fn retry(result: impl AsRef<str>) -> AttemptOutcome {
+        AttemptOutcome::new(Verdict::RETRY, result)
     }
 }
 

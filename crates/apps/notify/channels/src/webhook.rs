@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 
 use crate::limits::{ANSWER_BYTES_MAX, IDLE_MAX, KEY_BYTES, KEYS_MAX, LINGER, RETRY_AFTER_MAX};
 use crate::notice::Notice;
-use crate::outcome::{Outcome, Verdict, root_cause};
+use crate::outcome::{AttemptOutcome, Verdict, root_cause};
 use crate::profile::KindDefaults;
 use crate::table::{ChannelTable, HTTP_SCHEMES};
 
@@ -62,14 +62,14 @@ impl Webhook {
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
-        on_timeout: &mut Outcome,
-    ) -> Result<Outcome, Outcome> {
+        on_timeout: &mut AttemptOutcome,
+    ) -> Result<AttemptOutcome, AttemptOutcome> {
         let (connection, response) = self.post(notice).await?;
         let outcome = self.classify_response(&response);
         // The status decides. The body is read only to free the connection.
         on_timeout.clone_from(&outcome);
         if let Some(Ok(_)) =
-            env::clock::timeout(LINGER, web::body(response, ANSWER_BYTES_MAX)).await
+            env::clock::timeout(LINGER, web::read_body(response, ANSWER_BYTES_MAX)).await
         {
             let mut idle = self.idle.lock();
             if idle.len() < self.idle_max {
@@ -80,7 +80,10 @@ impl Webhook {
     }
 
     /// Signs and posts a notice as Standard Webhooks describes it, on an idle connection if one works, or else on a new one. Posting twice is safe, because the receiver sees the same id.
-    async fn post(&self, notice: &Notice) -> Result<(Connection, Response<Incoming>), Outcome> {
+    async fn post(
+        &self,
+        notice: &Notice,
+    ) -> Result<(Connection, Response<Incoming>), AttemptOutcome> {
         let id = format!("msg_{}", notice.id);
         let timestamp = (self.env.clock.wall_ms() / 1_000).to_string();
         let body = json_body(notice);
@@ -101,11 +104,13 @@ impl Webhook {
         }
 
         let connection = Connection::open(&self.env, &self.url).await;
-        let mut connection = connection
-            .map_err(|error| Outcome::retry(format!("cannot connect: {}", root_cause(&*error))))?;
+        let mut connection = connection.map_err(|error| {
+            AttemptOutcome::retry(format!("cannot connect: {}", root_cause(&*error)))
+        })?;
         let response = connection.send(Method::POST, &self.url, &headers, body).await;
-        let response = response
-            .map_err(|error| Outcome::retry(format!("no answer: {}", root_cause(&*error))))?;
+        let response = response.map_err(|error| {
+            AttemptOutcome::retry(format!("no answer: {}", root_cause(&*error)))
+        })?;
         Ok((connection, response))
     }
 
@@ -117,7 +122,7 @@ impl Webhook {
     }
 
     /// The outcome for a response: 2xx is delivered, 410 has failed for good, and any other status is retried.
-    fn classify_response(&self, response: &Response<Incoming>) -> Outcome {
+    fn classify_response(&self, response: &Response<Incoming>) -> AttemptOutcome {
         let verdict = match response.status() {
             status if status.is_success() => Verdict::Delivered,
             StatusCode::GONE => Verdict::Failed,
@@ -130,7 +135,7 @@ impl Webhook {
                 }
             }
         };
-        Outcome::new(verdict, format!("HTTP {}", response.status().as_u16()))
+        AttemptOutcome::new(verdict, format!("HTTP {}", response.status().as_u16()))
     }
 }
 

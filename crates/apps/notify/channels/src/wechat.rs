@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use crate::limits::{ANSWER_BYTES_MAX, TOKEN_LIFE_MAX, TOKEN_MARGIN};
 use crate::notice::{Notice, is_url};
-use crate::outcome::{Outcome, Verdict, redact, root_cause};
+use crate::outcome::{AttemptOutcome, Verdict, redact, root_cause};
 use crate::profile::KindDefaults;
 use crate::table::ChannelTable;
 
@@ -70,8 +70,8 @@ impl WeChat {
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
-        on_timeout: &mut Outcome,
-    ) -> Result<Outcome, Outcome> {
+        on_timeout: &mut AttemptOutcome,
+    ) -> Result<AttemptOutcome, AttemptOutcome> {
         let body = self.json_body(notice)?;
         let token = self.access_token(None).await?;
         let (code, outcome) = self.send(&token, body.clone(), on_timeout).await?;
@@ -83,10 +83,10 @@ impl WeChat {
     }
 
     /// The JSON of the subscription message for a notice. Fails if its template has no id at WeChat.
-    fn json_body(&self, notice: &Notice) -> Result<Bytes, Outcome> {
+    fn json_body(&self, notice: &Notice) -> Result<Bytes, AttemptOutcome> {
         let template = notice.wechat_id.as_ref();
         let template = template
-            .ok_or_else(|| Outcome::new(Verdict::Failed, "the template has no wechat_id"))?;
+            .ok_or_else(|| AttemptOutcome::new(Verdict::Failed, "the template has no wechat_id"))?;
         let fields: Map<String, Value> = notice
             .data
             .iter()
@@ -116,13 +116,13 @@ impl WeChat {
         &self,
         token: &str,
         body: Bytes,
-        on_timeout: &mut Outcome,
-    ) -> Result<(i64, Outcome), Outcome> {
+        on_timeout: &mut AttemptOutcome,
+    ) -> Result<(i64, AttemptOutcome), AttemptOutcome> {
         let encoded_token = percent_encoded(token);
         let path = format!("/cgi-bin/message/subscribe/send?access_token={encoded_token}");
-        let (connection, url) = self.connect(&path).await.map_err(Outcome::retry)?;
+        let (connection, url) = self.connect(&path).await.map_err(AttemptOutcome::retry)?;
         let unknown = |reason: &str| {
-            Outcome::new(Verdict::Unknown, format!("WeChat may have the message: {reason}"))
+            AttemptOutcome::new(Verdict::Unknown, format!("WeChat may have the message: {reason}"))
         };
         let previous_on_timeout = std::mem::replace(on_timeout, unknown("no answer in time"));
         let response =
@@ -131,11 +131,11 @@ impl WeChat {
             response["errcode"].as_i64().ok_or_else(|| unknown("the answer has no errcode"))?;
         *on_timeout = previous_on_timeout;
         let result = describe_response(&response, &[token, &encoded_token, &self.secret]);
-        Ok((code, Outcome::new(verdict_for_errcode(code, self.env.clock.wall_ms()), result)))
+        Ok((code, AttemptOutcome::new(verdict_for_errcode(code, self.env.clock.wall_ms()), result)))
     }
 
     /// The cached WeChat access token, or a new one if that is about to expire or is the `rejected` one. The lock stays held, so that only one attempt fetches a token.
-    async fn access_token(&self, rejected: Option<&str>) -> Result<String, Outcome> {
+    async fn access_token(&self, rejected: Option<&str>) -> Result<String, AttemptOutcome> {
         let mut cached = self.token.lock().await;
         let now = self.env.clock.monotonic();
         cached.take_if(|token| now >= token.replace_at || Some(&*token.text) == rejected);
@@ -146,7 +146,7 @@ impl WeChat {
         let token = self
             .fetch_token(now)
             .await
-            .map_err(|reason| Outcome::retry(format!("no token: {reason}")))?;
+            .map_err(|reason| AttemptOutcome::retry(format!("no token: {reason}")))?;
         Ok(cached.insert(token).text.clone())
     }
 
@@ -178,7 +178,8 @@ async fn post_json(mut connection: Connection, url: &Uri, body: Bytes) -> Result
     if !response.status().is_success() {
         return Err(format!("HTTP {}", response.status().as_u16()));
     }
-    let body = web::body(response, ANSWER_BYTES_MAX).await.map_err(|error| root_cause(&*error))?;
+    let body =
+        web::read_body(response, ANSWER_BYTES_MAX).await.map_err(|error| root_cause(&*error))?;
     serde_json::from_slice(&body).map_err(|_| "the answer is not JSON".to_owned())
 }
 

@@ -6,10 +6,10 @@ use templates::{ConsentKind, Template};
 
 use crate::ledger::LedgerResult;
 use crate::limits::{CHANGES_PER_MINUTE_MAX, CONSENTS_MAX, CREDITS_MAX, HISTORY_MAX};
-use crate::request::{Answers, Cancellation, Counts, Refusal, Reply};
+use crate::request::{Answers, Cancellation, LedgerError, MessageCounts, Reply};
 use crate::stored::{
-    Consent, ConsentAction, Ending, Entry, Message, Origin, Progress, RecordKind, State, app_of,
-    encode,
+    Consent, ConsentAction, DeliveryProgress, HistoryEntry, Message, Origin, RecordKind, State,
+    UnsentReason, app_of, encode,
 };
 use crate::user_state::MessageStage;
 use crate::user_update::UserUpdate;
@@ -24,7 +24,7 @@ impl Consent {
 fn reply_to_retry(
     answers: &Answers,
     templates: &[&Arc<Template>],
-    earlier: &[Entry],
+    earlier: &[HistoryEntry],
 ) -> LedgerResult {
     let was_accepted = |name| {
         earlier.iter().any(|entry| {
@@ -33,8 +33,9 @@ fn reply_to_retry(
     };
     let accepted = Vec::from_iter(templates.iter().map(|template| was_accepted(&template.name)));
 
-    let has_same_options =
-        earlier.iter().all(|entry| entry.item == answers.item && entry.is_kept == answers.are_kept);
+    let has_same_options = earlier
+        .iter()
+        .all(|entry| entry.item == answers.item && entry.is_saved == answers.are_saved);
     let has_same_answers = accepted
         .iter()
         .zip(&answers.templates)
@@ -42,26 +43,32 @@ fn reply_to_retry(
     if has_same_options && has_same_answers {
         Ok(Reply::Accepted(accepted))
     } else {
-        Err(Refusal::KeyUsed)
+        Err(LedgerError::IdempotencyKeyReused)
     }
 }
 
 impl<'b> UserUpdate<'_, 'b> {
-    pub fn template(&self, id: u32) -> Result<&'b Arc<Template>, Refusal> {
+    pub fn template(&self, id: u32) -> Result<&'b Arc<Template>, LedgerError> {
         let catalog = self.step.catalog;
-        catalog.by_id(id).ok_or(if catalog.knows(id) { Refusal::Deleted } else { Refusal::Behind })
+        catalog.by_id(id).ok_or(if catalog.was_assigned(id) {
+            LedgerError::Deleted
+        } else {
+            LedgerError::StaleMetadata
+        })
     }
 
     /// Applies a user's answers to a consent prompt for notifications. The reply says for each template whether it is accepted. `request_id` identifies a retry, which changes nothing more.
-    #[deprecated = "RN:pub:9072684:answer:record_answers"]
-    pub fn answer(&mut self, answers: &Answers, request_id: u64) -> LedgerResult {
+    pub fn record_answers(&mut self, answers: &Answers, request_id: u64) -> LedgerResult {
         let templates = answers
             .templates
             .iter()
             .map(|(id, _)| self.template(*id))
             .collect::<Result<Vec<_>, _>>()?;
         let earlier = Vec::from_iter(
-            self.user_state.history().into_iter().filter(|entry| entry.request == request_id),
+            self.user_state
+                .decode_history()
+                .into_iter()
+                .filter(|entry| entry.request_id == request_id),
         );
         if !earlier.is_empty() {
             return reply_to_retry(answers, &templates, &earlier);
@@ -69,7 +76,7 @@ impl<'b> UserUpdate<'_, 'b> {
 
         // A remembered rejection stands until another remembered answer replaces it.
         let has_saved_rejection =
-            |id| !answers.are_kept && self.profile.choices.contains(&(id, false));
+            |id| !answers.are_saved && self.profile.saved_answers.contains(&(id, false));
         let accepted = Vec::from_iter(
             answers.templates.iter().map(|(id, accepts)| *accepts && !has_saved_rejection(*id)),
         );
@@ -114,12 +121,12 @@ impl<'b> UserUpdate<'_, 'b> {
         accepts: bool,
         answers: &Answers,
         request_id: u64,
-    ) -> Entry {
+    ) -> HistoryEntry {
         let id = template.id;
         let item = answers.item.as_deref();
         match (accepts, template.latest.kind) {
             (true, kind) => self.add_credit(id, item, kind, self.step.now),
-            (false, _) if answers.are_kept => _ = self.withdraw_consents(id, None, request_id),
+            (false, _) if answers.are_saved => _ = self.withdraw_consents(id, None, request_id),
             // The empty item selects the consent that has no item.
             (false, ConsentKind::LongTerm) => {
                 _ = self.withdraw_consents(id, item.or(Some("")), request_id);
@@ -129,30 +136,30 @@ impl<'b> UserUpdate<'_, 'b> {
         }
 
         // Any rejection ends a remembered acceptance, or a page would subscribe again without asking.
-        self.profile.choices.retain(|&(saved_id, saved_accepts)| {
-            saved_id != id || saved_accepts == accepts || (accepts && !answers.are_kept)
+        self.profile.saved_answers.retain(|&(saved_id, saved_accepts)| {
+            saved_id != id || saved_accepts == accepts || (accepts && !answers.are_saved)
         });
-        if answers.are_kept && !self.profile.choices.contains(&(id, accepts)) {
-            self.profile.choices.push((id, accepts));
+        if answers.are_saved && !self.profile.saved_answers.contains(&(id, accepts)) {
+            self.profile.saved_answers.push((id, accepts));
         }
 
         let action = if accepts { ConsentAction::Accept } else { ConsentAction::Reject };
         let entry = self.history_entry(action, Some(id), request_id);
-        Entry {
+        HistoryEntry {
             item: answers.item.clone(),
-            is_kept: answers.are_kept,
+            is_saved: answers.are_saved,
             origin: answers.origin.clone(),
             ..entry
         }
     }
 
     /// Fails if the user has made `CHANGES_PER_MINUTE_MAX` changes of consent in the last minute.
-    fn check_change_rate(&self) -> Result<(), Refusal> {
-        let is_recent = |entry: &&Entry| {
+    fn check_change_rate(&self) -> Result<(), LedgerError> {
+        let is_recent = |entry: &&HistoryEntry| {
             entry.origin == Origin::User && entry.time.abs_diff(self.step.now) < 60_000
         };
-        let recent = self.user_state.history().iter().filter(is_recent).count();
-        if recent < CHANGES_PER_MINUTE_MAX { Ok(()) } else { Err(Refusal::TooFast) }
+        let recent = self.user_state.decode_history().iter().filter(is_recent).count();
+        if recent < CHANGES_PER_MINUTE_MAX { Ok(()) } else { Err(LedgerError::RateLimited) }
     }
 
     /// Fails unless the user can add a consent to each of these templates: notifications must be switched on, and the ledger's memory and the user's limits on consents and credits must allow it.
@@ -160,22 +167,22 @@ impl<'b> UserUpdate<'_, 'b> {
         &self,
         templates: impl Iterator<Item = u32>,
         item: Option<&str>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), LedgerError> {
         let existing = Vec::from_iter(
             templates
                 .map(|id| self.profile.consents.iter().find(|consent| consent.is_for(id, item))),
         );
-        if self.profile.is_off && !existing.is_empty() {
-            return Err(Refusal::SwitchedOff);
+        if self.profile.is_disabled && !existing.is_empty() {
+            return Err(LedgerError::SwitchedOff);
         }
 
-        if existing.is_empty() { self.check_memory_for_new_user() } else { self.require_room() }?;
+        if existing.is_empty() { self.check_memory_for_new_user() } else { self.check_memory() }?;
         let new_consents = existing.iter().filter(|consent| consent.is_none()).count();
         let has_max_credits =
             existing.iter().flatten().any(|consent| consent.credits >= Some(CREDITS_MAX));
         let is_over_limit =
             new_consents > 0 && self.profile.consents.len() + new_consents > CONSENTS_MAX;
-        if has_max_credits || is_over_limit { Err(Refusal::TooManyConsents) } else { Ok(()) }
+        if has_max_credits || is_over_limit { Err(LedgerError::TooManyConsents) } else { Ok(()) }
     }
 
     /// Adds a credit, which allows one message, to the user's consent to a template and item. Creates the consent if it is missing. A long-term consent has no credits.
@@ -195,19 +202,17 @@ impl<'b> UserUpdate<'_, 'b> {
     }
 
     /// The index of the consent that allows this message: the one to its item, or else the one to any item.
-    #[deprecated = "RN:pub:8835907:payer:find_consent"]
-    pub fn payer(&self, message: &Message) -> Result<usize, Refusal> {
+    pub fn find_consent(&self, message: &Message) -> Result<usize, LedgerError> {
         let find = |item| {
             self.profile.consents.iter().position(|consent| consent.is_for(message.template, item))
         };
-        find(message.item.as_deref()).or_else(|| find(None)).ok_or(Refusal::NoConsent)
+        find(message.item.as_deref()).or_else(|| find(None)).ok_or(LedgerError::NoConsent)
     }
 
     /// Spends a credit of the consent at `consent_index` on a message. A one-time consent ends with its last credit.
-    #[deprecated = "RN:pub:6698554:pay:spend_credit"]
-    pub fn pay(&mut self, consent_index: usize, message: &mut Message) {
+    pub fn spend_credit(&mut self, consent_index: usize, message: &mut Message) {
         let consent = &mut self.profile.consents[consent_index];
-        message.is_paid_by_item = consent.item.is_some();
+        message.uses_item_consent = consent.item.is_some();
         consent.credits = consent.credits.map(|credits| credits.saturating_sub(1));
         if consent.credits == Some(0) {
             self.profile.consents.remove(consent_index);
@@ -215,13 +220,12 @@ impl<'b> UserUpdate<'_, 'b> {
     }
 
     /// Returns the credit of a message that is not sent.
-    #[deprecated = "RN:pub:3826034:refund:refund_credit"]
-    pub fn refund(&mut self, message: &Message) {
+    pub fn refund_credit(&mut self, message: &Message) {
         if self
             .template(message.template)
             .is_ok_and(|template| template.latest.kind == ConsentKind::OneTime)
         {
-            let item = if message.is_paid_by_item { message.item.as_deref() } else { None };
+            let item = if message.uses_item_consent { message.item.as_deref() } else { None };
             self.add_credit(message.template, item, ConsentKind::OneTime, message.created);
         }
     }
@@ -229,24 +233,23 @@ impl<'b> UserUpdate<'_, 'b> {
     /// Withdraws a user's consents to a notification template, and adds that to the consent history if it changes anything. Returns the counts of cancelled and already sent messages.
     ///
     /// `item` selects the consent to that item, the one without an item if it is empty, or all if it is `None`.
-    #[deprecated = "RN:pub:5751204:withdraw_and_note:withdraw_and_record"]
-    pub fn withdraw_and_note(
+    pub fn withdraw_and_record(
         &mut self,
         template: u32,
         item: Option<&str>,
         origin: Origin,
         request_id: u64,
-    ) -> Counts {
-        let mut counts = Counts::default();
+    ) -> MessageCounts {
+        let mut counts = MessageCounts::default();
         let specific_item = item.filter(|item| !item.is_empty());
         self.record_if_changed(|update| {
             counts = update.withdraw_consents(template, item, request_id);
             // Forget a remembered acceptance, so that a page has to ask again.
             update
                 .profile
-                .choices
+                .saved_answers
                 .retain(|choice| specific_item.is_some() || *choice != (template, true));
-            Entry {
+            HistoryEntry {
                 item: specific_item.map(str::to_owned),
                 origin,
                 ..update.history_entry(ConsentAction::Withdraw, Some(template), request_id)
@@ -256,11 +259,10 @@ impl<'b> UserUpdate<'_, 'b> {
     }
 
     /// Removes all of a user's consents to a template, after WeChat has reported that it has no consent of this user. Waiting messages stay, because they also go to the inbox and to other channels.
-    #[deprecated = "RN:pub:8448381:void_consents:revoke_for_wechat"]
-    pub fn void_consents(&mut self, template: u32, request_id: u64) {
+    pub fn revoke_for_wechat(&mut self, template: u32, request_id: u64) {
         self.record_if_changed(|update| {
             update.profile.consents.retain(|consent| consent.template != template);
-            Entry {
+            HistoryEntry {
                 origin: Origin::WeChat,
                 ..update.history_entry(ConsentAction::Withdraw, Some(template), request_id)
             }
@@ -268,7 +270,7 @@ impl<'b> UserUpdate<'_, 'b> {
     }
 
     /// Runs `change`, and adds the entry that it returns to the consent history if it has changed the user's profile or written a record.
-    fn record_if_changed(&mut self, change: impl FnOnce(&mut Self) -> Entry) {
+    fn record_if_changed(&mut self, change: impl FnOnce(&mut Self) -> HistoryEntry) {
         let old_profile = self.profile.clone();
         let old_record_count = self.step.records.len();
         let entry = change(self);
@@ -280,9 +282,14 @@ impl<'b> UserUpdate<'_, 'b> {
     /// Removes a user's consents to a template, and cancels their waiting messages and deliveries. Returns the counts of cancelled and already sent messages.
     ///
     /// `item` selects the consent to that item, the one without an item if it is empty, or all if it is `None`.
-    fn withdraw_consents(&mut self, template: u32, item: Option<&str>, request_id: u64) -> Counts {
+    fn withdraw_consents(
+        &mut self,
+        template: u32,
+        item: Option<&str>,
+        request_id: u64,
+    ) -> MessageCounts {
         let cancellation = Cancellation { template, item: item.map(str::to_owned) };
-        let (counts, _) = self.cancel(&cancellation, Ending::Withdrawn(request_id));
+        let (counts, _) = self.cancel(&cancellation, UnsentReason::Withdrawn(request_id));
         // Remove the consents after the refunds, so that a credit that is refunded to a withdrawn consent goes with it.
         self.profile.consents.retain(|consent| {
             consent.template != template
@@ -290,10 +297,10 @@ impl<'b> UserUpdate<'_, 'b> {
         });
 
         // Mark the messages that are already in the inbox, so that no channel retries or resends them.
-        let unfinished = self.select(|stored_message| {
+        let unfinished = self.select_messages(|stored_message| {
             stored_message.template == template
                 && stored_message.stage != MessageStage::Unsent
-                && stored_message.open_count + stored_message.given_up_count > 0
+                && stored_message.open_deliveries + stored_message.failed_deliveries > 0
         });
 
         for (id, mut message) in
@@ -305,21 +312,20 @@ impl<'b> UserUpdate<'_, 'b> {
             for delivery in message
                 .deliveries
                 .iter_mut()
-                .filter(|delivery| matches!(delivery.progress, Progress::Waiting(_)))
+                .filter(|delivery| matches!(delivery.progress, DeliveryProgress::Waiting(_)))
             {
-                delivery.progress = Progress::Cancelled;
+                delivery.progress = DeliveryProgress::Cancelled;
             }
-            self.put(id, &message);
+            self.store_message(id, &message);
         }
         counts
     }
 
     /// Deletes the answer that the user has saved for later consent prompts about a template.
-    #[deprecated = "RN:pub:681183:forget:forget_saved_answer"]
-    pub fn forget(&mut self, template: u32, request_id: u64) -> LedgerResult {
-        if let Some(index) = self.profile.choices.iter().position(|&(id, _)| id == template) {
+    pub fn forget_saved_answer(&mut self, template: u32, request_id: u64) -> LedgerResult {
+        if let Some(index) = self.profile.saved_answers.iter().position(|&(id, _)| id == template) {
             self.check_change_rate()?;
-            self.profile.choices.remove(index);
+            self.profile.saved_answers.remove(index);
             self.append_history(vec![self.history_entry(
                 ConsentAction::Forget,
                 Some(template),
@@ -330,12 +336,11 @@ impl<'b> UserUpdate<'_, 'b> {
     }
 
     /// Turns all of the user's notifications on or off, and records a change in the consent history.
-    #[deprecated = "RN:pub:9240617:switch:set_enabled"]
-    pub fn switch(&mut self, is_on: bool, request_id: u64) -> LedgerResult {
-        if self.profile.is_off == is_on {
+    pub fn set_enabled(&mut self, is_on: bool, request_id: u64) -> LedgerResult {
+        if self.profile.is_disabled == is_on {
             // No rate limit keeps a user from switching off.
             if is_on { self.check_change_rate() } else { self.check_memory_for_new_user() }?;
-            self.profile.is_off = !is_on;
+            self.profile.is_disabled = !is_on;
             self.append_history(vec![self.history_entry(
                 if is_on { ConsentAction::SwitchOn } else { ConsentAction::SwitchOff },
                 None,
@@ -351,30 +356,32 @@ impl<'b> UserUpdate<'_, 'b> {
         action: ConsentAction,
         template: Option<u32>,
         request_id: u64,
-    ) -> Entry {
+    ) -> HistoryEntry {
         let template =
             template.and_then(|id| self.template(id).ok()).map(|template| template.name.clone());
-        Entry {
+        HistoryEntry {
             time: self.step.now,
-            request: request_id,
+            request_id,
             action,
             template,
             item: None,
-            is_kept: false,
+            is_saved: false,
             origin: Origin::User,
         }
     }
 
     /// Whether the first of these history entries is the latest acceptance of a consent that the user still has. Such an entry is kept as evidence of the consent.
-    fn proves_current_consent(&self, entries: &[Entry]) -> bool {
+    fn proves_current_consent(&self, entries: &[HistoryEntry]) -> bool {
         let Some((
-            first @ Entry { action: ConsentAction::Accept, template: Some(name), item, .. },
+            first @ HistoryEntry {
+                action: ConsentAction::Accept, template: Some(name), item, ..
+            },
             later,
         )) = entries.split_first()
         else {
             return false;
         };
-        let template = self.step.catalog.template(app_of(&self.key), name);
+        let template = self.step.catalog.template(app_of(&self.user_key), name);
         template.is_some_and(|template| {
             self.profile.consents.iter().any(|consent| consent.is_for(template.id, item.as_deref()))
         }) && !later.iter().any(|entry| {
@@ -383,8 +390,8 @@ impl<'b> UserUpdate<'_, 'b> {
     }
 
     /// Appends entries to the user's consent history, and stores it. Beyond `HISTORY_MAX`, it drops the oldest entries that are not the evidence of a current consent.
-    fn append_history(&mut self, entries: Vec<Entry>) {
-        let mut history = self.user_state.history();
+    fn append_history(&mut self, entries: Vec<HistoryEntry>) {
+        let mut history = self.user_state.decode_history();
         history.extend(entries);
         while history.len() > HISTORY_MAX {
             history.remove(
@@ -395,6 +402,6 @@ impl<'b> UserUpdate<'_, 'b> {
         }
         let bytes = encode(&history);
         self.user_state.history = bytes.as_slice().into();
-        self.write(RecordKind::History, Some(bytes));
+        self.append_record(RecordKind::History, Some(bytes));
     }
 }

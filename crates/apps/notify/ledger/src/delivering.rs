@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use crate::ledger::{Ledger, LedgerResult, Turn};
+use crate::ledger::{Ledger, LedgerResult, StepContext};
 use crate::limits::{LOG_MAX, RESEND_MS, STEP_SLOTS_MAX};
-use crate::request::{AttemptOptions, DeliveryAttempt, Refusal, Reply, Report, Verdict};
-use crate::stored::{Delivery, Ending, Id, Progress};
+use crate::request::{AttemptOptions, AttemptReport, DeliveryAttempt, LedgerError, Reply, Verdict};
+use crate::stored::{Delivery, DeliveryProgress, MessageId, UnsentReason};
 use crate::user_update::UserUpdate;
 
 const OUTCOME_LOST: &str = "The outcome is lost: the node stopped, or lost its partition.";
@@ -20,17 +20,18 @@ impl Delivery {
     /// Counts a running attempt as failed, because its outcome is lost. The delivery is due again at once, unless it must not be
     /// repeated.
     fn mark_attempt_lost(&mut self, now: i64) {
-        if let Progress::Trying { is_once, .. } = self.progress {
+        if let DeliveryProgress::Trying { is_at_most_once: is_once, .. } = self.progress {
             self.log_attempt(now, OUTCOME_LOST.to_owned());
             self.failures += 1;
-            self.progress = if is_once { Progress::Unknown } else { Progress::Waiting(now) };
+            self.progress =
+                if is_once { DeliveryProgress::Unknown } else { DeliveryProgress::Waiting(now) };
         }
     }
 
     pub(crate) fn expire(&mut self, now: i64) {
         self.mark_attempt_lost(now);
-        if self.progress.next().is_some() {
-            self.progress = Progress::Expired;
+        if self.progress.due_ms().is_some() {
+            self.progress = DeliveryProgress::Expired;
         }
     }
 }
@@ -39,7 +40,7 @@ impl Ledger {
     /// Records the start of up to `options.count` due delivery attempts through one channel, such as a webhook, and returns them for the sender to make. They are recorded first, so that a later leader knows that they may have happened.
     pub(crate) fn begin_attempts(
         &mut self,
-        step: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
         options: &AttemptOptions,
     ) -> Vec<DeliveryAttempt> {
         let mut attempts = Vec::new();
@@ -58,7 +59,7 @@ impl Ledger {
             let (_, key, id) = &entry;
             self.update_user(step, key, |update| {
                 // An at-most-once channel runs one attempt at a time for each user.
-                if options.is_once && update.has_running_attempt(&options.channel) {
+                if options.is_at_most_once && update.has_running_attempt(&options.channel) {
                     busy_users.insert(key.clone());
                 } else {
                     attempts.extend(update.begin_attempt(*id, options));
@@ -76,49 +77,54 @@ impl UserUpdate<'_, '_> {
             delivery.channel == channel
                 && delivery.progress.attempt_deadline() > Some(self.step.now)
         };
-        self.user_state.slots.iter().any(|stored_message| {
-            stored_message.is_trying && stored_message.message().deliveries.iter().any(is_running)
+        self.user_state.messages.iter().any(|stored_message| {
+            stored_message.has_running_attempt
+                && stored_message.decode().deliveries.iter().any(is_running)
         })
     }
 
     /// Records the start of an attempt for a message's due delivery, and returns the attempt.
     ///
     /// Returns `None` if the delivery is not due, or ends instead: as cancelled, expired, failed or unknown.
-    fn begin_attempt(&mut self, id: Id, options: &AttemptOptions) -> Option<DeliveryAttempt> {
+    fn begin_attempt(
+        &mut self,
+        id: MessageId,
+        options: &AttemptOptions,
+    ) -> Option<DeliveryAttempt> {
         let mut message = self.message(id)?;
         let now = self.step.now;
-        let is_blocked = self.obstacle(&message).is_some();
+        let is_blocked = self.blocking_reason(&message).is_some();
         let has_expired = now >= message.expires;
         let is_due = |delivery: &&mut Delivery| {
             delivery.channel == options.channel
-                && delivery.progress.next().is_some_and(|due_ms| due_ms <= now)
+                && delivery.progress.due_ms().is_some_and(|due_ms| due_ms <= now)
         };
         let delivery = message.deliveries.iter_mut().find(is_due)?;
         // If an attempt is still recorded as running, its lease has ended.
         delivery.mark_attempt_lost(now);
         delivery.progress = match delivery.progress {
-            Progress::Unknown => Progress::Unknown,
-            _ if is_blocked => Progress::Cancelled,
-            _ if has_expired => Progress::Expired,
+            DeliveryProgress::Unknown => DeliveryProgress::Unknown,
+            _ if is_blocked => DeliveryProgress::Cancelled,
+            _ if has_expired => DeliveryProgress::Expired,
             // A lost attempt gets one more, even if it was the last: it may never have begun.
-            _ if delivery.failures as usize > options.retries + 1 => Progress::Failed,
-            _ => Progress::Trying {
+            _ if delivery.failures as usize > options.retries + 1 => DeliveryProgress::Failed,
+            _ => DeliveryProgress::Trying {
                 until: now.saturating_add(options.lease_ms),
-                is_once: options.is_once,
+                is_at_most_once: options.is_at_most_once,
             },
         };
 
-        let begins = delivery.progress.next().is_some();
+        let begins = delivery.progress.due_ms().is_some();
         if begins {
             delivery.attempts += 1;
             delivery.ticket = options.ticket;
         }
 
-        self.put(id, &message);
+        self.store_message(id, &message);
         let contact = (self.profile.email.clone(), self.profile.openid.clone());
         begins.then(|| DeliveryAttempt {
-            app: self.app(),
-            key: self.key.to_string(),
+            app: self.app_id(),
+            key: self.user_key.to_string(),
             contact,
             id,
             message,
@@ -126,19 +132,19 @@ impl UserUpdate<'_, '_> {
     }
 
     /// Records the outcome of a delivery attempt, and schedules a retry if one follows. It ignores a report that comes twice, or after a later attempt has begun: only the latest attempt's ticket matches.
-    #[deprecated = "RN:pub:6956916:report:record_attempt_result"]
-    pub fn report(
+    pub fn record_attempt_result(
         &mut self,
-        Report { id, channel, ticket, verdict, result }: Report,
+        AttemptReport { id, channel, ticket, verdict, result }: AttemptReport,
         request_id: u64,
     ) -> Reply {
         let Some(mut message) = self.message(id) else { return Reply::Done };
         let now = self.step.now;
-        let is_withdrawn = matches!(self.obstacle(&message), Some(Ending::Withdrawn(_)));
+        let is_withdrawn =
+            matches!(self.blocking_reason(&message), Some(UnsentReason::Withdrawn(_)));
         let is_awaited = |delivery: &&mut Delivery| match delivery.progress {
             _ if delivery.channel != channel || delivery.ticket != ticket => false,
             // An attempt that counted as lost may still report late.
-            Progress::Trying { .. } | Progress::Unknown => true,
+            DeliveryProgress::Trying { .. } | DeliveryProgress::Unknown => true,
             _ => verdict == Verdict::Delivered,
         };
         let Some(delivery) = message.deliveries.iter_mut().find(is_awaited) else {
@@ -146,7 +152,7 @@ impl UserUpdate<'_, '_> {
         };
 
         delivery.ticket = 0;
-        if delivery.progress == Progress::Unknown {
+        if delivery.progress == DeliveryProgress::Unknown {
             // The attempt was counted as a failure when it was presumed lost.
             delivery.failures = delivery.failures.saturating_sub(1);
         }
@@ -158,29 +164,29 @@ impl UserUpdate<'_, '_> {
         }
 
         delivery.progress = match verdict {
-            Verdict::Delivered => Progress::Delivered,
-            Verdict::Retry(_) | Verdict::Untried if is_withdrawn => Progress::Cancelled,
-            Verdict::Retry(pause) => Progress::Waiting(now.saturating_add(pause)),
-            Verdict::Untried => Progress::Waiting(now),
-            Verdict::Failed | Verdict::NoConsent => Progress::Failed,
-            Verdict::Unknown => Progress::Unknown,
+            Verdict::Delivered => DeliveryProgress::Delivered,
+            Verdict::Retry(_) | Verdict::Untried if is_withdrawn => DeliveryProgress::Cancelled,
+            Verdict::Retry(pause) => DeliveryProgress::Waiting(now.saturating_add(pause)),
+            Verdict::Untried => DeliveryProgress::Waiting(now),
+            Verdict::Failed | Verdict::NoConsent => DeliveryProgress::Failed,
+            Verdict::Unknown => DeliveryProgress::Unknown,
         };
-        self.put(id, &message);
+        self.store_message(id, &message);
         if verdict == Verdict::NoConsent {
-            self.void_consents(message.template, request_id);
+            self.revoke_for_wechat(message.template, request_id);
         }
         Reply::Done
     }
 
     /// Reopens a message's delivery through `channel` after it has failed, expired or ended as unknown, and extends the message's
     /// expiry.
-    pub fn resend(&mut self, id: Id, channel: &str) -> LedgerResult {
-        let mut message = self.message(id).ok_or(Refusal::NoMessage)?;
+    pub fn resend(&mut self, id: MessageId, channel: &str) -> LedgerResult {
+        let mut message = self.message(id).ok_or(LedgerError::NoMessage)?;
         let now = self.step.now;
-        match self.obstacle(&message) {
-            Some(Ending::SwitchedOff) => return Err(Refusal::SwitchedOff),
-            Some(Ending::Banned) => return Err(Refusal::Banned),
-            Some(_) => return Err(Refusal::NoConsent),
+        match self.blocking_reason(&message) {
+            Some(UnsentReason::SwitchedOff) => return Err(LedgerError::SwitchedOff),
+            Some(UnsentReason::Banned) => return Err(LedgerError::Banned),
+            Some(_) => return Err(LedgerError::NoConsent),
             None => {}
         }
 
@@ -188,11 +194,11 @@ impl UserUpdate<'_, '_> {
             .deliveries
             .iter_mut()
             .find(|delivery| delivery.channel == channel && delivery.progress.is_given_up());
-        let delivery = delivery.ok_or(Refusal::NotGivenUp)?;
-        delivery.progress = Progress::Waiting(now);
+        let delivery = delivery.ok_or(LedgerError::NoFailedDelivery)?;
+        delivery.progress = DeliveryProgress::Waiting(now);
         delivery.failures = 0;
-        message.expires = message.expires.max(now + self.step.doubt_ms + RESEND_MS);
-        self.put(id, &message);
+        message.expires = message.expires.max(now + self.step.clock_skew_ms + RESEND_MS);
+        self.store_message(id, &message);
         Ok(Reply::Message(id, Box::new(message), false))
     }
 }

@@ -5,56 +5,53 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use templates::Catalog;
+use templates::TemplateCatalog;
 
 use crate::limits::{CHANGES_MAX, STEP_BYTES_MAX, STEP_MAX, STEP_SLOTS_MAX, TICK_MS_MAX};
-use crate::request::{Ask, ChangeCursor, Refusal, Reply, Request, Scan};
+use crate::request::{ChangeCursor, LedgerError, Reply, Request, Scan, UserOperation};
 use crate::stored::{
-    Consent, Entry, Head, Id, Message, RecordKind, app_of, decode, digest, tag_of,
+    Consent, HistoryEntry, Message, MessageId, RecordKind, UserProfile, app_of, decode, digest,
+    user_hash,
 };
-use crate::user_state::{Figures, StoredMessage, UserState};
+use crate::user_state::{NotifyStats, StoredMessage, UserState};
 
-pub(crate) type LedgerResult = Result<Reply, Refusal>;
+pub(crate) type LedgerResult = Result<Reply, LedgerError>;
 
 /// What a step needs from outside, and the records that it makes.
 #[derive(Debug)]
-#[deprecated = "RN:pub:6181981:Turn:StepContext"]
-pub struct Turn<'a> {
+pub struct StepContext<'a> {
     /// The wall clock, in milliseconds.
     pub now: i64,
     /// The time may turn out to be later by so much, because the nodes' clocks disagree. Messages last that much longer.
-    #[deprecated = "RN:pub:9138937:doubt_ms:clock_skew_ms"]
-    pub doubt_ms: i64,
+    pub clock_skew_ms: i64,
     /// The templates, as this node knows them.
-    pub catalog: &'a Catalog,
+    pub catalog: &'a TemplateCatalog,
     /// The memory of this ledger, beyond which it takes no consents and no messages.
     pub bytes_max: usize,
     /// Whether the broker has logins. If so, no application may take all of `bytes_max`.
-    #[deprecated = "RN:pub:2647714:has_logins:has_authentication"]
-    pub has_logins: bool,
+    pub has_authentication: bool,
     /// Keys and values to append, in order. `None` deletes.
     pub records: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// An inbox has changed, or a delivery has opened.
-    #[deprecated = "RN:pub:4488828:has_news:wakes_watchers"]
-    pub has_news: bool,
+    pub wakes_watchers: bool,
     pub(crate) users_visited: usize,
     pub(crate) bytes_written: usize,
     /// The messages of the visited users.
     pub(crate) messages_scanned: usize,
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// A step that has done nothing yet.
     #[must_use]
-    pub fn new(now: i64, catalog: &Catalog, bytes_max: usize) -> Turn<'_> {
-        Turn {
+    pub fn new(now: i64, catalog: &TemplateCatalog, bytes_max: usize) -> StepContext<'_> {
+        StepContext {
             now,
-            doubt_ms: 0,
+            clock_skew_ms: 0,
             catalog,
             bytes_max,
-            has_logins: false,
+            has_authentication: false,
             records: Vec::new(),
-            has_news: false,
+            wakes_watchers: false,
             users_visited: 0,
             bytes_written: 0,
             messages_scanned: 0,
@@ -88,9 +85,9 @@ pub struct Ledger {
     /// The users with a consent, each after the [`consent_hash`] hash of its template and item.
     pub(crate) users_by_consent: BTreeSet<(u64, Arc<str>)>,
     /// The open deliveries of each channel, by their next time.
-    pub(crate) delivery_queues: BTreeMap<String, BTreeSet<(i64, Arc<str>, Id)>>,
-    pub(crate) stats_by_app: BTreeMap<String, Figures>,
-    pub(crate) total_stats: Figures,
+    pub(crate) delivery_queues: BTreeMap<String, BTreeSet<(i64, Arc<str>, MessageId)>>,
+    pub(crate) stats_by_app: BTreeMap<String, NotifyStats>,
+    pub(crate) total_stats: NotifyStats,
     /// How many of the catalogue's deletions have been applied to all users.
     pub(crate) applied_deletions: usize,
     /// The running sweep: the count of deletions that it applies, and the last user that it has reached.
@@ -124,7 +121,7 @@ impl Ledger {
     /// Applies the next record of the partition's log to the state of the user in its key. `None` is a tombstone. Returns false if the record cannot be decoded.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
         let Some((part, Ok(user))) =
-            RecordKind::of(key).map(|(part, user)| (part, str::from_utf8(user)))
+            RecordKind::parse_key(key).map(|(part, user)| (part, str::from_utf8(user)))
         else {
             return false;
         };
@@ -134,21 +131,21 @@ impl Ledger {
             None => self.users.entry(user.into()).or_default(),
         };
         match (part, value) {
-            (RecordKind::Head, None) => user_state.head = Box::default(),
+            (RecordKind::Head, None) => user_state.profile = Box::default(),
             (RecordKind::History, None) => user_state.history = Box::default(),
             (RecordKind::Message(id), None) => {
-                user_state.slots.retain(|stored_message| stored_message.id != id);
+                user_state.messages.retain(|stored_message| stored_message.id != id);
             }
-            (RecordKind::Head, Some(bytes)) if decode::<Head>(bytes).is_some() => {
-                user_state.head = bytes.into();
+            (RecordKind::Head, Some(bytes)) if decode::<UserProfile>(bytes).is_some() => {
+                user_state.profile = bytes.into();
             }
-            (RecordKind::History, Some(bytes)) if decode::<Vec<Entry>>(bytes).is_some() => {
+            (RecordKind::History, Some(bytes)) if decode::<Vec<HistoryEntry>>(bytes).is_some() => {
                 user_state.history = bytes.into();
             }
             (RecordKind::Message(id), Some(bytes))
                 if let Some(message) = decode::<Message>(bytes) =>
             {
-                user_state.set(StoredMessage::new(id, &message, bytes));
+                user_state.upsert(StoredMessage::new(id, &message, bytes));
             }
             _ => return false,
         }
@@ -160,22 +157,21 @@ impl Ledger {
     }
 
     /// Ends the replay of the log, and builds the indexes over all users: timers, consents, delivery queues and stats.
-    #[deprecated = "RN:pub:9965907:begin:finish_replay"]
-    pub fn begin(&mut self) {
+    pub fn finish_replay(&mut self) {
         let mut users = std::mem::take(&mut self.users);
         users.retain(|_, user_state| !user_state.is_empty());
         for (key, user_state) in &mut users {
-            let consents = user_state.head().consents;
-            user_state.slots.shrink_to_fit();
+            let consents = user_state.decode_profile().consents;
+            user_state.messages.shrink_to_fit();
             user_state.consent_count = consents.len() as u32;
-            user_state.wake = user_state.next_wake(self.retention_ms);
-            self.timers.change(key, None, user_state.wake);
+            user_state.timer_ms = user_state.next_deadline(self.retention_ms);
+            self.timers.reschedule(key, None, user_state.timer_ms);
             self.users_by_consent
                 .extend(consents.iter().map(|consent| (consent.index_hash(), key.clone())));
-            for stored_message in &user_state.slots {
+            for stored_message in &user_state.messages {
                 self.enqueue(key, stored_message);
             }
-            self.update_stats(key, Figures::default(), user_state.figures(key));
+            self.update_stats(key, NotifyStats::default(), user_state.stats(key));
         }
         self.users = users;
     }
@@ -183,24 +179,27 @@ impl Ledger {
     /// Handles one request to this partition's notification state. The records to append go into `step`.
     ///
     /// Fails if the application was deleted, or if this node's metadata does not have it yet.
-    #[deprecated = "RN:pub:166047:take:handle"]
-    pub fn take(&mut self, step: &mut Turn<'_>, request: Request) -> Result<Reply, Refusal> {
+    pub fn handle(
+        &mut self,
+        step: &mut StepContext<'_>,
+        request: Request,
+    ) -> Result<Reply, LedgerError> {
         let check_app = |name: &str, id: u32| {
             if step.catalog.has_deleted_app(name, id) {
-                Err(Refusal::Deleted)
-            } else if step.catalog.knows(id) {
+                Err(LedgerError::Deleted)
+            } else if step.catalog.was_assigned(id) {
                 Ok(())
             } else {
-                Err(Refusal::Behind)
+                Err(LedgerError::StaleMetadata)
             }
         };
 
         match request {
-            Request::User { app, key, number: request_id, ask } => {
+            Request::User { app, key, request_id, operation: ask } => {
                 check_app(app_of(&key), app)?;
                 match ask {
-                    Ask::Read(reading) => self.read_user(step.catalog, &key, reading),
-                    ask => self.update_user(step, &key, |update| update.carry_out(ask, request_id)),
+                    UserOperation::Read(reading) => self.read_user(step.catalog, &key, reading),
+                    ask => self.update_user(step, &key, |update| update.apply(ask, request_id)),
                 }
             }
             Request::Scan { app: (id, name), from, scan } => {
@@ -217,22 +216,24 @@ impl Ledger {
                     }
                 }
             }
-            Request::Figures => Ok(Reply::Figures(self.stats_by_app.clone().into_iter().collect())),
-            Request::Changes(since) => Ok(self.changes_since(since)),
-            Request::Take(options) => Ok(Reply::Parcels(self.begin_attempts(step, &options))),
+            Request::Stats => Ok(Reply::Stats(self.stats_by_app.clone().into_iter().collect())),
+            Request::InboxChanges(since) => Ok(self.changes_since(since)),
+            Request::BeginAttempts(options) => {
+                Ok(Reply::Attempts(self.begin_attempts(step, &options)))
+            }
         }
     }
 
     /// Sends, expires and removes the messages that are due. Then it goes through all users to remove the data of deleted templates and applications. It stops at the step's work limit, and the next tick goes on.
-    pub fn tick(&mut self, step: &mut Turn<'_>) {
+    pub fn tick(&mut self, step: &mut StepContext<'_>) {
         while !step.is_exhausted() {
             let Some(key) = self.timers.due(step.now).next().cloned() else { break };
             // Every update also processes the user's due messages, so it needs no change of its own.
             self.update_user(step, &key, |_| ());
         }
-        while self.applied_deletions != step.catalog.deletions() && !step.is_exhausted() {
+        while self.applied_deletions != step.catalog.deletion_count() && !step.is_exhausted() {
             let (deletions, last_key) =
-                self.deletion_sweep.take().unwrap_or((step.catalog.deletions(), "".into()));
+                self.deletion_sweep.take().unwrap_or((step.catalog.deletion_count(), "".into()));
             match self
                 .users
                 .range::<str, _>((Bound::Excluded(&*last_key), Bound::Unbounded))
@@ -251,12 +252,11 @@ impl Ledger {
 
     /// The milliseconds until the next [`Ledger::tick`]: at least one, so that requests are not starved. `None` without users.
     #[must_use]
-    #[deprecated = "RN:pub:645153:next_tick:next_tick_delay_ms"]
-    pub fn next_tick(&self, step: &Turn<'_>) -> Option<i64> {
+    pub fn next_tick_delay_ms(&self, step: &StepContext<'_>) -> Option<i64> {
         let wait = match self.timers.first() {
             _ if self.users.is_empty() => return None,
             // The data of a deleted template still has to be removed.
-            _ if self.applied_deletions != step.catalog.deletions() => 0,
+            _ if self.applied_deletions != step.catalog.deletion_count() => 0,
             first => first.map_or(i64::MAX, |(due_ms, _)| due_ms.saturating_sub(step.now)),
         };
         Some(wait.clamp(1, TICK_MS_MAX))
@@ -264,8 +264,7 @@ impl Ledger {
 
     /// The counts and memory use of all users.
     #[must_use]
-    #[deprecated = "RN:pub:8642854:total:total_stats"]
-    pub fn total(&self) -> Figures {
+    pub fn total_stats(&self) -> NotifyStats {
         self.total_stats
     }
 
@@ -279,8 +278,7 @@ impl Ledger {
 
     /// When a channel has its next attempt.
     #[must_use]
-    #[deprecated = "RN:pub:6222134:next_attempt:next_attempt_ms"]
-    pub fn next_attempt(&self, channel: &str) -> Option<i64> {
+    pub fn next_attempt_ms(&self, channel: &str) -> Option<i64> {
         Some(self.delivery_queues.get(channel)?.first()?.0)
     }
 
@@ -319,7 +317,7 @@ impl Ledger {
     }
 
     /// Updates the total and the application's stats after those of the user `key` have changed from `before` to `after`.
-    pub(crate) fn update_stats(&mut self, key: &str, before: Figures, after: Figures) {
+    pub(crate) fn update_stats(&mut self, key: &str, before: NotifyStats, after: NotifyStats) {
         if before == after {
             return;
         }
@@ -345,7 +343,7 @@ impl Ledger {
         if changes.len() == CHANGES_MAX {
             changes.pop_front();
         }
-        changes.push_back(tag_of(key));
+        changes.push_back(user_hash(key));
         self.change_count += 1;
     }
 
@@ -357,7 +355,7 @@ impl Ledger {
                 |ChangeCursor(_, seen)| usize::try_from(self.change_count.checked_sub(seen)?).ok(),
             );
         let first = count.and_then(|count| changes.len().checked_sub(count));
-        Reply::Changes(
+        Reply::InboxChanges(
             ChangeCursor(self.instance_id, self.change_count),
             first.map(|start| changes.range(start..).copied().collect()),
         )

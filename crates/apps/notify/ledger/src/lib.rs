@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A credit is in one place: free in its user's head, or in the message that it pays for.
-//! - The records of one user in one step belong into one batch ([`user_of`]). So a crash never parts a credit from its message.
+//! - The records of one user in one step belong into one batch ([`user_of_record`]). So a crash never parts a credit from its message.
 //! - A message leaves the state `Waiting` once.
 //! - Every request may be repeated after a change of leader, and then changes nothing more.
 
@@ -21,13 +21,14 @@ mod tests;
 mod user_state;
 mod user_update;
 
-pub use ledger::{Ledger, Turn};
+pub use ledger::{Ledger, StepContext};
 pub use request::{
-    Answers, Ask, AttemptOptions, Cancellation, ChangeCursor, Counts, DeliveryAttempt, Draft,
-    Filter, Reading, Refusal, Reply, Report, Request, Scan, Summary, Verdict,
+    Answers, AttemptOptions, AttemptReport, Cancellation, ChangeCursor, DeliveryAttempt, Filter,
+    LedgerError, MessageCounts, NewMessage, ReadSelection, Reply, Request, Scan, Summary,
+    UserOperation, Verdict,
 };
 pub use stored::{
-    Consent, ConsentAction, Delivery, Ending, Entry, Head, Id, Message, Origin, Progress, State,
-    digest, key_of, tag_of, user_of,
+    Consent, ConsentAction, Delivery, DeliveryProgress, HistoryEntry, Message, MessageId, Origin,
+    State, UnsentReason, UserProfile, digest, user_hash, user_key, user_of_record,
 };
-pub use user_state::Figures;
+pub use user_state::NotifyStats;

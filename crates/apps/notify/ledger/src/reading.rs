@@ -1,16 +1,16 @@
 //! The requests that change nothing. They leave out what a sweep has yet to remove.
 
-use templates::Catalog;
+use templates::TemplateCatalog;
 
 use crate::ledger::{Ledger, LedgerResult, UserRange};
 use crate::limits::{PAGE_BYTES_MAX, STEP_MESSAGES_MAX};
-use crate::request::{Filter, Reading, Refusal, Reply, Summary};
-use crate::stored::{Ending, Head, Message, State, app_of};
+use crate::request::{Filter, LedgerError, ReadSelection, Reply, Summary};
+use crate::stored::{Message, State, UnsentReason, UserProfile, app_of};
 use crate::user_state::{MessageStage, StoredMessage, UserState};
 
 impl UserState {
-    pub(crate) fn unread_count(&self, catalog: &Catalog) -> usize {
-        self.slots
+    pub(crate) fn unread_count(&self, catalog: &TemplateCatalog) -> usize {
+        self.messages
             .iter()
             .filter(|stored_message| {
                 stored_message.stage == MessageStage::Unread
@@ -20,8 +20,8 @@ impl UserState {
     }
 
     /// `None` if the user belongs to a deleted application of the same name.
-    fn current_profile(&self, catalog: &Catalog, key: &str) -> Option<Head> {
-        Some(self.head()).filter(|profile| {
+    fn current_profile(&self, catalog: &TemplateCatalog, key: &str) -> Option<UserProfile> {
+        Some(self.decode_profile()).filter(|profile| {
             profile.app == 0 || !catalog.has_deleted_app(app_of(key), profile.app)
         })
     }
@@ -31,19 +31,21 @@ impl StoredMessage {
     /// Whether a list with this filter shows the message.
     fn matches_filter(&self, filter: Filter) -> bool {
         let ending = || match self.stage == MessageStage::Unsent {
-            true if let State::Unsent(_, ending) = self.message().state => Some(ending),
+            true if let State::Unsent(_, ending) = self.decode().state => Some(ending),
             _ => None,
         };
         match filter {
             Filter::Waiting => self.stage == MessageStage::Waiting,
             Filter::Sent => self.is_in_inbox(),
             Filter::Cancelled => {
-                matches!(ending(), Some(Ending::Cancelled(_) | Ending::Withdrawn(_)))
+                matches!(ending(), Some(UnsentReason::Cancelled(_) | UnsentReason::Withdrawn(_)))
             }
-            Filter::Expired => ending() == Some(Ending::Expired),
-            Filter::Dropped => matches!(ending(), Some(Ending::SwitchedOff | Ending::Banned)),
-            Filter::Failed => self.given_up_count > 0,
-            Filter::Retrying => self.open_count > 0,
+            Filter::Expired => ending() == Some(UnsentReason::Expired),
+            Filter::Dropped => {
+                matches!(ending(), Some(UnsentReason::SwitchedOff | UnsentReason::Banned))
+            }
+            Filter::Failed => self.failed_deliveries > 0,
+            Filter::Retrying => self.open_deliveries > 0,
         }
     }
 }
@@ -52,9 +54,9 @@ impl Ledger {
     /// Reads the parts of one user's notification state that `selection` asks for: the profile, the consent history, messages or a page of the inbox. A user who does not exist reads as empty.
     pub(crate) fn read_user(
         &self,
-        catalog: &Catalog,
+        catalog: &TemplateCatalog,
         key: &str,
-        selection: Reading,
+        selection: ReadSelection,
     ) -> LedgerResult {
         let empty_user = UserState::default();
         let existing = self
@@ -66,35 +68,35 @@ impl Ledger {
                 (user_state, Some(Box::new(profile)))
             });
         let mut selected =
-            Vec::from_iter(user_state.slots.iter().filter(|stored_message| match selection {
+            Vec::from_iter(user_state.messages.iter().filter(|stored_message| match selection {
                 _ if catalog.has_deleted(stored_message.template) => false,
-                Reading::All => true,
-                Reading::Head => false,
-                Reading::Standing => stored_message.stage == MessageStage::Waiting,
-                Reading::One(id) => stored_message.id == id,
-                Reading::Before(position, _) => {
-                    stored_message.is_in_inbox() && stored_message.time < position
+                ReadSelection::All => true,
+                ReadSelection::Profile => false,
+                ReadSelection::ProfileAndWaiting => stored_message.stage == MessageStage::Waiting,
+                ReadSelection::Message(id) => stored_message.id == id,
+                ReadSelection::InboxBefore(position, _) => {
+                    stored_message.is_in_inbox() && stored_message.time_ms < position
                 }
-                Reading::After(position, _) => {
-                    stored_message.is_in_inbox() && stored_message.time > position
+                ReadSelection::InboxAfter(position, _) => {
+                    stored_message.is_in_inbox() && stored_message.time_ms > position
                 }
             }));
 
-        selected.sort_by_key(|stored_message| stored_message.time);
+        selected.sort_by_key(|stored_message| stored_message.time_ms);
         let count = selected.len();
         let (profile, history) = match selection {
-            Reading::All => (profile, user_state.history()),
-            Reading::Standing | Reading::Head => (profile, Vec::new()),
-            Reading::One(id) => {
+            ReadSelection::All => (profile, user_state.decode_history()),
+            ReadSelection::ProfileAndWaiting | ReadSelection::Profile => (profile, Vec::new()),
+            ReadSelection::Message(id) => {
                 return selected
                     .first()
                     .map(|stored_message| {
-                        Reply::Message(id, Box::new(stored_message.message()), false)
+                        Reply::Message(id, Box::new(stored_message.decode()), false)
                     })
-                    .ok_or(Refusal::NoMessage);
+                    .ok_or(LedgerError::NoMessage);
             }
-            Reading::Before(_, limit) | Reading::After(_, limit) => {
-                if matches!(selection, Reading::Before(..)) {
+            ReadSelection::InboxBefore(_, limit) | ReadSelection::InboxAfter(_, limit) => {
+                if matches!(selection, ReadSelection::InboxBefore(..)) {
                     selected.reverse();
                 }
                 // The page ends with the message that takes it past the size limit.
@@ -109,18 +111,18 @@ impl Ledger {
         };
 
         let to_reply_message = |stored_message: &StoredMessage| match selection {
-            Reading::Standing => {
-                Message { values: Vec::new(), page: None, ..stored_message.message() }
+            ReadSelection::ProfileAndWaiting => {
+                Message { values: Vec::new(), page: None, ..stored_message.decode() }
             }
-            _ => stored_message.message(),
+            _ => stored_message.decode(),
         };
         let has_more = selected.len() < count;
         let messages = selected
             .into_iter()
             .map(|stored_message| (stored_message.id, to_reply_message(stored_message)))
             .collect();
-        Ok(Reply::Account {
-            head: profile,
+        Ok(Reply::User {
+            profile,
             history,
             messages,
             unread: user_state.unread_count(catalog),
@@ -131,7 +133,7 @@ impl Ledger {
     /// Lists up to `limit` users of an application, with the key at which the list goes on.
     pub(crate) fn list_users(
         &self,
-        catalog: &Catalog,
+        catalog: &TemplateCatalog,
         range: UserRange<'_>,
         limit: usize,
     ) -> Reply {
@@ -140,9 +142,9 @@ impl Ledger {
             let profile = user_state.current_profile(catalog, key)?;
             Some(Summary {
                 user: key.split_once('/')?.1.to_owned(),
-                enabled: !profile.is_off,
+                enabled: !profile.is_disabled,
                 consents: profile.consents.len(),
-                waiting: user_state.figures(key).waiting,
+                waiting: user_state.stats(key).waiting,
                 unread: user_state.unread_count(catalog),
             })
         });
@@ -175,16 +177,16 @@ impl Ledger {
                 return Reply::Messages(page, Some((key.to_string(), skip)));
             }
 
-            examined += 1 + user_state.slots.len();
+            examined += 1 + user_state.messages.len();
             for (index, stored_message) in
-                user_state.slots.iter().enumerate().skip(skip).filter(|(_, stored_message)| {
+                user_state.messages.iter().enumerate().skip(skip).filter(|(_, stored_message)| {
                     filter.is_none_or(|filter| stored_message.matches_filter(filter))
                 })
             {
                 if page.len() == limit {
                     return Reply::Messages(page, Some((key.to_string(), index)));
                 }
-                page.push((key.to_string(), stored_message.id, stored_message.message()));
+                page.push((key.to_string(), stored_message.id, stored_message.decode()));
             }
         }
         Reply::Messages(page, None)

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::stored::{Entry, Head, Id, Message, Origin};
-use crate::user_state::Figures;
+use crate::stored::{HistoryEntry, Message, MessageId, Origin, UserProfile};
+use crate::user_state::NotifyStats;
 
 /// A request. The caller's permissions and the input are checked before it exists.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -15,11 +15,9 @@ pub enum Request {
         /// The user's key.
         key: String,
         /// Identifies the request: each repetition has this number, and no other request has.
-        #[deprecated = "RN:pub:7119343:number:request_id"]
-        number: u64,
+        request_id: u64,
         /// What to do.
-        #[deprecated = "RN:pub:985844:ask:operation"]
-        ask: Ask,
+        operation: UserOperation,
     },
     /// One step through the users of an application, in the order of their keys.
     Scan {
@@ -31,80 +29,66 @@ pub enum Request {
         scan: Scan,
     },
     /// The stats of each application.
-    #[deprecated = "RN:pub:6135362:Figures:Stats"]
-    Figures,
+    Stats,
     /// The inboxes that have changed since a cursor.
-    #[deprecated = "RN:pub:9495437:Changes:InboxChanges"]
-    Changes(Option<ChangeCursor>),
+    InboxChanges(Option<ChangeCursor>),
     /// Begins attempts that are due.
-    #[deprecated = "RN:pub:1483994:Take:BeginAttempts"]
-    Take(AttemptOptions),
+    BeginAttempts(AttemptOptions),
 }
 
 /// What to do for one user.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:7709311:Ask:UserOperation"]
-pub enum Ask {
+pub enum UserOperation {
     /// Records the answers to a prompt.
-    #[deprecated = "RN:pub:4974349:Answer:RecordAnswers"]
-    Answer(Answers),
+    RecordAnswers(Answers),
     /// Withdraws the consents to a template: that to an item, that without one if the item is empty, or all.
     Withdraw(u32, Option<String>, Origin),
     /// Forgets the remembered answer to a template.
-    #[deprecated = "RN:pub:4188445:Forget:ForgetAnswer"]
-    Forget(u32),
+    ForgetAnswer(u32),
     /// Turns the master switch on or off.
-    #[deprecated = "RN:pub:5948002:Switch:SetEnabled"]
-    Switch(bool),
+    SetEnabled(bool),
     /// Sets the address for mail, and the id at WeChat.
-    #[deprecated = "RN:pub:7950828:Contact:SetContact"]
-    Contact(Option<String>, Option<String>),
+    SetContact(Option<String>, Option<String>),
     /// Submits a message.
-    Send(Draft),
+    Send(NewMessage),
     /// Cancels waiting messages.
     Cancel(Cancellation),
     /// Cancels one.
-    CancelOne(Id),
+    CancelOne(MessageId),
     /// Marks notices as read: these, and all up to a position.
-    MarkRead(Vec<Id>, i64),
+    MarkRead(Vec<MessageId>, i64),
     /// Opens a delivery again, given its channel.
-    Resend(Id, String),
+    Resend(MessageId, String),
     /// Records the outcome of an attempt.
-    Report(Report),
+    Report(AttemptReport),
     /// Deletes everything.
     Erase,
     /// Changes nothing.
-    Read(Reading),
+    Read(ReadSelection),
 }
 
 /// What to read of one user.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9247238:Reading:ReadSelection"]
-pub enum Reading {
+pub enum ReadSelection {
     /// Everything.
     All,
     /// The profile, and the waiting messages without their values.
-    #[deprecated = "RN:pub:6021451:Standing:ProfileAndWaiting"]
-    Standing,
+    ProfileAndWaiting,
     /// The profile.
-    #[deprecated = "RN:pub:7619631:Head:Profile"]
-    Head,
+    Profile,
     /// One message.
-    #[deprecated = "RN:pub:4586366:One:Message"]
-    One(Id),
+    Message(MessageId),
     /// So many notices before a position, the newest first.
-    #[deprecated = "RN:pub:7043455:Before:InboxBefore"]
-    Before(i64, usize),
+    InboxBefore(i64, usize),
     /// So many notices after a position, the oldest first.
-    #[deprecated = "RN:pub:6078750:After:InboxAfter"]
-    After(i64, usize),
+    InboxAfter(i64, usize),
 }
 
 /// What to do for the users of an application.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Scan {
     /// Submits a message for each who has a consent to its template and its item.
-    Broadcast(Draft),
+    Broadcast(NewMessage),
     /// Cancels waiting messages, under the id of a request.
     Cancel(Cancellation, u64),
     /// Lists so many users.
@@ -146,19 +130,16 @@ pub struct Answers {
     /// What the user subscribes to.
     pub item: Option<String>,
     /// Whether the answers are remembered for later prompts.
-    #[deprecated = "RN:pub:5662950:are_kept:are_saved"]
-    pub are_kept: bool,
+    pub are_saved: bool,
     /// Who reports them.
     pub origin: Origin,
 }
 
 /// A message to submit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:479047:Draft:NewMessage"]
-pub struct Draft {
+pub struct NewMessage {
     /// Its idempotency key.
-    #[deprecated = "RN:pub:5816851:key:idempotency_key"]
-    pub key: Vec<u8>,
+    pub idempotency_key: Vec<u8>,
     /// The message, in the state `Waiting`.
     pub message: Message,
 }
@@ -184,8 +165,7 @@ pub struct AttemptOptions {
     /// How often a delivery may fail and go on.
     pub retries: usize,
     /// An attempt without an outcome is not repeated, and each user gets one attempt at a time.
-    #[deprecated = "RN:pub:5810812:is_once:is_at_most_once"]
-    pub is_once: bool,
+    pub is_at_most_once: bool,
     /// A number that no other request has, and not 0. Two leaders can both begin a first attempt, of which one is lost with its log.
     pub ticket: u64,
 }
@@ -200,17 +180,16 @@ pub struct DeliveryAttempt {
     /// The user's address for mail, and id at WeChat.
     pub contact: (Option<String>, Option<String>),
     /// The message's id.
-    pub id: Id,
+    pub id: MessageId,
     /// The message. Its delivery counts this attempt.
     pub message: Message,
 }
 
 /// The outcome of an attempt.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8369528:Report:AttemptReport"]
-pub struct Report {
+pub struct AttemptReport {
     /// The message.
-    pub id: Id,
+    pub id: MessageId,
     /// The channel.
     pub channel: String,
     /// The ticket in the [`AttemptOptions`] that began the attempt.
@@ -244,24 +223,20 @@ pub struct ChangeCursor(pub u64, pub u64);
 
 /// What a step has done to messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3398188:Counts:MessageCounts"]
-pub struct Counts {
+pub struct MessageCounts {
     /// Submitted, or cancelled.
-    #[deprecated = "RN:pub:6467847:done:applied"]
-    pub done: u64,
+    pub applied: u64,
     /// Submitted before, or already sent.
-    #[deprecated = "RN:pub:2766969:before:already_sent"]
-    pub before: u64,
+    pub already_sent: u64,
     /// Rejected.
-    #[deprecated = "RN:pub:9573552:refused:rejected"]
-    pub refused: u64,
+    pub rejected: u64,
 }
 
-impl std::ops::AddAssign for Counts {
-    fn add_assign(&mut self, other: Counts) {
-        self.done += other.done;
-        self.before += other.before;
-        self.refused += other.refused;
+impl std::ops::AddAssign for MessageCounts {
+    fn add_assign(&mut self, other: MessageCounts) {
+        self.applied += other.applied;
+        self.already_sent += other.already_sent;
+        self.rejected += other.rejected;
     }
 }
 
@@ -289,19 +264,17 @@ pub enum Reply {
     /// Whether each template is accepted.
     Accepted(Vec<bool>),
     /// A message, and whether this request has made it.
-    Message(Id, Box<Message>, bool),
+    Message(MessageId, Box<Message>, bool),
     /// What a step has done, and the key at which a scan goes on.
-    Counts(Counts, Option<String>),
+    Counts(MessageCounts, Option<String>),
     /// What was asked for of a user.
-    #[deprecated = "RN:pub:930664:Account:User"]
-    Account {
+    User {
         /// `None` if nothing is stored.
-        #[deprecated = "RN:pub:7036826:head:profile"]
-        head: Option<Box<Head>>,
+        profile: Option<Box<UserProfile>>,
         /// The changes of consent, the oldest first.
-        history: Vec<Entry>,
+        history: Vec<HistoryEntry>,
         /// Some messages.
-        messages: Vec<(Id, Message)>,
+        messages: Vec<(MessageId, Message)>,
         /// The notices that are not read.
         unread: usize,
         /// Further notices would have been in the page.
@@ -310,25 +283,20 @@ pub enum Reply {
     /// Some users, and the key at which the list goes on.
     Users(Vec<Summary>, Option<String>),
     /// Some messages with their users' keys, and the key and the count of its messages at which the list goes on.
-    Messages(Vec<(String, Id, Message)>, Option<(String, usize)>),
+    Messages(Vec<(String, MessageId, Message)>, Option<(String, usize)>),
     /// The stats of each application.
-    #[deprecated = "RN:pub:8833283:Figures:Stats"]
-    Figures(Vec<(String, Figures)>),
+    Stats(Vec<(String, NotifyStats)>),
     /// The next cursor, and the hashes of the users with changed inboxes. `None` means that any may have changed.
-    #[deprecated = "RN:pub:4863043:Changes:InboxChanges"]
-    Changes(ChangeCursor, Option<Vec<u64>>),
+    InboxChanges(ChangeCursor, Option<Vec<u64>>),
     /// Attempts to make.
-    #[deprecated = "RN:pub:2630754:Parcels:Attempts"]
-    Parcels(Vec<DeliveryAttempt>),
+    Attempts(Vec<DeliveryAttempt>),
     /// Attempts not to make, because their records may be lost. In case they are not, each needs its report.
-    #[deprecated = "RN:pub:5882225:Unconfirmed:UncommittedAttempts"]
-    Unconfirmed(Vec<DeliveryAttempt>),
+    UncommittedAttempts(Vec<DeliveryAttempt>),
 }
 
 /// Why a request has failed. Only the rejections in a prompt, and the earlier steps of a scan, count nevertheless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8146771:Refusal:LedgerError"]
-pub enum Refusal {
+pub enum LedgerError {
     /// The user has no credit and no long-term consent.
     NoConsent,
     /// The master switch is off.
@@ -338,28 +306,23 @@ pub enum Refusal {
     /// The message was sent.
     TooLate,
     /// Another request has used the idempotency key.
-    #[deprecated = "RN:pub:3271514:KeyUsed:IdempotencyKeyReused"]
-    KeyUsed,
+    IdempotencyKeyReused,
     /// The application or the template was deleted.
     Deleted,
     /// There is no such message.
     NoMessage,
     /// The message has no such delivery that was given up.
-    #[deprecated = "RN:pub:1011107:NotGivenUp:NoFailedDelivery"]
-    NotGivenUp,
+    NoFailedDelivery,
     /// The user has too many consents or credits.
     TooManyConsents,
     /// The user has too many messages.
     TooManyMessages,
     /// The ledger's memory is used up.
-    #[deprecated = "RN:pub:9001953:Full:MemoryFull"]
-    Full,
+    MemoryFull,
     /// This node has not heard of the application or the template yet.
-    #[deprecated = "RN:pub:6310821:Behind:StaleMetadata"]
-    Behind,
+    StaleMetadata,
     /// The user changes consents too often.
-    #[deprecated = "RN:pub:1798896:TooFast:RateLimited"]
-    TooFast,
+    RateLimited,
 }
 
 impl Request {
@@ -368,10 +331,10 @@ impl Request {
     pub fn may_write(&self) -> bool {
         !matches!(
             self,
-            Request::User { ask: Ask::Read(_), .. }
+            Request::User { operation: UserOperation::Read(_), .. }
                 | Request::Scan { scan: Scan::Users(_) | Scan::Messages { .. }, .. }
-                | Request::Figures
-                | Request::Changes(_)
+                | Request::Stats
+                | Request::InboxChanges(_)
         )
     }
 }

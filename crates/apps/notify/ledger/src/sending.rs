@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::ledger::{Ledger, LedgerResult, Turn, UserRange, consent_hash};
+use crate::ledger::{Ledger, LedgerResult, StepContext, UserRange, consent_hash};
 use crate::limits::{KEY_LIFETIME_MS, MESSAGES_MAX, STEP_MAX, STEP_MESSAGES_MAX};
-use crate::request::{Cancellation, Counts, Draft, Refusal, Reply};
-use crate::stored::{Ending, Id, Message, Progress, State, app_of};
+use crate::request::{Cancellation, LedgerError, MessageCounts, NewMessage, Reply};
+use crate::stored::{DeliveryProgress, Message, MessageId, State, UnsentReason, app_of};
 use crate::user_state::{MessageStage, StoredMessage};
 use crate::user_update::UserUpdate;
 
@@ -16,7 +16,7 @@ impl Cancellation {
             && match self.item.as_deref() {
                 None => true,
                 // The empty item stands for the messages that a consent without an item has allowed.
-                Some("") => !message.is_paid_by_item,
+                Some("") => !message.uses_item_consent,
                 item => item == message.item.as_deref(),
             }
     }
@@ -26,13 +26,13 @@ impl Ledger {
     /// Runs one step of a broadcast: submits the message for the next users with a consent to its template and item. The reply has the counts, and the user key at which the next step goes on.
     pub(crate) fn broadcast(
         &mut self,
-        step: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
         range: UserRange<'_>,
-        draft: &Draft,
+        draft: &NewMessage,
     ) -> LedgerResult {
         let Message { template, item, .. } = &draft.message;
         let index_key = consent_hash(*template, item.as_deref());
-        let mut counts = Counts::default();
+        let mut counts = MessageCounts::default();
         let users = self
             .users_by_consent
             .range((index_key, Arc::from(range.from))..)
@@ -54,15 +54,18 @@ impl Ledger {
             match outcome {
                 None => {}
                 // The bool says whether the message is new.
-                Some(Ok((_, _, true))) => counts.done += 1,
-                Some(Ok((_, _, false))) => counts.before += 1,
+                Some(Ok((_, _, true))) => counts.applied += 1,
+                Some(Ok((_, _, false))) => counts.already_sent += 1,
                 // These errors are not about one user, so they fail the whole broadcast.
                 Some(Err(
-                    error @ (Refusal::Behind | Refusal::Deleted | Refusal::Full | Refusal::KeyUsed),
+                    error @ (LedgerError::StaleMetadata
+                    | LedgerError::Deleted
+                    | LedgerError::MemoryFull
+                    | LedgerError::IdempotencyKeyReused),
                 )) => {
                     return Err(error);
                 }
-                Some(Err(_)) => counts.refused += 1,
+                Some(Err(_)) => counts.rejected += 1,
             }
         }
         Ok(Reply::Counts(counts, None))
@@ -71,18 +74,18 @@ impl Ledger {
     /// Runs one step of a cancellation for all users of an application. The reply has the key at which the next step goes on.
     pub(crate) fn cancel_all(
         &mut self,
-        step: &mut Turn<'_>,
+        step: &mut StepContext<'_>,
         range: UserRange<'_>,
         cancellation: &Cancellation,
         request_id: u64,
     ) -> Reply {
-        let mut counts = Counts::default();
+        let mut counts = MessageCounts::default();
         let mut examined = 0;
         let users = self.users_of(range).take(STEP_MAX + 1).map(|(key, user_state)| {
             (
                 key.clone(),
                 user_state
-                    .slots
+                    .messages
                     .iter()
                     .filter(|stored_message| stored_message.template == cancellation.template)
                     .count(),
@@ -95,7 +98,7 @@ impl Ledger {
             }
             if message_count > 0 {
                 counts += self.update_user(step, &key, |update| {
-                    update.cancel(cancellation, Ending::Cancelled(request_id)).0
+                    update.cancel(cancellation, UnsentReason::Cancelled(request_id)).0
                 });
                 examined += message_count;
             }
@@ -108,69 +111,72 @@ impl UserUpdate<'_, '_> {
     /// Spends one of the user's consents on a message and stores it, and puts it into the inbox if it is due. A retry with the same idempotency key gets the stored message.
     ///
     /// Returns the id, the message, and whether it is new.
-    pub fn submit(&mut self, draft: &Draft) -> Result<(Id, Message, bool), Refusal> {
-        let id = Id::of(self.app(), &self.key, &draft.key);
+    pub fn submit(
+        &mut self,
+        draft: &NewMessage,
+    ) -> Result<(MessageId, Message, bool), LedgerError> {
+        let id =
+            MessageId::from_idempotency_key(self.app_id(), &self.user_key, &draft.idempotency_key);
         if let Some(existing) = self.message(id) {
             return if existing.fingerprint == draft.message.fingerprint {
                 Ok((id, existing, false))
             } else {
-                Err(Refusal::KeyUsed)
+                Err(LedgerError::IdempotencyKeyReused)
             };
         }
 
         if self.template(draft.message.template)?.is_banned() {
-            return Err(Refusal::Banned);
+            return Err(LedgerError::Banned);
         }
-        if self.profile.is_off {
-            return Err(Refusal::SwitchedOff);
+        if self.profile.is_disabled {
+            return Err(LedgerError::SwitchedOff);
         }
 
-        let consent_index = self.payer(&draft.message)?;
-        self.require_room()?;
+        let consent_index = self.find_consent(&draft.message)?;
+        self.check_memory()?;
         self.evict_if_full()?;
         let mut message = draft.message.clone();
-        message.expires = message.expires.saturating_add(self.step.doubt_ms);
-        self.pay(consent_index, &mut message);
+        message.expires = message.expires.saturating_add(self.step.clock_skew_ms);
+        self.spend_credit(consent_index, &mut message);
 
         // The clock of the node that took the request may be ahead.
         if message.due <= self.step.now.max(message.created) {
             self.send(&mut message);
         }
 
-        self.put(id, &message);
+        self.store_message(id, &message);
         Ok((id, message, true))
     }
 
     /// Removes the oldest finished message if the user has `MESSAGES_MAX`. Fails if none is older than the lifetime of an idempotency
     /// key.
-    fn evict_if_full(&mut self) -> Result<(), Refusal> {
-        if self.user_state.slots.len() >= MESSAGES_MAX {
+    fn evict_if_full(&mut self) -> Result<(), LedgerError> {
+        if self.user_state.messages.len() >= MESSAGES_MAX {
             let is_done = |stored_message: &&StoredMessage| {
                 stored_message.stage != MessageStage::Waiting
-                    && stored_message.open_count == 0
-                    && stored_message.time + KEY_LIFETIME_MS <= self.step.now
+                    && stored_message.open_deliveries == 0
+                    && stored_message.time_ms + KEY_LIFETIME_MS <= self.step.now
             };
             let oldest = self
                 .user_state
-                .slots
+                .messages
                 .iter()
                 .filter(is_done)
-                .min_by_key(|stored_message| stored_message.time)
-                .ok_or(Refusal::TooManyMessages)?
+                .min_by_key(|stored_message| stored_message.time_ms)
+                .ok_or(LedgerError::TooManyMessages)?
                 .id;
-            self.remove(|stored_message| stored_message.id == oldest);
+            self.remove_messages(|stored_message| stored_message.id == oldest);
         }
         Ok(())
     }
 
     /// Why a message must not reach the user now: a withdrawn consent, switched-off notifications or a banned template. `None` if it may.
-    #[deprecated = "RN:pub:7022783:obstacle:blocking_reason"]
-    pub fn obstacle(&self, message: &Message) -> Option<Ending> {
+    pub fn blocking_reason(&self, message: &Message) -> Option<UnsentReason> {
         match message.state {
-            State::Sent { is_withdrawn: true, .. } => Some(Ending::Withdrawn(0)),
-            _ if self.profile.is_off => Some(Ending::SwitchedOff),
+            State::Sent { is_withdrawn: true, .. } => Some(UnsentReason::Withdrawn(0)),
+            _ if self.profile.is_disabled => Some(UnsentReason::SwitchedOff),
             _ if self.template(message.template).is_ok_and(|template| template.is_banned()) => {
-                Some(Ending::Banned)
+                Some(UnsentReason::Banned)
             }
             _ => None,
         }
@@ -179,8 +185,9 @@ impl UserUpdate<'_, '_> {
     /// Puts a message into the user's inbox, and makes its deliveries through channels due. If it has expired or is blocked, ends it instead.
     fn send(&mut self, message: &mut Message) {
         let now = self.step.now;
-        if let Some(ending) =
-            (now >= message.expires).then_some(Ending::Expired).or_else(|| self.obstacle(message))
+        if let Some(ending) = (now >= message.expires)
+            .then_some(UnsentReason::Expired)
+            .or_else(|| self.blocking_reason(message))
         {
             return self.end_unsent(message, ending);
         }
@@ -188,12 +195,12 @@ impl UserUpdate<'_, '_> {
         // The inbox position is a time, and must be above that of every earlier message.
         let last_position = self
             .user_state
-            .slots
+            .messages
             .iter()
             .filter(|stored_message| stored_message.is_in_inbox())
-            .map(|stored_message| stored_message.time)
+            .map(|stored_message| stored_message.time_ms)
             .max();
-        let latest_now = now + self.step.doubt_ms;
+        let latest_now = now + self.step.clock_skew_ms;
         message.state = State::Sent {
             position: last_position.map_or(latest_now, |position| latest_now.max(position + 1)),
             is_read: false,
@@ -202,28 +209,30 @@ impl UserUpdate<'_, '_> {
         message
             .deliveries
             .iter_mut()
-            .for_each(|delivery| delivery.progress = Progress::Waiting(now));
+            .for_each(|delivery| delivery.progress = DeliveryProgress::Waiting(now));
     }
 
     /// Ends a message without sending it: cancels its deliveries, and refunds its credit.
-    fn end_unsent(&mut self, message: &mut Message, ending: Ending) {
-        message.state = State::Unsent(self.step.now + self.step.doubt_ms, ending);
-        message.deliveries.iter_mut().for_each(|delivery| delivery.progress = Progress::Cancelled);
-        self.refund(message);
+    fn end_unsent(&mut self, message: &mut Message, ending: UnsentReason) {
+        message.state = State::Unsent(self.step.now + self.step.clock_skew_ms, ending);
+        message
+            .deliveries
+            .iter_mut()
+            .for_each(|delivery| delivery.progress = DeliveryProgress::Cancelled);
+        self.refund_credit(message);
     }
 
     /// Does what is due for the user: sends waiting messages, expires open deliveries, and removes messages after their retention.
-    #[deprecated = "RN:pub:915425:do_due:process_due_messages"]
-    pub fn do_due(&mut self) {
+    pub fn process_due_messages(&mut self) {
         let now = self.step.now;
         let retention_ms = self.retention_ms();
-        if self.user_state.next_wake(retention_ms).is_none_or(|deadline| deadline > now) {
+        if self.user_state.next_deadline(retention_ms).is_none_or(|deadline| deadline > now) {
             return;
         }
 
-        let mut due = self.select(|stored_message| {
-            (stored_message.stage == MessageStage::Waiting || stored_message.open_count > 0)
-                && stored_message.wake(retention_ms) <= now
+        let mut due = self.select_messages(|stored_message| {
+            (stored_message.stage == MessageStage::Waiting || stored_message.open_deliveries > 0)
+                && stored_message.next_deadline(retention_ms) <= now
         });
         due.sort_by_key(|(_, message)| message.due);
         for (id, mut message) in due {
@@ -231,40 +240,44 @@ impl UserUpdate<'_, '_> {
                 State::Waiting => self.send(&mut message),
                 _ => message.deliveries.iter_mut().for_each(|delivery| delivery.expire(now)),
             }
-            self.put(id, &message);
+            self.store_message(id, &message);
         }
 
-        self.remove(|stored_message| {
+        self.remove_messages(|stored_message| {
             stored_message.stage != MessageStage::Waiting
-                && stored_message.open_count == 0
-                && stored_message.wake(retention_ms) <= now
+                && stored_message.open_deliveries == 0
+                && stored_message.next_deadline(retention_ms) <= now
         });
     }
 
     /// Ends the user's waiting messages that `cancellation` selects, with the reason `ending`.
     ///
     /// Returns the counts, and whether the most recently finished of the selected messages had been sent.
-    pub fn cancel(&mut self, cancellation: &Cancellation, ending: Ending) -> (Counts, bool) {
-        let mut counts = Counts::default();
+    pub fn cancel(
+        &mut self,
+        cancellation: &Cancellation,
+        ending: UnsentReason,
+    ) -> (MessageCounts, bool) {
+        let mut counts = MessageCounts::default();
         let mut last_finished = (i64::MIN, false);
         for (id, mut message) in self
-            .select(|stored_message| stored_message.template == cancellation.template)
+            .select_messages(|stored_message| stored_message.template == cancellation.template)
             .into_iter()
             .filter(|(_, message)| cancellation.matches(message))
         {
             match message.state {
                 State::Waiting => {
                     self.end_unsent(&mut message, ending);
-                    self.put(id, &message);
-                    counts.done += 1;
+                    self.store_message(id, &message);
+                    counts.applied += 1;
                 }
                 State::Unsent(time, earlier_ending) => {
                     // `ending` has the request's id, so a retry counts what its first try has cancelled.
-                    counts.done += u64::from(earlier_ending == ending);
+                    counts.applied += u64::from(earlier_ending == ending);
                     last_finished = last_finished.max((time, false));
                 }
                 State::Sent { position, .. } => {
-                    counts.before += 1;
+                    counts.already_sent += 1;
                     last_finished = last_finished.max((position, true));
                 }
             }
@@ -273,43 +286,42 @@ impl UserUpdate<'_, '_> {
     }
 
     /// Cancels the waiting messages that `cancellation` selects. Fails as too late if there is none, and the latest such message was sent.
-    #[deprecated = "RN:pub:6766175:cancel_or_refuse:cancel_unless_sent"]
-    pub fn cancel_or_refuse(
+    pub fn cancel_unless_sent(
         &mut self,
         cancellation: &Cancellation,
         request_id: u64,
     ) -> LedgerResult {
-        match self.cancel(cancellation, Ending::Cancelled(request_id)) {
-            (Counts { done: 0, .. }, true) => Err(Refusal::TooLate),
+        match self.cancel(cancellation, UnsentReason::Cancelled(request_id)) {
+            (MessageCounts { applied: 0, .. }, true) => Err(LedgerError::TooLate),
             (counts, _) => Ok(Reply::Counts(counts, None)),
         }
     }
 
     /// Cancels one message of the user. Fails if it was sent, and leaves one that has already ended as it is.
-    pub fn cancel_one(&mut self, id: Id, request_id: u64) -> LedgerResult {
-        let mut message = self.message(id).ok_or(Refusal::NoMessage)?;
+    pub fn cancel_one(&mut self, id: MessageId, request_id: u64) -> LedgerResult {
+        let mut message = self.message(id).ok_or(LedgerError::NoMessage)?;
         match message.state {
-            State::Sent { .. } => return Err(Refusal::TooLate),
-            State::Waiting => self.end_unsent(&mut message, Ending::Cancelled(request_id)),
+            State::Sent { .. } => return Err(LedgerError::TooLate),
+            State::Waiting => self.end_unsent(&mut message, UnsentReason::Cancelled(request_id)),
             State::Unsent(..) => {}
         }
-        self.put(id, &message);
+        self.store_message(id, &message);
         Ok(Reply::Message(id, Box::new(message), false))
     }
 
     /// Marks the notices with these ids, and all up to the position `until`, as read. The reply has the new unread count.
-    pub fn mark_read(&mut self, ids: &[Id], until: i64) -> Reply {
-        for (id, mut message) in self.select(|stored_message| {
+    pub fn mark_read(&mut self, ids: &[MessageId], until: i64) -> Reply {
+        for (id, mut message) in self.select_messages(|stored_message| {
             stored_message.stage == MessageStage::Unread
-                && (stored_message.time <= until || ids.contains(&stored_message.id))
+                && (stored_message.time_ms <= until || ids.contains(&stored_message.id))
         }) {
             if let State::Sent { is_read, .. } = &mut message.state {
                 *is_read = true;
             }
-            self.put(id, &message);
+            self.store_message(id, &message);
         }
-        Reply::Account {
-            head: None,
+        Reply::User {
+            profile: None,
             history: Vec::new(),
             messages: Vec::new(),
             has_more: false,

@@ -12,18 +12,15 @@ const VERSION: u8 = 1;
 
 /// The id of a message. It follows from the user and the idempotency key, so a repeated request finds its message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[deprecated = "RN:pub:1814005:Id:MessageId"]
-pub struct Id(pub [u8; 12]);
+pub struct MessageId(pub [u8; 12]);
 
 /// What a user has agreed to, and where channels reach the user. docs/format/notify.md calls this record the head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8461585:Head:UserProfile"]
-pub struct Head {
+pub struct UserProfile {
     /// The id of the application.
     pub app: u32,
     /// The master switch is off.
-    #[deprecated = "RN:pub:4987623:is_off:is_disabled"]
-    pub is_off: bool,
+    pub is_disabled: bool,
     /// The email address.
     pub email: Option<String>,
     /// The id at WeChat.
@@ -31,8 +28,7 @@ pub struct Head {
     /// Long-term consents, and one-time ones with a free credit.
     pub consents: Vec<Consent>,
     /// The remembered answers: a template's id, and whether it is accepted.
-    #[deprecated = "RN:pub:962184:choices:saved_answers"]
-    pub choices: Vec<(u32, bool)>,
+    pub saved_answers: Vec<(u32, bool)>,
 }
 
 /// A consent to a template.
@@ -50,13 +46,11 @@ pub struct Consent {
 
 /// A change of consent in a user's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4368493:Entry:HistoryEntry"]
-pub struct Entry {
+pub struct HistoryEntry {
     /// When it happened.
     pub time: i64,
     /// The id of its request, by which a retry is recognized.
-    #[deprecated = "RN:pub:8350994:request:request_id"]
-    pub request: u64,
+    pub request_id: u64,
     /// What happened.
     pub action: ConsentAction,
     /// The template's name, which outlasts the template.
@@ -64,8 +58,7 @@ pub struct Entry {
     /// The item.
     pub item: Option<String>,
     /// Whether the answer is remembered for later prompts.
-    #[deprecated = "RN:pub:297732:is_kept:is_saved"]
-    pub is_kept: bool,
+    pub is_saved: bool,
     /// Where it came from.
     pub origin: Origin,
 }
@@ -115,8 +108,7 @@ pub struct Message {
     /// From then on, it is not sent and no attempt begins.
     pub expires: i64,
     /// The consent to its item pays for it, not the one to any item.
-    #[deprecated = "RN:pub:4835895:is_paid_by_item:uses_item_consent"]
-    pub is_paid_by_item: bool,
+    pub uses_item_consent: bool,
     /// What a tap opens.
     pub page: Option<String>,
     /// The values, in the order of the version's fields.
@@ -142,13 +134,12 @@ pub enum State {
         is_withdrawn: bool,
     },
     /// It ended at this time without being sent.
-    Unsent(i64, Ending),
+    Unsent(i64, UnsentReason),
 }
 
 /// Why a message was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2721263:Ending:UnsentReason"]
-pub enum Ending {
+pub enum UnsentReason {
     /// The request with this number cancelled it.
     Cancelled(u64),
     /// The request with this number withdrew its consent.
@@ -167,7 +158,7 @@ pub struct Delivery {
     /// The channel's name.
     pub channel: String,
     /// How far it has come.
-    pub progress: Progress,
+    pub progress: DeliveryProgress,
     /// The attempts that have begun.
     pub attempts: u32,
     /// Those that have failed since it was opened or resent.
@@ -180,8 +171,7 @@ pub struct Delivery {
 
 /// How far a delivery has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9839489:Progress:DeliveryProgress"]
-pub enum Progress {
+pub enum DeliveryProgress {
     /// Its message is not sent yet.
     Pending,
     /// The next attempt is due at this time.
@@ -191,8 +181,7 @@ pub enum Progress {
         /// After this time, its outcome counts as lost.
         until: i64,
         /// It must not be repeated then.
-        #[deprecated = "RN:pub:5828866:is_once:is_at_most_once"]
-        is_once: bool,
+        is_at_most_once: bool,
     },
     /// The other side has taken it.
     Delivered,
@@ -206,37 +195,40 @@ pub enum Progress {
     Cancelled,
 }
 
-impl Progress {
+impl DeliveryProgress {
     /// When a sender has to look at an open delivery.
     #[must_use]
-    #[deprecated = "RN:pub:7009703:next:due_ms"]
-    pub fn next(self) -> Option<i64> {
+    pub fn due_ms(self) -> Option<i64> {
         match self {
-            Progress::Waiting(time) | Progress::Trying { until: time, .. } => Some(time),
+            DeliveryProgress::Waiting(time) | DeliveryProgress::Trying { until: time, .. } => {
+                Some(time)
+            }
             _ => None,
         }
     }
 
     /// When the outcome of a running attempt counts as lost.
     pub(crate) fn attempt_deadline(self) -> Option<i64> {
-        if matches!(self, Progress::Trying { .. }) { self.next() } else { None }
+        if matches!(self, DeliveryProgress::Trying { .. }) { self.due_ms() } else { None }
     }
 
     /// Whether the channel has given up, so that a person may resend it.
     #[must_use]
     pub fn is_given_up(self) -> bool {
-        matches!(self, Progress::Failed | Progress::Unknown | Progress::Expired)
+        matches!(
+            self,
+            DeliveryProgress::Failed | DeliveryProgress::Unknown | DeliveryProgress::Expired
+        )
     }
 }
 
 impl Delivery {
     /// A delivery of a message that waits.
     #[must_use]
-    #[deprecated = "RN:pub:1029557:to:pending"]
-    pub fn to(channel: String) -> Delivery {
+    pub fn pending(channel: String) -> Delivery {
         Delivery {
             channel,
-            progress: Progress::Pending,
+            progress: DeliveryProgress::Pending,
             attempts: 0,
             failures: 0,
             ticket: 0,
@@ -245,33 +237,32 @@ impl Delivery {
     }
 }
 
-impl Id {
+impl MessageId {
     /// The id of the message that a user gets for an idempotency key.
     #[must_use]
-    #[deprecated = "RN:pub:9595340:of:from_idempotency_key"]
-    pub fn of(app: u32, user_key: &str, idempotency_key: &[u8]) -> Id {
-        Id(digest(&[&app.to_be_bytes(), user_key.as_bytes(), idempotency_key]))
+    pub fn from_idempotency_key(app: u32, user_key: &str, idempotency_key: &[u8]) -> MessageId {
+        MessageId(digest(&[&app.to_be_bytes(), user_key.as_bytes(), idempotency_key]))
     }
 }
 
-impl fmt::Display for Id {
+impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl FromStr for Id {
+impl FromStr for MessageId {
     type Err = ();
 
     /// Parses an id from exactly 24 hexadecimal digits.
-    fn from_str(text: &str) -> Result<Id, ()> {
+    fn from_str(text: &str) -> Result<MessageId, ()> {
         let is_well_formed = text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_well_formed {
             return Err(());
         }
 
         let number = u128::from_str_radix(text, 16).map_err(drop)?;
-        number.to_be_bytes().last_chunk().copied().map(Id).ok_or(())
+        number.to_be_bytes().last_chunk().copied().map(MessageId).ok_or(())
     }
 }
 
@@ -289,8 +280,7 @@ pub fn digest<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
 
 /// The key of a user. The name of an application has no slash.
 #[must_use]
-#[deprecated = "RN:pub:8627691:key_of:user_key"]
-pub fn key_of(app: &str, user: &str) -> String {
+pub fn user_key(app: &str, user: &str) -> String {
     format!("{app}/{user}")
 }
 
@@ -300,8 +290,7 @@ pub(crate) fn app_of(user_key: &str) -> &str {
 
 /// The hash that stands for a user in the list of changed inboxes.
 #[must_use]
-#[deprecated = "RN:pub:7557604:tag_of:user_hash"]
-pub fn tag_of(user_key: &str) -> u64 {
+pub fn user_hash(user_key: &str) -> u64 {
     u64::from_be_bytes(digest(&[user_key.as_bytes()]))
 }
 
@@ -310,12 +299,11 @@ pub fn tag_of(user_key: &str) -> u64 {
 pub(crate) enum RecordKind {
     Head,
     History,
-    Message(Id),
+    Message(MessageId),
 }
 
 impl RecordKind {
-    #[deprecated = "RN:pub:1455858:key:record_key"]
-    pub fn key(self, user_key: &str) -> Vec<u8> {
+    pub fn record_key(self, user_key: &str) -> Vec<u8> {
         match self {
             RecordKind::Head => [&[1], user_key.as_bytes()].concat(),
             RecordKind::History => [&[2], user_key.as_bytes()].concat(),
@@ -323,14 +311,13 @@ impl RecordKind {
         }
     }
 
-    #[deprecated = "RN:pub:3682214:of:parse_key"]
-    pub fn of(key: &[u8]) -> Option<(RecordKind, &[u8])> {
+    pub fn parse_key(key: &[u8]) -> Option<(RecordKind, &[u8])> {
         match key.split_first()? {
             (1, user) => Some((RecordKind::Head, user)),
             (2, user) => Some((RecordKind::History, user)),
-            (3, rest) => {
-                rest.split_first_chunk().map(|(id, user)| (RecordKind::Message(Id(*id)), user))
-            }
+            (3, rest) => rest
+                .split_first_chunk()
+                .map(|(id, user)| (RecordKind::Message(MessageId(*id)), user)),
             _ => None,
         }
     }
@@ -338,9 +325,8 @@ impl RecordKind {
 
 /// The user whom a record belongs to, given its key.
 #[must_use]
-#[deprecated = "RN:pub:8316430:user_of:user_of_record"]
-pub fn user_of(key: &[u8]) -> Option<&[u8]> {
-    Some(RecordKind::of(key)?.1)
+pub fn user_of_record(key: &[u8]) -> Option<&[u8]> {
+    Some(RecordKind::parse_key(key)?.1)
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {

@@ -4,7 +4,7 @@ mod schedules;
 
 use std::collections::BTreeMap;
 
-use templates::{Catalog, CatalogRequest, ConsentKind, Definition, Secret};
+use templates::{CatalogRequest, ConsentKind, Definition, Secret, TemplateCatalog};
 
 use super::*;
 use crate::limits::{CHANGES_PER_MINUTE_MAX, DAY_MS, HISTORY_MAX, MESSAGES_MAX, STEP_MAX};
@@ -18,14 +18,14 @@ type Record = (Vec<u8>, Option<Vec<u8>>);
 
 struct Bench {
     ledger: Ledger,
-    catalog: Catalog,
+    catalog: TemplateCatalog,
     log: Vec<Record>,
     now: i64,
     bytes_max: usize,
     number: u64,
 }
 
-fn draft(template: u32, item: Option<&str>, key: &str, due: i64) -> Draft {
+fn draft(template: u32, item: Option<&str>, key: &str, due: i64) -> NewMessage {
     let message = Message {
         template,
         version: 1,
@@ -34,20 +34,20 @@ fn draft(template: u32, item: Option<&str>, key: &str, due: i64) -> Draft {
         created: 0,
         due,
         expires: due + DAY_MS,
-        is_paid_by_item: false,
+        uses_item_consent: false,
         page: None,
         values: vec!["v".into()],
         state: State::Waiting,
-        deliveries: vec![Delivery::to("c".into())],
+        deliveries: vec![Delivery::pending("c".into())],
     };
-    Draft { key: key.into(), message }
+    NewMessage { idempotency_key: key.into(), message }
 }
 
-fn answer(template: u32, item: Option<&str>, (accepts, are_kept): (bool, bool)) -> Ask {
-    Ask::Answer(Answers {
+fn answer(template: u32, item: Option<&str>, (accepts, are_kept): (bool, bool)) -> UserOperation {
+    UserOperation::RecordAnswers(Answers {
         templates: vec![(template, accepts)],
         item: item.map(str::to_owned),
-        are_kept,
+        are_saved: are_kept,
         origin: Origin::User,
     })
 }
@@ -57,7 +57,7 @@ impl Bench {
         let ledger = Ledger::new(RETENTION_MS, 0);
         let mut bench = Bench {
             ledger,
-            catalog: Catalog::default(),
+            catalog: TemplateCatalog::default(),
             log: Vec::new(),
             now: 1,
             bytes_max: usize::MAX,
@@ -73,29 +73,34 @@ impl Bench {
     }
 
     fn requested(&mut self, requested: &CatalogRequest) {
-        self.catalog.decide(requested).unwrap().iter().for_each(|it| self.catalog.apply(it));
+        self.catalog.changes_for(requested).unwrap().iter().for_each(|it| self.catalog.apply(it));
     }
 
-    fn take(&mut self, request: Request) -> Result<Reply, Refusal> {
+    fn take(&mut self, request: Request) -> Result<Reply, LedgerError> {
         let may_write = request.may_write();
-        let mut turn = Turn::new(self.now, &self.catalog, self.bytes_max);
-        let outcome = self.ledger.take(&mut turn, request);
+        let mut turn = StepContext::new(self.now, &self.catalog, self.bytes_max);
+        let outcome = self.ledger.handle(&mut turn, request);
         assert!(may_write || turn.records.is_empty());
         self.log.extend(turn.records);
         outcome
     }
 
-    fn ask(&mut self, user: &str, ask: Ask) -> Result<Reply, Refusal> {
+    fn ask(&mut self, user: &str, ask: UserOperation) -> Result<Reply, LedgerError> {
         self.number += 1;
-        self.take(Request::User { app: APP, key: key_of("a", user), number: self.number, ask })
+        self.take(Request::User {
+            app: APP,
+            key: user_key("a", user),
+            request_id: self.number,
+            operation: ask,
+        })
     }
 
     fn accept(&mut self, user: &str, template: u32, item: Option<&str>) {
         self.ask(user, answer(template, item, (true, false))).unwrap();
     }
 
-    fn send(&mut self, draft: Draft) -> Result<Id, Refusal> {
-        self.ask("u", Ask::Send(draft)).map(|reply| match reply {
+    fn send(&mut self, draft: NewMessage) -> Result<MessageId, LedgerError> {
+        self.ask("u", UserOperation::Send(draft)).map(|reply| match reply {
             Reply::Message(id, ..) => id,
             other => panic!("{other:?}"),
         })
@@ -103,21 +108,24 @@ impl Bench {
 
     fn pass(&mut self, ms: i64) {
         self.now += ms;
-        let mut turn = Turn::new(self.now, &self.catalog, self.bytes_max);
+        let mut turn = StepContext::new(self.now, &self.catalog, self.bytes_max);
         self.ledger.tick(&mut turn);
         self.log.extend(turn.records);
     }
 
-    fn export(&mut self, user: &str) -> (Head, Vec<Entry>, BTreeMap<Id, Message>) {
-        match self.ask(user, Ask::Read(Reading::All)).unwrap() {
-            Reply::Account { head, history, messages, .. } => {
+    fn export(
+        &mut self,
+        user: &str,
+    ) -> (UserProfile, Vec<HistoryEntry>, BTreeMap<MessageId, Message>) {
+        match self.ask(user, UserOperation::Read(ReadSelection::All)).unwrap() {
+            Reply::User { profile: head, history, messages, .. } => {
                 (*head.unwrap_or_default(), history, messages.into_iter().collect())
             }
             other => panic!("{other:?}"),
         }
     }
 
-    fn message(&mut self, id: Id) -> Message {
+    fn message(&mut self, id: MessageId) -> Message {
         self.export("u").2.remove(&id).unwrap()
     }
 
@@ -127,32 +135,38 @@ impl Bench {
 
     fn attempts(&mut self, is_once: bool) -> Vec<DeliveryAttempt> {
         match self
-            .take(Request::Take(AttemptOptions {
+            .take(Request::BeginAttempts(AttemptOptions {
                 channel: "c".into(),
                 count: 8,
                 lease_ms: 100,
                 retries: 1,
-                is_once,
+                is_at_most_once: is_once,
                 ticket: self.now.cast_unsigned(),
             }))
             .unwrap()
         {
-            Reply::Parcels(parcels) => parcels,
+            Reply::Attempts(parcels) => parcels,
             other => panic!("{other:?}"),
         }
     }
 
-    fn report(&mut self, id: Id, ticket: u64, verdict: Verdict) -> Progress {
+    fn report(&mut self, id: MessageId, ticket: u64, verdict: Verdict) -> DeliveryProgress {
         self.ask(
             "u",
-            Ask::Report(Report { id, channel: "c".into(), ticket, verdict, result: "r".into() }),
+            UserOperation::Report(AttemptReport {
+                id,
+                channel: "c".into(),
+                ticket,
+                verdict,
+                result: "r".into(),
+            }),
         )
         .unwrap();
         self.message(id).deliveries[0].progress
     }
 
-    fn scan(&mut self, scan: &Scan) -> (Counts, usize) {
-        let mut all = Counts::default();
+    fn scan(&mut self, scan: &Scan) -> (MessageCounts, usize) {
+        let mut all = MessageCounts::default();
         let mut next = Some(String::new());
         let mut steps = 0;
         while let Some(from) = next {
@@ -183,33 +197,35 @@ impl Bench {
     fn restart(&mut self) {
         self.ledger = Ledger::new(RETENTION_MS, self.number);
         assert!(self.log.iter().all(|(key, value)| self.ledger.replay(key, value.as_deref())));
-        self.ledger.begin();
+        self.ledger.finish_replay();
     }
 }
 
 #[test]
 fn two_consents_pay_for_two_messages_and_a_cancelled_one_returns_its_credit() {
     let mut bench = Bench::new();
-    assert_eq!(bench.send(draft(ONCE, None, "0", 9)), Err(Refusal::NoConsent));
+    assert_eq!(bench.send(draft(ONCE, None, "0", 9)), Err(LedgerError::NoConsent));
     assert!(bench.log.is_empty(), "a refusal must not create its user");
 
     (0..2).for_each(|_| bench.accept("u", ONCE, None));
     let [first, second] = ["1", "2"].map(|key| bench.send(draft(ONCE, Some(key), key, 9)).unwrap());
-    assert_eq!(bench.send(draft(ONCE, None, "3", 9)), Err(Refusal::NoConsent));
+    assert_eq!(bench.send(draft(ONCE, None, "3", 9)), Err(LedgerError::NoConsent));
     assert_eq!(bench.send(draft(ONCE, Some("1"), "1", 9)), Ok(first));
 
     let mut other = draft(ONCE, None, "1", 9);
     other.message.fingerprint = [1; 8];
-    assert_eq!(bench.send(other), Err(Refusal::KeyUsed));
+    assert_eq!(bench.send(other), Err(LedgerError::IdempotencyKeyReused));
 
-    let cancel = |item: &str| Ask::Cancel(Cancellation { template: ONCE, item: Some(item.into()) });
+    let cancel = |item: &str| {
+        UserOperation::Cancel(Cancellation { template: ONCE, item: Some(item.into()) })
+    };
     bench.ask("u", cancel("1")).unwrap();
     bench.pass(10);
     assert!(matches!(
         [first, second].map(|it| bench.message(it).state),
         [State::Unsent(..), State::Sent { .. }]
     ));
-    assert_eq!(bench.ask("u", cancel("2")).unwrap_err(), Refusal::TooLate);
+    assert_eq!(bench.ask("u", cancel("2")).unwrap_err(), LedgerError::TooLate);
     assert_eq!(bench.credits("u"), 1);
 }
 
@@ -217,16 +233,16 @@ fn two_consents_pay_for_two_messages_and_a_cancelled_one_returns_its_credit() {
 fn a_consent_to_an_item_pays_only_for_that_item_and_a_withdrawal_refunds_no_credit_of_its_own() {
     let mut bench = Bench::new();
     bench.accept("u", ONCE, Some("x"));
-    assert_eq!(bench.send(draft(ONCE, Some("y"), "0", 9)), Err(Refusal::NoConsent));
+    assert_eq!(bench.send(draft(ONCE, Some("y"), "0", 9)), Err(LedgerError::NoConsent));
 
     bench.accept("u", ONCE, None);
     let ids = ["1", "2"].map(|key| bench.send(draft(ONCE, Some("x"), key, 9)).unwrap());
-    bench.ask("u", Ask::Withdraw(ONCE, Some("x".into()), Origin::User)).unwrap();
+    bench.ask("u", UserOperation::Withdraw(ONCE, Some("x".into()), Origin::User)).unwrap();
     bench.pass(10);
-    assert!(
-        ids.iter()
-            .all(|it| matches!(bench.message(*it).state, State::Unsent(_, Ending::Withdrawn(_))))
-    );
+    assert!(ids.iter().all(|it| matches!(
+        bench.message(*it).state,
+        State::Unsent(_, UnsentReason::Withdrawn(_))
+    )));
     assert_eq!(
         Vec::from_iter(bench.export("u").0.consents.into_iter().map(|it| (it.item, it.credits))),
         [(None, Some(1))]
@@ -253,13 +269,13 @@ fn a_kept_rejection_binds_until_the_user_keeps_another_answer() {
 #[test]
 fn consent_is_checked_again_when_a_message_falls_due() {
     type Obstacle = fn(&mut Bench);
-    let cases: [(Obstacle, Ending); 3] = [
-        (|it| drop(it.ask("u", Ask::Switch(false))), Ending::SwitchedOff),
+    let cases: [(Obstacle, UnsentReason); 3] = [
+        (|it| drop(it.ask("u", UserOperation::SetEnabled(false))), UnsentReason::SwitchedOff),
         (
             |it| it.put("once", Definition { banned: Some(true), ..Definition::default() }),
-            Ending::Banned,
+            UnsentReason::Banned,
         ),
-        (|it| it.now += 2 * DAY_MS, Ending::Expired),
+        (|it| it.now += 2 * DAY_MS, UnsentReason::Expired),
     ];
     for (obstacle, ending) in cases {
         let mut bench = Bench::new();
@@ -291,7 +307,11 @@ fn a_lost_attempt_is_repeated_unless_that_could_do_harm() {
         let late = bench.report(id, 1, Verdict::Delivered);
         assert_eq!(
             late,
-            if is_once { Progress::Delivered } else { Progress::Trying { until: 201, is_once } }
+            if is_once {
+                DeliveryProgress::Delivered
+            } else {
+                DeliveryProgress::Trying { until: 201, is_at_most_once: is_once }
+            }
         );
     }
 }
@@ -309,10 +329,10 @@ fn an_attempt_that_was_not_made_begins_again_and_only_its_own_report_says_so() {
         }
 
         assert!(
-            !matches!(bench.report(id, 7, Verdict::Untried), Progress::Waiting(_)),
+            !matches!(bench.report(id, 7, Verdict::Untried), DeliveryProgress::Waiting(_)),
             "another leader's attempt"
         );
-        assert_eq!(bench.report(id, 1, Verdict::Untried), Progress::Waiting(bench.now));
+        assert_eq!(bench.report(id, 1, Verdict::Untried), DeliveryProgress::Waiting(bench.now));
 
         bench.pass(1);
         let delivery = bench.attempts(true).remove(0).message.deliveries.remove(0);
@@ -328,14 +348,14 @@ fn a_user_gets_one_attempt_at_a_time_where_the_channel_asks_for_that() {
     ["1", "2"].iter().for_each(|key| _ = bench.scan(&Scan::Broadcast(draft(LONG, None, key, 0))));
     let parcels = bench.attempts(true);
     assert_eq!(Vec::from_iter(parcels.iter().map(|it| &*it.key)), ["a/u", "a/v"]);
-    assert_eq!(bench.report(parcels[0].id, 1, Verdict::NoConsent), Progress::Failed);
+    assert_eq!(bench.report(parcels[0].id, 1, Verdict::NoConsent), DeliveryProgress::Failed);
     assert!(bench.export("u").0.consents.is_empty());
     assert_eq!(bench.attempts(true).len(), 1, "the other message is paid for");
 
-    bench.ask("u", Ask::Withdraw(LONG, None, Origin::Mail)).unwrap();
+    bench.ask("u", UserOperation::Withdraw(LONG, None, Origin::Mail)).unwrap();
     assert_eq!(
-        bench.ask("u", Ask::Resend(parcels[0].id, "c".into())).unwrap_err(),
-        Refusal::NoConsent
+        bench.ask("u", UserOperation::Resend(parcels[0].id, "c".into())).unwrap_err(),
+        LedgerError::NoConsent
     );
 }
 
@@ -347,17 +367,20 @@ fn retries_end_with_the_message_and_a_person_can_resend_it() {
     bench.attempts(false);
     assert_eq!(
         [0, 1].map(|_| bench.report(id, 1, Verdict::Retry(2 * DAY_MS))),
-        [Progress::Waiting(2 * DAY_MS + 1); 2]
+        [DeliveryProgress::Waiting(2 * DAY_MS + 1); 2]
     );
-    assert_eq!(bench.ask("u", Ask::Resend(id, "c".into())).unwrap_err(), Refusal::NotGivenUp);
+    assert_eq!(
+        bench.ask("u", UserOperation::Resend(id, "c".into())).unwrap_err(),
+        LedgerError::NoFailedDelivery
+    );
 
     bench.pass(DAY_MS);
     assert_eq!(
-        (bench.message(id).deliveries[0].progress, bench.ledger.total().failed_deliveries),
-        (Progress::Expired, 1)
+        (bench.message(id).deliveries[0].progress, bench.ledger.total_stats().failed_deliveries),
+        (DeliveryProgress::Expired, 1)
     );
 
-    bench.ask("u", Ask::Resend(id, "c".into())).unwrap();
+    bench.ask("u", UserOperation::Resend(id, "c".into())).unwrap();
     assert_eq!(bench.attempts(false)[0].message.deliveries[0].attempts, 2);
 }
 
@@ -369,14 +392,20 @@ fn a_broadcast_takes_several_steps_and_its_repetition_reaches_only_newcomers() {
     bench.accept("other", LONG, None);
 
     let broadcast = Scan::Broadcast(draft(LONG, Some("x"), "1", 9));
-    assert_eq!(bench.scan(&broadcast), (Counts { done: count, ..Counts::default() }, 3));
-    bench.accept("new", LONG, Some("x"));
-    assert_eq!(bench.scan(&broadcast).0, Counts { done: 1, before: count, refused: 0 });
     assert_eq!(
-        bench.scan(&Scan::Cancel(Cancellation { template: LONG, item: None }, 7)).0.done,
+        bench.scan(&broadcast),
+        (MessageCounts { applied: count, ..MessageCounts::default() }, 3)
+    );
+    bench.accept("new", LONG, Some("x"));
+    assert_eq!(
+        bench.scan(&broadcast).0,
+        MessageCounts { applied: 1, already_sent: count, rejected: 0 }
+    );
+    assert_eq!(
+        bench.scan(&Scan::Cancel(Cancellation { template: LONG, item: None }, 7)).0.applied,
         count + 1
     );
-    assert_eq!(bench.ledger.total().waiting, 0);
+    assert_eq!(bench.ledger.total_stats().waiting, 0);
 }
 
 #[test]
@@ -384,25 +413,33 @@ fn limits_refuse_what_grows_and_nothing_that_protects_a_user() {
     let mut bench = Bench::new();
     bench.accept("u", LONG, None);
     let send = |bench: &mut Bench, key: usize| {
-        bench.send(Draft {
+        bench.send(NewMessage {
             message: Message { deliveries: Vec::new(), ..draft(LONG, None, "", bench.now).message },
-            key: key.to_string().into(),
+            idempotency_key: key.to_string().into(),
         })
     };
 
     (0..MESSAGES_MAX).for_each(|key| _ = send(&mut bench, key).unwrap());
-    assert_eq!(send(&mut bench, MESSAGES_MAX), Err(Refusal::TooManyMessages));
+    assert_eq!(send(&mut bench, MESSAGES_MAX), Err(LedgerError::TooManyMessages));
     bench.pass(DAY_MS);
     assert!(send(&mut bench, MESSAGES_MAX).is_ok());
 
     bench.bytes_max = 1;
-    assert_eq!(send(&mut bench, MESSAGES_MAX + 1), Err(Refusal::Full));
-    assert_eq!(bench.ask("v", answer(LONG, None, (false, false))).unwrap_err(), Refusal::Full);
+    assert_eq!(send(&mut bench, MESSAGES_MAX + 1), Err(LedgerError::MemoryFull));
+    assert_eq!(
+        bench.ask("v", answer(LONG, None, (false, false))).unwrap_err(),
+        LedgerError::MemoryFull
+    );
 
-    for ask in [answer(LONG, None, (false, true)), Ask::Switch(false), Ask::Erase] {
+    for ask in
+        [answer(LONG, None, (false, true)), UserOperation::SetEnabled(false), UserOperation::Erase]
+    {
         bench.ask("u", ask).unwrap();
     }
-    assert_eq!((bench.compacted(), bench.ledger.total()), (Vec::new(), Figures::default()));
+    assert_eq!(
+        (bench.compacted(), bench.ledger.total_stats()),
+        (Vec::new(), NotifyStats::default())
+    );
 }
 
 #[test]
@@ -417,11 +454,14 @@ fn one_application_leaves_memory_for_others() {
     let taken = ["a", "b"].map(|name| {
         let app = bench.catalog.app(name).unwrap().id;
         let is_taken = |user: &u64| {
-            let mut turn = Turn::new(1, &bench.catalog, 1_000_000);
-            turn.has_logins = true;
-            let key = key_of(name, &user.to_string());
-            let ask = Ask::Contact(Some("u@a.test".into()), None);
-            bench.ledger.take(&mut turn, Request::User { app, key, number: *user, ask }).is_ok()
+            let mut turn = StepContext::new(1, &bench.catalog, 1_000_000);
+            turn.has_authentication = true;
+            let key = user_key(name, &user.to_string());
+            let ask = UserOperation::SetContact(Some("u@a.test".into()), None);
+            bench
+                .ledger
+                .handle(&mut turn, Request::User { app, key, request_id: *user, operation: ask })
+                .is_ok()
         };
         (1..100_000).take_while(is_taken).count()
     });
@@ -433,31 +473,34 @@ fn a_deleted_application_leaves_nothing_to_its_successor_or_in_the_log() {
     let mut bench = Bench::new();
     for user in ["u", "v"] {
         bench.accept(user, LONG, None);
-        bench.ask(user, Ask::Contact(Some("u@a.test".into()), None)).unwrap();
+        bench.ask(user, UserOperation::SetContact(Some("u@a.test".into()), None)).unwrap();
     }
 
     bench.send(draft(LONG, None, "1", 0)).unwrap();
     bench.requested(&CatalogRequest::DeleteApp("a".into()));
     bench.put("once", Definition::default());
-    assert_eq!(bench.ask("u", Ask::Erase).unwrap_err(), Refusal::Deleted);
+    assert_eq!(bench.ask("u", UserOperation::Erase).unwrap_err(), LedgerError::Deleted);
 
     let mut read = |app| {
         bench.take(Request::User {
             app,
-            key: key_of("a", "u"),
-            number: 0,
-            ask: Ask::Read(Reading::All),
+            key: user_key("a", "u"),
+            request_id: 0,
+            operation: UserOperation::Read(ReadSelection::All),
         })
     };
 
     assert!(
-        matches!(read(4), Ok(Reply::Account { head: None, messages, .. }) if messages.is_empty())
+        matches!(read(4), Ok(Reply::User { profile: None, messages, .. }) if messages.is_empty())
     );
-    assert_eq!(read(6).unwrap_err(), Refusal::Behind);
+    assert_eq!(read(6).unwrap_err(), LedgerError::StaleMetadata);
     assert!(bench.attempts(false).is_empty());
 
     bench.pass(1);
-    assert_eq!((bench.compacted(), bench.ledger.total()), (Vec::new(), Figures::default()));
+    assert_eq!(
+        (bench.compacted(), bench.ledger.total_stats()),
+        (Vec::new(), NotifyStats::default())
+    );
 }
 
 #[test]
@@ -466,21 +509,30 @@ fn a_hasty_user_writes_nothing_more_but_can_still_say_no() {
     bench.accept("u", LONG, None);
     (1..CHANGES_PER_MINUTE_MAX).for_each(|_| bench.accept("u", ONCE, None));
     let written = bench.log.len();
-    assert_eq!(bench.ask("u", answer(ONCE, None, (true, false))).unwrap_err(), Refusal::TooFast);
+    assert_eq!(
+        bench.ask("u", answer(ONCE, None, (true, false))).unwrap_err(),
+        LedgerError::RateLimited
+    );
 
     bench.ask("u", answer(ONCE, None, (false, false))).unwrap();
     assert_eq!(bench.log.len(), written);
     let mixed = Answers {
         templates: vec![(LONG, true), (ONCE, false)],
         item: None,
-        are_kept: true,
+        are_saved: true,
         origin: Origin::User,
     };
 
-    assert_eq!(bench.ask("u", Ask::Answer(mixed)).unwrap_err(), Refusal::TooFast);
+    assert_eq!(
+        bench.ask("u", UserOperation::RecordAnswers(mixed)).unwrap_err(),
+        LedgerError::RateLimited
+    );
     assert_eq!(bench.credits("u"), 0);
-    bench.ask("u", Ask::Switch(false)).unwrap();
-    assert_eq!(bench.ask("u", Ask::Switch(true)).unwrap_err(), Refusal::TooFast);
+    bench.ask("u", UserOperation::SetEnabled(false)).unwrap();
+    assert_eq!(
+        bench.ask("u", UserOperation::SetEnabled(true)).unwrap_err(),
+        LedgerError::RateLimited
+    );
 }
 
 #[test]
@@ -497,9 +549,10 @@ fn the_history_keeps_the_proof_of_a_consent_that_stands() {
 
 #[test]
 fn the_consent_without_an_item_can_end_alone() {
-    for ask in
-        [Ask::Withdraw(LONG, Some(String::new()), Origin::User), answer(LONG, None, (false, false))]
-    {
+    for ask in [
+        UserOperation::Withdraw(LONG, Some(String::new()), Origin::User),
+        answer(LONG, None, (false, false)),
+    ] {
         let mut bench = Bench::new();
         bench.ask("u", answer(LONG, None, (true, true))).unwrap();
         bench.accept("u", LONG, Some("x"));
@@ -511,7 +564,7 @@ fn the_consent_without_an_item_can_end_alone() {
         ));
 
         let head = bench.export("u").0;
-        assert_eq!((head.consents.len(), head.choices), (1, Vec::new()));
+        assert_eq!((head.consents.len(), head.saved_answers), (1, Vec::new()));
     }
 }
 
@@ -522,16 +575,21 @@ fn a_used_key_with_other_content_is_refused_in_answers_and_broadcasts() {
         bench
             .take(Request::User {
                 app: APP,
-                key: key_of("a", "u"),
-                number: 99,
-                ask: answer(LONG, None, given),
+                key: user_key("a", "u"),
+                request_id: 99,
+                operation: answer(LONG, None, given),
             })
             .err()
     };
 
     assert_eq!(
         [(true, false), (true, false), (true, true), (false, false)].map(&mut ask),
-        [None, None, Some(Refusal::KeyUsed), Some(Refusal::KeyUsed)]
+        [
+            None,
+            None,
+            Some(LedgerError::IdempotencyKeyReused),
+            Some(LedgerError::IdempotencyKeyReused)
+        ]
     );
 
     let mut other = draft(LONG, None, "1", 9);
@@ -539,7 +597,7 @@ fn a_used_key_with_other_content_is_refused_in_answers_and_broadcasts() {
     other.message.fingerprint = [1; 8];
     let request =
         Request::Scan { app: (APP, "a".into()), from: String::new(), scan: Scan::Broadcast(other) };
-    assert_eq!(bench.take(request).unwrap_err(), Refusal::KeyUsed);
+    assert_eq!(bench.take(request).unwrap_err(), LedgerError::IdempotencyKeyReused);
 }
 
 #[test]
@@ -548,10 +606,14 @@ fn messages_outlast_the_end_of_a_dispute_about_the_time() {
     let doubt_ms = RETENTION_MS + DAY_MS;
     bench.accept("u", LONG, None);
     for (number, due) in [(100, 0), (101, 1_000)] {
-        let mut turn = Turn { doubt_ms, ..Turn::new(bench.now, &bench.catalog, usize::MAX) };
-        let ask = Ask::Send(draft(LONG, None, &due.to_string(), due));
-        let request = Request::User { app: APP, key: key_of("a", "u"), number, ask };
-        bench.ledger.take(&mut turn, request).unwrap();
+        let mut turn = StepContext {
+            clock_skew_ms: doubt_ms,
+            ..StepContext::new(bench.now, &bench.catalog, usize::MAX)
+        };
+        let ask = UserOperation::Send(draft(LONG, None, &due.to_string(), due));
+        let request =
+            Request::User { app: APP, key: user_key("a", "u"), request_id: number, operation: ask };
+        bench.ledger.handle(&mut turn, request).unwrap();
     }
 
     bench.pass(doubt_ms);

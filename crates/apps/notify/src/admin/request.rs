@@ -4,12 +4,12 @@ use crate::agent::NotifyAgent;
 use gateway::Agent;
 use gateway::Error;
 use gateway::admin::AdminRequest;
-use gateway::admin::json;
+use gateway::admin::encode_response;
 use ledger::Filter;
 use serde::{Deserialize, Serialize};
 use templates::Definition;
 
-use crate::failure::{Failure, Outcome, Reason};
+use crate::failure::{ErrorReason, NotifyError, NotifyResult};
 use crate::input::{Cancel, Contact, Data, Prompted, Sending};
 
 /// Items in one page of a list.
@@ -33,9 +33,9 @@ pub enum NotifyRequest {
     Preview(String, String, Data),
     /// [`NotifyAgent::delete_template`]
     DeleteTemplate(String, String),
-    /// [`NotifyAgent::user_token`]
+    /// [`NotifyAgent::issue_user_token`]
     Token(String, String, Option<u64>),
-    /// [`NotifyAgent::end_user_tokens`]
+    /// [`NotifyAgent::revoke_user_tokens`]
     EndTokens(String),
     /// [`NotifyAgent::import_consents`]
     Import(String, String, Prompted, Option<String>),
@@ -45,11 +45,11 @@ pub enum NotifyRequest {
     Broadcast(String, Box<Sending>, Option<String>),
     /// [`NotifyAgent::cancel_notices`]
     Cancel(String, Cancel),
-    /// [`NotifyAgent::notices`], from a cursor.
+    /// [`NotifyAgent::list_notices`], from a cursor.
     Messages(String, Option<Filter>, Option<String>),
     /// [`NotifyAgent::resend_notice`]
     Resend(String, String, String, String),
-    /// [`NotifyAgent::notify_users`], from a cursor.
+    /// [`NotifyAgent::list_notify_users`], from a cursor.
     Users(String, Option<String>),
     /// [`NotifyAgent::export_user`]
     Export(String, String),
@@ -61,14 +61,14 @@ pub enum NotifyRequest {
 
 /// Encodes an outcome for the command line. An error message begins with the code that the HTTP API gives, so that a script can look for
 /// it.
-fn encode_result<T: Serialize>(outcome: Outcome<T>) -> Vec<u8> {
-    json(&outcome.map_err(|Failure { error, reason }| {
+fn encode_result<T: Serialize>(outcome: NotifyResult<T>) -> Vec<u8> {
+    encode_response(&outcome.map_err(|NotifyError { error, reason }| {
         let code = match reason {
-            Some(Reason::NoConsent) => "no_consent: ",
-            Some(Reason::SwitchedOff) => "switched_off: ",
-            Some(Reason::Banned) => "banned: ",
-            Some(Reason::TooLate) => "too_late: ",
-            Some(Reason::BadField(_) | Reason::BadToken) | None => "",
+            Some(ErrorReason::NoConsent) => "no_consent: ",
+            Some(ErrorReason::SwitchedOff) => "switched_off: ",
+            Some(ErrorReason::Banned) => "banned: ",
+            Some(ErrorReason::TooLate) => "too_late: ",
+            Some(ErrorReason::BadField(_) | ErrorReason::BadToken) | None => "",
         };
         Error { message: format!("{code}{}", error.message), ..error }
     }))
@@ -99,9 +99,9 @@ impl AdminRequest for NotifyRequest {
                 encode_result(agent.delete_template(&app, &name).await)
             }
             NotifyRequest::Token(app, user, lifetime_ms) => {
-                encode_result(agent.user_token(&app, &user, lifetime_ms))
+                encode_result(agent.issue_user_token(&app, &user, lifetime_ms))
             }
-            NotifyRequest::EndTokens(app) => encode_result(agent.end_user_tokens(&app).await),
+            NotifyRequest::EndTokens(app) => encode_result(agent.revoke_user_tokens(&app).await),
             NotifyRequest::Import(app, user, prompted, key) => encode_result(
                 agent.import_consents(&app, &user, &prompted, bytes(key.as_ref())).await,
             ),
@@ -115,13 +115,13 @@ impl AdminRequest for NotifyRequest {
                 encode_result(agent.cancel_notices(&app, cancel).await)
             }
             NotifyRequest::Messages(app, filter, cursor) => {
-                encode_result(agent.notices(&app, filter, cursor.as_deref(), PAGE_SIZE).await)
+                encode_result(agent.list_notices(&app, filter, cursor.as_deref(), PAGE_SIZE).await)
             }
             NotifyRequest::Resend(app, user, id, channel) => {
                 encode_result(agent.resend_notice(&app, &user, &id, channel).await)
             }
             NotifyRequest::Users(app, cursor) => {
-                encode_result(agent.notify_users(&app, cursor.as_deref(), PAGE_SIZE).await)
+                encode_result(agent.list_notify_users(&app, cursor.as_deref(), PAGE_SIZE).await)
             }
             NotifyRequest::Export(app, user) => encode_result(agent.export_user(&app, &user).await),
             NotifyRequest::Contact(app, user, contact) => {

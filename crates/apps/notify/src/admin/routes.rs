@@ -1,15 +1,15 @@
 //! Notices, for an application's server. The gateway checks its permissions on the application in the path.
 
 use crate::agent::NotifyAgent;
-use crate::failure::{Failure, Reason};
+use crate::failure::{ErrorReason, NotifyError};
 use axum::http::StatusCode;
-use http::api::page::{List, limit};
-use http::api::produce::given_key;
+use http::api::page::{List, page_limit};
+use http::api::produce::idempotency_key_header;
 use http::call::Call;
 use http::error::Result;
 use http::error::{Code, Error};
 use http::exchange::{Json, Query};
-use http::routes::{Need, Route, route};
+use http::routes::{RequiredAccess, Route, route};
 use ledger::{Filter, Summary};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -24,30 +24,30 @@ use crate::views::{
 #[must_use]
 #[rustfmt::skip]
 pub fn routes() -> Vec<Route> {
-    use Need::Login;
+    use RequiredAccess::Authenticated;
     vec![
-        route("GET notify/apps", Login, apps, "Lists the notification applications that the caller may describe"),
-        route("DELETE notify/apps/{app}", Login, delete_app, "Deletes an application with all its data, if the caller has permission"),
-        route("GET notify/apps/{app}/channels", Login, channels, "Lists the channels, if the caller may describe the application"),
-        route("GET notify/apps/{app}/templates", Login, templates, "Lists the templates, if the caller may describe the application"),
-        route("GET notify/apps/{app}/templates/{template}", Login, template, "Shows a template version, if the caller may describe the application"),
-        route("PUT notify/apps/{app}/templates/{template}", Login, put_template, "Stores a template or its next version, if the caller may alter the application"),
-        route("DELETE notify/apps/{app}/templates/{template}", Login, delete_template, "Deletes a template with its consents and messages, if the caller may delete"),
-        route("POST notify/apps/{app}/templates/{template}/preview", Login, preview, "Validates and previews data, if the caller may describe the application").brief(),
-        route("POST notify/apps/{app}/tokens", Login, token, "Creates a user token, if the caller may read and write").brief(),
-        route("DELETE notify/apps/{app}/tokens", Login, end_tokens, "Revokes the tokens of all users, if the caller may alter the application"),
-        route("POST notify/apps/{app}/messages", Login, send, "Sends a message now or later, if the caller may write; 200 for a duplicate").keyed().brief(),
-        route("POST notify/apps/{app}/broadcasts", Login, broadcast, "Sends a message to an item's subscribers, if the caller may write").keyed(),
-        route("POST notify/apps/{app}/cancel", Login, cancel, "Cancels waiting messages, if the caller may write"),
-        route("GET notify/apps/{app}/messages", Login, messages, "Lists the messages of all users, if the caller may read"),
-        route("GET notify/apps/{app}/users", Login, users, "Lists the users, if the caller may read"),
-        route("GET notify/apps/{app}/users/{user}", Login, export, "Exports everything about a user, if the caller may read"),
-        route("DELETE notify/apps/{app}/users/{user}", Login, erase, "Erases everything about a user, if the caller may delete"),
-        route("PUT notify/apps/{app}/users/{user}/contact", Login, contact, "Replaces a user's addresses, if the caller may read and write").brief(),
-        route("POST notify/apps/{app}/users/{user}/consents", Login, import, "Imports answers that a user gave elsewhere, if the caller may alter the application").keyed().brief(),
-        route("GET notify/apps/{app}/users/{user}/messages/{id}", Login, message, "Shows a message with its attempts, if the caller may read"),
-        route("DELETE notify/apps/{app}/users/{user}/messages/{id}", Login, cancel_one, "Cancels a message, if the caller may write").brief(),
-        route("POST notify/apps/{app}/users/{user}/messages/{id}/resend", Login, resend, "Retries a failed delivery, if the caller may write").brief(),
+        route("GET notify/apps", Authenticated, apps, "Lists the notification applications that the caller may describe"),
+        route("DELETE notify/apps/{app}", Authenticated, delete_app, "Deletes an application with all its data, if the caller has permission"),
+        route("GET notify/apps/{app}/channels", Authenticated, channels, "Lists the channels, if the caller may describe the application"),
+        route("GET notify/apps/{app}/templates", Authenticated, templates, "Lists the templates, if the caller may describe the application"),
+        route("GET notify/apps/{app}/templates/{template}", Authenticated, template, "Shows a template version, if the caller may describe the application"),
+        route("PUT notify/apps/{app}/templates/{template}", Authenticated, put_template, "Stores a template or its next version, if the caller may alter the application"),
+        route("DELETE notify/apps/{app}/templates/{template}", Authenticated, delete_template, "Deletes a template with its consents and messages, if the caller may delete"),
+        route("POST notify/apps/{app}/templates/{template}/preview", Authenticated, preview, "Validates and previews data, if the caller may describe the application").cancellable(),
+        route("POST notify/apps/{app}/tokens", Authenticated, token, "Creates a user token, if the caller may read and write").cancellable(),
+        route("DELETE notify/apps/{app}/tokens", Authenticated, end_tokens, "Revokes the tokens of all users, if the caller may alter the application"),
+        route("POST notify/apps/{app}/messages", Authenticated, send, "Sends a message now or later, if the caller may write; 200 for a duplicate").with_idempotency_key().cancellable(),
+        route("POST notify/apps/{app}/broadcasts", Authenticated, broadcast, "Sends a message to an item's subscribers, if the caller may write").with_idempotency_key(),
+        route("POST notify/apps/{app}/cancel", Authenticated, cancel, "Cancels waiting messages, if the caller may write"),
+        route("GET notify/apps/{app}/messages", Authenticated, messages, "Lists the messages of all users, if the caller may read"),
+        route("GET notify/apps/{app}/users", Authenticated, users, "Lists the users, if the caller may read"),
+        route("GET notify/apps/{app}/users/{user}", Authenticated, export, "Exports everything about a user, if the caller may read"),
+        route("DELETE notify/apps/{app}/users/{user}", Authenticated, erase, "Erases everything about a user, if the caller may delete"),
+        route("PUT notify/apps/{app}/users/{user}/contact", Authenticated, contact, "Replaces a user's addresses, if the caller may read and write").cancellable(),
+        route("POST notify/apps/{app}/users/{user}/consents", Authenticated, import, "Imports answers that a user gave elsewhere, if the caller may alter the application").with_idempotency_key().cancellable(),
+        route("GET notify/apps/{app}/users/{user}/messages/{id}", Authenticated, message, "Shows a message with its attempts, if the caller may read"),
+        route("DELETE notify/apps/{app}/users/{user}/messages/{id}", Authenticated, cancel_one, "Cancels a message, if the caller may write").cancellable(),
+        route("POST notify/apps/{app}/users/{user}/messages/{id}/resend", Authenticated, resend, "Retries a failed delivery, if the caller may write").cancellable(),
     ]
 }
 
@@ -99,22 +99,26 @@ async fn apps(call: Call, (): ()) -> Result<Json<List<App>>> {
 }
 
 async fn delete_app(call: Call, (): ()) -> Result<()> {
-    Ok(notify_agent(&call).delete_notify_app(call.name("app")).await?)
+    Ok(notify_agent(&call).delete_notify_app(call.path_param("app")).await?)
 }
 
 async fn channels(call: Call, (): ()) -> Result<Json<List<Channel>>> {
-    Ok(Json(List { items: notify_agent(&call).notify_channels(call.name("app"))? }))
+    Ok(Json(List { items: notify_agent(&call).notify_channels(call.path_param("app"))? }))
 }
 
 async fn templates(call: Call, (): ()) -> Result<Json<List<Template>>> {
-    Ok(Json(List { items: notify_agent(&call).templates(call.name("app"))? }))
+    Ok(Json(List { items: notify_agent(&call).templates(call.path_param("app"))? }))
 }
 
 async fn template(
     call: Call,
     Query(Version { version }): Query<Version>,
 ) -> Result<Json<Template>> {
-    Ok(Json(notify_agent(&call).template(call.name("app"), call.name("template"), version)?))
+    Ok(Json(notify_agent(&call).template(
+        call.path_param("app"),
+        call.path_param("template"),
+        version,
+    )?))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -128,63 +132,78 @@ async fn put_template(
     call: Call,
     (Query(IfVersion { if_version }), Json(definition)): (Query<IfVersion>, Json<Definition>),
 ) -> Result<Json<Template>> {
-    let app = call.name("app");
-    let name = call.name("template");
+    let app = call.path_param("app");
+    let name = call.path_param("template");
     Ok(Json(notify_agent(&call).put_template(app, name, definition, if_version).await?))
 }
 
 async fn delete_template(call: Call, (): ()) -> Result<()> {
-    Ok(notify_agent(&call).delete_template(call.name("app"), call.name("template")).await?)
+    Ok(notify_agent(&call)
+        .delete_template(call.path_param("app"), call.path_param("template"))
+        .await?)
 }
 
 async fn preview(call: Call, Json(Content { data }): Json<Content>) -> Result<Json<Rendering>> {
-    Ok(Json(notify_agent(&call).preview(call.name("app"), call.name("template"), &data)?))
+    Ok(Json(notify_agent(&call).preview(
+        call.path_param("app"),
+        call.path_param("template"),
+        &data,
+    )?))
 }
 
 async fn token(call: Call, Json(request): Json<NewUserToken>) -> Result<Json<Token>> {
-    Ok(Json(notify_agent(&call).user_token(
-        call.name("app"),
+    Ok(Json(notify_agent(&call).issue_user_token(
+        call.path_param("app"),
         &request.user,
         request.lifetime_ms,
     )?))
 }
 
 async fn end_tokens(call: Call, (): ()) -> Result<()> {
-    Ok(notify_agent(&call).end_user_tokens(call.name("app")).await?)
+    Ok(notify_agent(&call).revoke_user_tokens(call.path_param("app")).await?)
 }
 
 async fn send(call: Call, Json(sending): Json<Sending>) -> Result<(StatusCode, Message)> {
-    let (message, is_new) =
-        notify_agent(&call).send_notice(call.name("app"), &sending, given_key(&call)?).await?;
+    let (message, is_new) = notify_agent(&call)
+        .send_notice(call.path_param("app"), &sending, idempotency_key_header(&call)?)
+        .await?;
     Ok((if is_new { StatusCode::CREATED } else { StatusCode::OK }, message))
 }
 
 async fn broadcast(call: Call, Json(sending): Json<Sending>) -> Result<Json<Broadcast>> {
     Ok(Json(
-        notify_agent(&call).broadcast_notice(call.name("app"), &sending, given_key(&call)?).await?,
+        notify_agent(&call)
+            .broadcast_notice(call.path_param("app"), &sending, idempotency_key_header(&call)?)
+            .await?,
     ))
 }
 
 async fn cancel(call: Call, Json(request): Json<Cancel>) -> Result<Json<Cancelled>> {
-    Ok(Json(notify_agent(&call).cancel_notices(call.name("app"), request).await?))
+    Ok(Json(notify_agent(&call).cancel_notices(call.path_param("app"), request).await?))
 }
 
 async fn messages(call: Call, Query(query): Query<Messages>) -> Result<Json<Paged<Message>>> {
     let cursor = query.cursor.as_deref();
-    let limit = limit(query.limit, 100)?;
-    Ok(Json(notify_agent(&call).notices(call.name("app"), query.state, cursor, limit).await?))
+    let limit = page_limit(query.limit, 100)?;
+    Ok(Json(
+        notify_agent(&call)
+            .list_notices(call.path_param("app"), query.state, cursor, limit)
+            .await?,
+    ))
 }
 
 async fn message(call: Call, (): ()) -> Result<Json<Message>> {
     Ok(Json(
-        notify_agent(&call).notice(call.name("app"), call.name("user"), call.name("id")).await?,
+        notify_agent(&call)
+            .notice(call.path_param("app"), call.path_param("user"), call.path_param("id"))
+            .await?,
     ))
 }
 
 async fn cancel_one(call: Call, (): ()) -> Result<Json<Message>> {
     Ok(Json(
         notify_agent(&call)
-            .cancel_notice(call.name("app"), call.name("user"), call.name("id"))
+            .cancel_notice(call.path_param("app"), call.path_param("user"), call.path_param("id"))
             .await?,
     ))
 }
@@ -192,7 +211,12 @@ async fn cancel_one(call: Call, (): ()) -> Result<Json<Message>> {
 async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Result<Json<Message>> {
     Ok(Json(
         notify_agent(&call)
-            .resend_notice(call.name("app"), call.name("user"), call.name("id"), channel)
+            .resend_notice(
+                call.path_param("app"),
+                call.path_param("user"),
+                call.path_param("id"),
+                channel,
+            )
             .await?,
     ))
 }
@@ -200,45 +224,58 @@ async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Res
 async fn users(call: Call, Query(query): Query<Users>) -> Result<Json<Paged<Summary>>> {
     Ok(Json(
         notify_agent(&call)
-            .notify_users(call.name("app"), query.cursor.as_deref(), limit(query.limit, 100)?)
+            .list_notify_users(
+                call.path_param("app"),
+                query.cursor.as_deref(),
+                page_limit(query.limit, 100)?,
+            )
             .await?,
     ))
 }
 
 async fn export(call: Call, (): ()) -> Result<Json<Export>> {
-    Ok(Json(notify_agent(&call).export_user(call.name("app"), call.name("user")).await?))
+    Ok(Json(
+        notify_agent(&call).export_user(call.path_param("app"), call.path_param("user")).await?,
+    ))
 }
 
 async fn erase(call: Call, (): ()) -> Result<()> {
-    notify_agent(&call).erase_user(call.name("app"), call.name("user")).await?;
+    notify_agent(&call).erase_user(call.path_param("app"), call.path_param("user")).await?;
     Ok(())
 }
 
 async fn contact(call: Call, Json(contact): Json<Contact>) -> Result<()> {
-    Ok(notify_agent(&call).set_contact(call.name("app"), call.name("user"), contact).await?)
+    Ok(notify_agent(&call)
+        .set_contact(call.path_param("app"), call.path_param("user"), contact)
+        .await?)
 }
 
 async fn import(call: Call, Json(prompted): Json<Prompted>) -> Result<Json<Results>> {
     Ok(Json(
         notify_agent(&call)
-            .import_consents(call.name("app"), call.name("user"), &prompted, given_key(&call)?)
+            .import_consents(
+                call.path_param("app"),
+                call.path_param("user"),
+                &prompted,
+                idempotency_key_header(&call)?,
+            )
             .await?,
     ))
 }
 
-impl From<Failure> for Error {
-    fn from(Failure { error, reason }: Failure) -> Error {
+impl From<NotifyError> for Error {
+    fn from(NotifyError { error, reason }: NotifyError) -> Error {
         let error = Error::from(error);
         let code = match reason {
             None => error.code,
-            Some(Reason::BadField(field)) => {
+            Some(ErrorReason::BadField(field)) => {
                 return Error { code: Code::BadField, field: Some(field), ..error };
             }
-            Some(Reason::NoConsent) => Code::NoConsent,
-            Some(Reason::SwitchedOff) => Code::SwitchedOff,
-            Some(Reason::Banned) => Code::Banned,
-            Some(Reason::TooLate) => Code::TooLate,
-            Some(Reason::BadToken) => Code::LoginFailed,
+            Some(ErrorReason::NoConsent) => Code::NoConsent,
+            Some(ErrorReason::SwitchedOff) => Code::SwitchedOff,
+            Some(ErrorReason::Banned) => Code::Banned,
+            Some(ErrorReason::TooLate) => Code::TooLate,
+            Some(ErrorReason::BadToken) => Code::LoginFailed,
         };
         Error { code, ..error }
     }

@@ -3,11 +3,11 @@
 use crate::agent::NotifyAgent;
 use crate::metrics::STREAMS;
 use crate::subscriber::Subscriber;
-use http::api::follow::EVENTS;
-use http::call::App;
+use http::api::follow::EVENT_STREAM_TYPE;
+use http::call::AppState;
 use http::error::internal;
-use http::exchange::query;
-use http::routes::{Need, Route, route};
+use http::exchange::parse_query;
+use http::routes::{RequiredAccess, Route, route};
 use listeners::{Counts, Limits};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use futures_util::stream;
-use http::api::follow::event_stream;
-use http::api::page::limit;
-use http::api::produce::given_key;
+use http::api::follow::event_stream_response;
+use http::api::page::page_limit;
+use http::api::produce::idempotency_key_header;
 use http::call::Call;
 use http::error::{Code, Error, Result, invalid};
 use http::exchange::{Json, Query};
-use http::response::{header, json_text, set, typed};
+use http::response::{header_text, json_text, response_with_type, set_header};
 use http::socket::ConnectionSlot;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -34,22 +34,22 @@ use crate::views::{Cancelled, Inbox, Prompt, Results, Standing};
 #[must_use]
 #[rustfmt::skip]
 pub fn user_routes() -> Vec<Route> {
-    use Need::{Link, Nothing};
-    let token = Need::Token(authenticate);
+    use RequiredAccess::{EmailLink, Public};
+    let token = RequiredAccess::EndUserToken(authenticate);
     vec![
         route("GET notify/me", token, standing, "Lists the user's consents, saved answers and waiting messages"),
         route("PUT notify/me/switch", token, switch, "Turns all notifications on or off"),
         route("GET notify/me/prompt", token, prompt, "Returns the questions for a consent prompt"),
-        route("POST notify/me/consents", token, answer, "Records the answers to a prompt").keyed(),
+        route("POST notify/me/consents", token, answer, "Records the answers to a prompt").with_idempotency_key(),
         route("DELETE notify/me/consents/{template}", token, withdraw, "Withdraws consents, and cancels their waiting messages"),
         route("DELETE notify/me/choices/{template}", token, forget, "Deletes a saved answer"),
         route("DELETE notify/me/messages/{id}", token, cancel, "Cancels a waiting message"),
         route("GET notify/me/inbox", token, list, "Lists notifications, newest first"),
         route("POST notify/me/inbox/read", token, mark_read, "Marks notifications as read"),
-        route("GET notify/me/stream", token, follow, "Streams new notifications as Server-Sent Events").gives(EVENTS),
-        route("GET notify/unsubscribe/{token}", Link, ask_to_unsubscribe, "Shows the unsubscribe page that an email links to; changes nothing").gives(HTML),
-        route("POST notify/unsubscribe/{token}", Link, unsubscribe, "Withdraws the consents to an email's template, as in RFC 8058").gives(HTML),
-        route("GET notify/widget.js", Nothing, widget, "The web components for the prompt and the inbox").gives(SCRIPT),
+        route("GET notify/me/stream", token, follow, "Streams new notifications as Server-Sent Events").produces(EVENT_STREAM_TYPE),
+        route("GET notify/unsubscribe/{token}", EmailLink, ask_to_unsubscribe, "Shows the unsubscribe page that an email links to; changes nothing").produces(HTML),
+        route("POST notify/unsubscribe/{token}", EmailLink, unsubscribe, "Withdraws the consents to an email's template, as in RFC 8058").produces(HTML),
+        route("GET notify/widget.js", Public, widget, "The web components for the prompt and the inbox").produces(SCRIPT),
     ]
 }
 
@@ -109,11 +109,11 @@ struct StreamQuery {
 }
 
 async fn standing(call: Call, (): ()) -> Result<Json<Standing>> {
-    Ok(Json(subscriber(&call)?.standing().await?))
+    Ok(Json(subscriber(&call)?.overview().await?))
 }
 
 async fn switch(call: Call, Json(MasterSwitch { enabled }): Json<MasterSwitch>) -> Result<()> {
-    Ok(subscriber(&call)?.switch(enabled).await?)
+    Ok(subscriber(&call)?.set_enabled(enabled).await?)
 }
 
 async fn prompt(call: Call, Query(Offered { templates }): Query<Offered>) -> Result<Json<Prompt>> {
@@ -121,23 +121,23 @@ async fn prompt(call: Call, Query(Offered { templates }): Query<Offered>) -> Res
 }
 
 async fn answer(call: Call, Json(prompted): Json<Prompted>) -> Result<Json<Results>> {
-    Ok(Json(subscriber(&call)?.answer(&prompted, given_key(&call)?).await?))
+    Ok(Json(subscriber(&call)?.record_answers(&prompted, idempotency_key_header(&call)?).await?))
 }
 
 async fn withdraw(call: Call, Query(Item { item }): Query<Item>) -> Result<Json<Cancelled>> {
-    Ok(Json(subscriber(&call)?.withdraw(call.name("template"), item).await?))
+    Ok(Json(subscriber(&call)?.withdraw(call.path_param("template"), item).await?))
 }
 
 async fn forget(call: Call, (): ()) -> Result<()> {
-    Ok(subscriber(&call)?.forget(call.name("template")).await?)
+    Ok(subscriber(&call)?.forget_saved_answer(call.path_param("template")).await?)
 }
 
 async fn cancel(call: Call, (): ()) -> Result<()> {
-    Ok(subscriber(&call)?.cancel(call.name("id")).await?)
+    Ok(subscriber(&call)?.cancel(call.path_param("id")).await?)
 }
 
 async fn list(call: Call, Query(query): Query<InboxQuery>) -> Result<Json<Inbox>> {
-    Ok(Json(subscriber(&call)?.inbox(query.before, limit(query.limit, 20)?).await?))
+    Ok(Json(subscriber(&call)?.inbox(query.before, page_limit(query.limit, 20)?).await?))
 }
 
 async fn mark_read(
@@ -155,7 +155,7 @@ async fn follow(
     call: Call,
     Query(StreamQuery { after, .. }): Query<StreamQuery>,
 ) -> Result<Response> {
-    let last_event_id = header(&call.head.headers, "last-event-id")
+    let last_event_id = header_text(&call.head.headers, "last-event-id")
         .filter(|id| !id.is_empty())
         .map(str::parse)
         .transpose();
@@ -171,7 +171,7 @@ async fn follow(
     let counts_as_stream =
         slot.is_some_and(|slot| slot.move_to(&stream_counts(&call.app), quota_owner));
     if !counts_as_stream {
-        return Err(Code::Busy.says(
+        return Err(Code::Busy.with_message(
             "This node or this application has too many inbox streams: notify.max.streams. Try another node, or later.",
         ));
     }
@@ -197,9 +197,9 @@ async fn follow(
         Some((Ok::<_, Infallible>(text), Some(inbox)))
     });
 
-    let mut response = event_stream(Body::from_stream(events));
+    let mut response = event_stream_response(Body::from_stream(events));
     // The connection no longer counts as one for requests.
-    set(&mut response, "connection", "close");
+    set_header(&mut response, "connection", "close");
     Ok(response)
 }
 
@@ -209,14 +209,14 @@ async fn widget(call: Call, (): ()) -> Result<Response> {
 
 /// Shows a page that asks for confirmation. Mail programs follow links to scan them, so a GET must not unsubscribe.
 async fn ask_to_unsubscribe(call: Call, (): ()) -> Result<Response> {
-    Ok(html_page(NotifyAgent::new(call.agent.clone()).unsubscribe_title(call.name("token")).map_err(Error::from).map(|title| {
+    Ok(html_page(NotifyAgent::new(call.agent.clone()).unsubscribe_title(call.path_param("token")).map_err(Error::from).map(|title| {
         format!(r#"<p>Do you want to stop {}?</p><form method="post"><button>Unsubscribe</button></form>"#, describe_notices(title))
     })))
 }
 
 async fn unsubscribe(call: Call, (): ()) -> Result<Response> {
     let title = NotifyAgent::new(call.agent.clone())
-        .unsubscribe(call.name("token"))
+        .unsubscribe(call.path_param("token"))
         .await
         .map_err(Error::from);
     Ok(html_page(
@@ -245,7 +245,7 @@ fn html_page(content: Result<String>) -> Response {
     };
 
     let head = r#"<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>Unsubscribe</title>"#;
-    let mut response = typed(HTML, format!("{head}{content}</html>\n").into());
+    let mut response = response_with_type(HTML, format!("{head}{content}</html>\n").into());
     *response.status_mut() = status;
     response
 }
@@ -254,18 +254,18 @@ fn html_page(content: Result<String>) -> Response {
 fn authenticate(call: &mut Call) -> Result<()> {
     let head = &call.head;
     let in_url = if head.uri.path().ends_with("/me/stream") {
-        query::<StreamQuery>(head)?.token
+        parse_query::<StreamQuery>(head)?.token
     } else {
         None
     };
-    let in_header = header(&head.headers, "authorization")
+    let in_header = header_text(&head.headers, "authorization")
         .and_then(|value| value.split_once(' '))
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let token = in_url.as_deref().or(in_header.map(|(_, token)| token));
     let token = token.ok_or_else(|| {
-        Code::LoginRequired.says("Send the user's token as 'Authorization: Bearer TOKEN'.")
+        Code::LoginRequired.with_message("Send the user's token as 'Authorization: Bearer TOKEN'.")
     })?;
-    let subscriber = NotifyAgent::new(call.agent.clone()).subscriber(token)?;
+    let subscriber = NotifyAgent::new(call.agent.clone()).authenticate_subscriber(token)?;
     call.head.extensions.insert(subscriber);
     Ok(())
 }
@@ -275,7 +275,7 @@ fn subscriber(call: &Call) -> Result<&Subscriber> {
 }
 
 /// The node's counter of the HTTP connections that have become inbox streams, with the limit `notify.max.streams`. It has no lower limit for each address, because a proxy has all of them from one.
-fn stream_counts(app: &App) -> Arc<Counts> {
+fn stream_counts(app: &AppState) -> Arc<Counts> {
     struct Streams(Arc<Counts>);
     let weak_gateway = Arc::downgrade(&app.gateway);
     let open_files_max = app.open_files_max;
@@ -285,8 +285,8 @@ fn stream_counts(app: &App) -> Arc<Counts> {
             .upgrade()
             .map_or_else(|| initial_config.clone(), |gateway| gateway.config());
         let streams_max = (config.notify.streams_max, "notify.max.streams");
-        let limits = Limits::of_many(&config, streams_max, open_files_max);
-        Limits { of_address: limits.total, ..limits }
+        let limits = Limits::capped_by_open_files(&config, streams_max, open_files_max);
+        Limits { per_ip: limits.total, ..limits }
     };
-    app.gateway.part_or(|| Streams(Counts::new("http", limits, Some(&STREAMS)))).0.clone()
+    app.gateway.extension_or_init(|| Streams(Counts::new("http", limits, Some(&STREAMS)))).0.clone()
 }

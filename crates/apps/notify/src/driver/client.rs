@@ -11,16 +11,16 @@ use broker::coordinator::partition_for;
 use broker::internal::NOTIFY_TOPIC;
 use channels::Channels;
 use env::clock::{Deadline, sleep, timeout};
-use gateway::Remote;
-use gateway::limits::{CALL_TIME_MAX, NODE_WAIT};
-use gateway::{Kind, Result, incomplete, unavailable};
-use ledger::{Ask, Counts, Refusal, Reply, Request, Scan};
+use gateway::InternalClient;
+use gateway::limits::{CALL_TIME_MAX, NODE_TIMEOUT};
+use gateway::{Kind, Result, incomplete_response, unavailable};
+use ledger::{LedgerError, MessageCounts, Reply, Request, Scan, UserOperation};
 use parking_lot::Mutex;
-use templates::{App, Catalog, Template};
+use templates::{App, Template, TemplateCatalog};
 use tokio::sync::{Notify, RwLock};
 use tokio::task::AbortHandle;
 
-use crate::failure::{Failure, Outcome, not_found};
+use crate::failure::{NotifyError, NotifyResult, not_found};
 use crate::input::check_id;
 
 /// How long a request for changes waits for one.
@@ -29,7 +29,7 @@ const CHANGES_WAIT: Duration = Duration::from_secs(5);
 pub(crate) const CHANGE_BATCH_PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) struct LedgerClient {
-    pub remote: Arc<Remote>,
+    pub remote: Arc<InternalClient>,
     /// The ledgers that this node leads.
     pub ledgers: Ledgers,
     pub channels: Channels,
@@ -44,14 +44,13 @@ pub(crate) struct LedgerClient {
 pub(crate) struct LedgerRequest(i32, Request);
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct LedgerReply(std::result::Result<Reply, Refusal>);
+pub(crate) struct LedgerReply(std::result::Result<Reply, LedgerError>);
 
 link::request!(LedgerRequest, "notify.ledger", IdempotentWrite, Data => gateway::Result<LedgerReply>);
 
 /// This node's inbox streams on one partition, and the task that wakes them.
 pub(crate) struct InboxWatch {
-    #[deprecated = "RN:pub:2217236:by_tag:wakeups_by_user"]
-    pub by_tag: HashMap<u64, Vec<Arc<Notify>>>,
+    pub wakeups_by_user: HashMap<u64, Vec<Arc<Notify>>>,
     pub task: Option<AbortHandle>,
 }
 
@@ -64,9 +63,9 @@ pub(crate) struct AppUser {
 }
 
 impl AppUser {
-    pub fn new(app: Arc<App>, user: &str) -> Outcome<AppUser> {
+    pub fn new(app: Arc<App>, user: &str) -> NotifyResult<AppUser> {
         check_id("The user's id", user)?;
-        Ok(AppUser { key: ledger::key_of(&app.name, user), user: user.to_owned(), app })
+        Ok(AppUser { key: ledger::user_key(&app.name, user), user: user.to_owned(), app })
     }
 }
 
@@ -76,12 +75,12 @@ pub(crate) fn user_id_of(key: &str) -> &str {
 }
 
 /// For a reply of another kind than its request has.
-pub(crate) fn unexpected_reply() -> Failure {
-    incomplete().into()
+pub(crate) fn unexpected_reply() -> NotifyError {
+    incomplete_response().into()
 }
 
 impl LedgerClient {
-    pub fn new(remote: Arc<Remote>, channels: Channels) -> LedgerClient {
+    pub fn new(remote: Arc<InternalClient>, channels: Channels) -> LedgerClient {
         let ledgers = Ledgers::new(remote.replicas.node.clone());
         LedgerClient {
             remote,
@@ -92,11 +91,11 @@ impl LedgerClient {
         }
     }
 
-    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+    pub(crate) fn catalog(&self) -> Arc<TemplateCatalog> {
         self.remote.node().image().catalog().clone()
     }
 
-    pub(crate) fn template(&self, app: &str, name: &str) -> Outcome<Arc<Template>> {
+    pub(crate) fn template(&self, app: &str, name: &str) -> NotifyResult<Arc<Template>> {
         self.catalog().template(app, name).cloned().ok_or_else(|| not_found("template", name))
     }
 
@@ -120,17 +119,21 @@ impl LedgerClient {
     }
 
     /// Sends a request to the leader of a partition of `__notify`, which holds the notification state of its users. Retries across a change of leader.
-    pub(crate) async fn call_partition(&self, partition: i32, request: Request) -> Outcome<Reply> {
-        Kind::Unavailable.unless(
-            !self.remote.node().is_cut_off(),
+    pub(crate) async fn call_partition(
+        &self,
+        partition: i32,
+        request: Request,
+    ) -> NotifyResult<Reply> {
+        Kind::Unavailable.ensure(
+            !self.remote.node().is_cut_off_from_quorum(),
             "The node cannot reach a majority of the cluster.",
         )?;
 
         let router = &self.remote.router;
         let ledger_request = LedgerRequest(partition, request);
-        let mut deadlines = router.within(CALL_TIME_MAX);
-        deadlines.retries_until = router.now() + NODE_WAIT;
-        let LedgerReply(reply) = Box::pin(router.at_leader(
+        let mut deadlines = router.deadlines_after(CALL_TIME_MAX);
+        deadlines.retry_deadline = router.now() + NODE_TIMEOUT;
+        let LedgerReply(reply) = Box::pin(router.call_leader(
             &(NOTIFY_TOPIC.into(), partition),
             &ledger_request,
             deadlines,
@@ -139,7 +142,11 @@ impl LedgerClient {
         Ok(reply?)
     }
 
-    pub(crate) async fn call_user(&self, person: &AppUser, ask: Ask) -> Outcome<Reply> {
+    pub(crate) async fn call_user(
+        &self,
+        person: &AppUser,
+        ask: UserOperation,
+    ) -> NotifyResult<Reply> {
         self.call_user_with_id(person.app.id, &person.key, self.random(), ask).await
     }
 
@@ -149,11 +156,11 @@ impl LedgerClient {
         app: u32,
         key: &str,
         request_id: u64,
-        ask: Ask,
-    ) -> Outcome<Reply> {
+        ask: UserOperation,
+    ) -> NotifyResult<Reply> {
         self.call_partition(
             self.partition_of(key)?,
-            Request::User { app, key: key.to_owned(), number: request_id, ask },
+            Request::User { app, key: key.to_owned(), request_id, operation: ask },
         )
         .await
     }
@@ -166,7 +173,7 @@ impl LedgerClient {
         app: &App,
         from: String,
         scan: Scan,
-    ) -> Outcome<Reply> {
+    ) -> NotifyResult<Reply> {
         self.call_partition(
             partition,
             Request::Scan { app: (app.id, app.name.clone()), from, scan },
@@ -175,9 +182,9 @@ impl LedgerClient {
     }
 
     /// Runs a broadcast or a cancellation over all users of an application, in all partitions, and sums the counts. A failure in one partition does not stop the others.
-    pub(crate) async fn scan_all(&self, app: &App, scan: &Scan) -> Outcome<Counts> {
+    pub(crate) async fn scan_all(&self, app: &App, scan: &Scan) -> NotifyResult<MessageCounts> {
         let scan_partition = |partition| async move {
-            let mut total = Counts::default();
+            let mut total = MessageCounts::default();
             let mut next = Some(String::new());
             while let Some(from) = next {
                 let Reply::Counts(counts, next_key) =
@@ -191,7 +198,7 @@ impl LedgerClient {
             Ok(total)
         };
 
-        let mut total = Counts::default();
+        let mut total = MessageCounts::default();
         for counts in futures_util::future::join_all(self.partitions().map(scan_partition)).await {
             total += counts?;
         }
@@ -205,19 +212,21 @@ impl LedgerClient {
         self: Arc<LedgerClient>,
         LedgerRequest(partition, request): LedgerRequest,
     ) -> Result<LedgerReply> {
-        let call_local = async |request| match self.ledgers.ask(partition, request).await {
+        let call_local = async |request| match self.ledgers.handle(partition, request).await {
             // This node's metadata lags. That is reported as a failure of the call and not as the ledger's reply.
-            Ok(Err(Refusal::Behind)) => Err(Failure::from(Refusal::Behind).error),
+            Ok(Err(LedgerError::StaleMetadata)) => {
+                Err(NotifyError::from(LedgerError::StaleMetadata).error)
+            }
             result => result.map_err(unavailable),
         };
         let reply = match request {
-            Request::Changes(since) => {
-                let mut change_signal = self.ledgers.news();
+            Request::InboxChanges(since) => {
+                let mut change_signal = self.ledgers.subscribe();
                 let deadline = Deadline::after(CHANGES_WAIT);
                 loop {
                     change_signal.mark_unchanged();
-                    match call_local(Request::Changes(since)).await? {
-                        Ok(Reply::Changes(_, Some(changed_users)))
+                    match call_local(Request::InboxChanges(since)).await? {
+                        Ok(Reply::InboxChanges(_, Some(changed_users)))
                             if changed_users.is_empty() && !deadline.has_passed() => {}
                         reply => break reply,
                     }

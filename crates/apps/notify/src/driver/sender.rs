@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use channels::{Channel, Kind, Notice};
+use channels::{Channel, ChannelKind, Notice};
 use env::JoinSet;
 use env::clock::{sleep, timeout};
 use futures_util::FutureExt;
-use gateway::limits::RETRY_PAUSE;
-use ledger::{Ask, AttemptOptions, DeliveryAttempt, Reply, Report, Request, State, Verdict};
+use gateway::limits::RETRY_BACKOFF;
+use ledger::{
+    AttemptOptions, AttemptReport, DeliveryAttempt, Reply, Request, State, UserOperation, Verdict,
+};
 
 use super::client::{CHANGE_BATCH_PAUSE, LedgerClient, user_id_of};
 use crate::tokens::{self, Grant};
@@ -59,8 +61,8 @@ pub(crate) async fn warn_about_stuck_deliveries(client: Arc<LedgerClient>) {
         sleep(CHECK_PERIOD).await;
         let mut stranded = BTreeMap::<String, usize>::new();
         let mut full_partitions = 0;
-        client.ledgers.look(|ledger, bytes_max| {
-            full_partitions += usize::from(ledger.total().bytes >= bytes_max);
+        client.ledgers.for_each_ledger(|ledger, bytes_max| {
+            full_partitions += usize::from(ledger.total_stats().bytes >= bytes_max);
             for (channel, count) in
                 ledger.backlogs().filter(|(channel, _)| client.channels.get(channel).is_none())
             {
@@ -92,7 +94,7 @@ pub(crate) async fn warn_about_stuck_deliveries(client: Arc<LedgerClient>) {
 /// Delivers notices through one channel, such as a webhook, until the node stops. It takes the due attempts from the partitions that this node leads, up to the channel's concurrency at a time.
 pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>) {
     let ledgers = &client.ledgers;
-    let mut change_signal = ledgers.news();
+    let mut change_signal = ledgers.subscribe();
     let mut running = JoinSet::new();
     loop {
         change_signal.mark_unchanged();
@@ -109,10 +111,10 @@ pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>)
 
             let options = AttemptOptions {
                 channel: channel.name.clone(),
-                count: channel.parallel - running.len(),
+                count: channel.concurrency - running.len(),
                 lease_ms: to_millis(channel.timeout + REPORT_TIME),
-                retries: channel.retries.len(),
-                is_once: channel.kind == Kind::WeChat,
+                retries: channel.retry_delays.len(),
+                is_at_most_once: channel.kind == ChannelKind::WeChat,
                 // A ticket must not be 0.
                 ticket: client.random() | 1,
             };
@@ -120,11 +122,12 @@ pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>)
                 break;
             }
 
-            let (attempts, commit) = match ledgers.ask(*partition, Request::Take(options)).await {
-                Ok(Ok(Reply::Parcels(attempts))) => (attempts, Commit::Confirmed),
-                Ok(Ok(Reply::Unconfirmed(attempts))) => (attempts, Commit::Unconfirmed),
-                _ => continue,
-            };
+            let (attempts, commit) =
+                match ledgers.handle(*partition, Request::BeginAttempts(options)).await {
+                    Ok(Ok(Reply::Attempts(attempts))) => (attempts, Commit::Confirmed),
+                    Ok(Ok(Reply::UncommittedAttempts(attempts))) => (attempts, Commit::Unconfirmed),
+                    _ => continue,
+                };
 
             for recorded in attempts {
                 let attempt = deliver(client.clone(), channel.clone(), recorded, commit);
@@ -137,7 +140,7 @@ pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>)
             .first()
             .map_or(i64::MAX, |&(_, due_ms)| due_ms - now)
             .clamp(WAIT_MS_MIN, WAIT_MS_MAX);
-        let is_full = running.len() == channel.parallel;
+        let is_full = running.len() == channel.concurrency;
         tokio::select! {
             Some(_) = running.join_next() => {}
             _ = timeout(Duration::from_millis(wait_ms.unsigned_abs()), change_signal.changed()), if !is_full => sleep(CHANGE_BATCH_PAUSE).await,
@@ -158,21 +161,21 @@ async fn deliver(
         return;
     };
 
-    let retry = |not_before: Option<Duration>| match channel.retries.get(delivery.failures as usize)
-    {
-        // Up to a tenth more, so that the deliveries that failed together do not return together.
-        Some(pause) => Verdict::Retry(to_millis(
-            not_before
-                .unwrap_or_default()
-                .max(*pause + *pause / 1000 * (client.random() % 100) as u32),
-        )),
-        None => Verdict::Failed,
-    };
+    let retry =
+        |not_before: Option<Duration>| match channel.retry_delays.get(delivery.failures as usize) {
+            // Up to a tenth more, so that the deliveries that failed together do not return together.
+            Some(pause) => Verdict::Retry(to_millis(
+                not_before
+                    .unwrap_or_default()
+                    .max(*pause + *pause / 1000 * (client.random() % 100) as u32),
+            )),
+            None => Verdict::Failed,
+        };
 
     let (verdict, result) = match render_notice(&client, &attempt) {
         _ if commit == Commit::Unconfirmed => (Verdict::Untried, String::new()),
         None => (retry(None), "This node does not know the template.".to_owned()),
-        Some(notice) if !channel.serves(&notice.app) => {
+        Some(notice) if !channel.allows_app(&notice.app) => {
             (Verdict::Failed, "The channel does not serve the application.".to_owned())
         }
         Some(notice) => {
@@ -188,7 +191,7 @@ async fn deliver(
         }
     };
 
-    let report = Report {
+    let report = AttemptReport {
         id: attempt.id,
         channel: channel.name.clone(),
         ticket: delivery.ticket,
@@ -199,14 +202,19 @@ async fn deliver(
     let request_id = client.random();
     // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
     while let Err(failure) = client
-        .call_user_with_id(attempt.app, &attempt.key, request_id, Ask::Report(report.clone()))
+        .call_user_with_id(
+            attempt.app,
+            &attempt.key,
+            request_id,
+            UserOperation::Report(report.clone()),
+        )
         .await
         && matches!(
             failure.error.kind,
             gateway::Kind::Unavailable | gateway::Kind::TimedOut | gateway::Kind::Busy
         )
     {
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }
 

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use broker::Node;
 use broker::Partition;
-use broker::coordinator::{CoordinatorRecord, Token};
+use broker::coordinator::{CoordinatorRecord, RequestToken};
 use broker::internal::NOTIFY_TOPIC;
-use ledger::{Ask, Ledger, Refusal, Reply, Request, Scan, Turn};
+use ledger::{Ledger, LedgerError, Reply, Request, Scan, StepContext, UserOperation};
 use records::{ProducerId, Timestamp};
 use tokio::sync::{mpsc, watch};
 
-use broker::coordinator::{Coordinator, Machine, Step, Unavailable};
+use broker::coordinator::{Coordinator, Machine, ShardError, Step};
 
 /// How long a reply waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,8 +22,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 const STEP_BYTES: u64 = 2 << 20;
 
 /// A ledger's result, or why the ledger is unavailable.
-#[deprecated = "RN:pub:9241837:Answer:LeaderResult"]
-pub type Answer = Result<Result<Reply, Refusal>, &'static str>;
+pub type LeaderResult = Result<Result<Reply, LedgerError>, &'static str>;
 
 /// The ledgers of this node.
 #[derive(Debug)]
@@ -58,19 +57,17 @@ impl Ledgers {
     }
 
     /// Handles a request in the ledger of a partition, if this node leads it.
-    #[deprecated = "RN:pub:1486535:ask:handle"]
-    pub async fn ask(&self, partition: i32, request: Request) -> Answer {
+    pub async fn handle(&self, partition: i32, request: Request) -> LeaderResult {
         let shard = self
             .coordinator
             .shard(partition)
-            .ok_or(unavailable_message(Unavailable::NotCoordinator))?;
-        self.coordinator.ask(&shard, request, None).await
+            .ok_or(unavailable_message(ShardError::NotCoordinator))?;
+        self.coordinator.submit(&shard, request, None).await
     }
 
     /// Changes when any inbox does, when a delivery opens, and when a ledger ends.
     #[must_use]
-    #[deprecated = "RN:pub:4386084:news:subscribe"]
-    pub fn news(&self) -> watch::Receiver<()> {
+    pub fn subscribe(&self) -> watch::Receiver<()> {
         self.change_signal.subscribe()
     }
 
@@ -79,11 +76,11 @@ impl Ledgers {
     pub fn next_attempts(&self, channel: &str) -> Vec<(i32, i64)> {
         let mut due_times = Vec::new();
         for shard in self.coordinator.shards() {
-            shard.look(|hosted| {
+            shard.with_machine(|hosted| {
                 due_times.extend(
                     hosted
                         .ledger
-                        .next_attempt(channel)
+                        .next_attempt_ms(channel)
                         .map(|time| (shard.partition().id().index, time)),
                 );
             });
@@ -92,19 +89,18 @@ impl Ledgers {
     }
 
     /// Calls `visit` with each loaded ledger, and the memory that it may use.
-    #[deprecated = "RN:pub:9836106:look:for_each_ledger"]
-    pub fn look(&self, mut visit: impl FnMut(&Ledger, usize)) {
+    pub fn for_each_ledger(&self, mut visit: impl FnMut(&Ledger, usize)) {
         for shard in self.coordinator.shards() {
-            shard.look(|hosted| visit(&hosted.ledger, hosted.bytes_max()));
+            shard.with_machine(|hosted| visit(&hosted.ledger, hosted.bytes_max()));
         }
     }
 }
 
-fn unavailable_message(cause: Unavailable) -> &'static str {
+fn unavailable_message(cause: ShardError) -> &'static str {
     match cause {
-        Unavailable::NotCoordinator => "The leader of a partition of __notify is changing.",
-        Unavailable::Loading => "A new leader is reading its partition of __notify.",
-        Unavailable::NotAvailable => {
+        ShardError::NotCoordinator => "The leader of a partition of __notify is changing.",
+        ShardError::Loading => "A new leader is reading its partition of __notify.",
+        ShardError::NotAvailable => {
             "A partition of __notify takes no records: too few replicas are in sync, or its disk is full."
         }
     }
@@ -122,23 +118,23 @@ impl HostedLedger {
         &mut self,
         now: Duration,
         Timestamp(wall_ms): Timestamp,
-        change: impl FnOnce(&mut Ledger, &mut Turn<'_>) -> Option<(Token, Answer)>,
+        change: impl FnOnce(&mut Ledger, &mut StepContext<'_>) -> Option<(RequestToken, LeaderResult)>,
     ) -> Step<HostedLedger> {
         let image = self.node.image();
-        let mut context = Turn::new(wall_ms, image.catalog(), self.bytes_max());
-        context.doubt_ms = self.node.quorum.time_doubt_ms();
-        context.has_logins = self.node.config().security.is_enforced;
+        let mut context = StepContext::new(wall_ms, image.catalog(), self.bytes_max());
+        context.clock_skew_ms = self.node.quorum.time_uncertainty_ms();
+        context.has_authentication = self.node.config().security.enforces_acls;
 
         let replies = Vec::from_iter(change(&mut self.ledger, &mut context));
         let due = self
             .ledger
-            .next_tick(&context)
+            .next_tick_delay_ms(&context)
             .map(|ms| now + Duration::from_millis(ms.unsigned_abs()));
 
         // A stream of requests must not push the next tick away.
         self.next_tick =
             if replies.is_empty() { due } else { due.into_iter().chain(self.next_tick).min() };
-        if context.has_news {
+        if context.wakes_watchers {
             self.change_signal.send_replace(());
         }
 
@@ -147,7 +143,13 @@ impl HostedLedger {
             .into_iter()
             .map(|(key, value)| CoordinatorRecord { key, value })
             .collect();
-        Step { records, transaction: None, replies, barrier: true, tasks: Vec::new() }
+        Step {
+            records,
+            transaction: None,
+            replies,
+            awaits_earlier_appends: true,
+            tasks: Vec::new(),
+        }
     }
 }
 
@@ -155,7 +157,7 @@ impl Machine for HostedLedger {
     const TOPIC: &'static str = NOTIFY_TOPIC;
     type Config = (Arc<Node>, watch::Sender<()>);
     type Request = Request;
-    type Reply = Answer;
+    type Reply = LeaderResult;
     type Task = ();
 
     fn create((node, news): Self::Config) -> HostedLedger {
@@ -170,7 +172,7 @@ impl Machine for HostedLedger {
         }
     }
 
-    fn begin(&mut self, now: Duration) {
+    fn finish_replay(&mut self, now: Duration) {
         if self.unreadable_records > 0 {
             tracing::error!(
                 topic = NOTIFY_TOPIC,
@@ -178,18 +180,20 @@ impl Machine for HostedLedger {
                 "records of notices cannot be read, and are left out"
             );
         }
-        self.ledger.begin();
+        self.ledger.finish_replay();
         self.next_tick = Some(now);
     }
 
-    fn take(
+    fn handle_request(
         &mut self,
         now: Duration,
         wall: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: Request,
     ) -> Step<Self> {
-        self.run_step(now, wall, |ledger, context| Some((token, Ok(ledger.take(context, request)))))
+        self.run_step(now, wall, |ledger, context| {
+            Some((token, Ok(ledger.handle(context, request))))
+        })
     }
 
     fn deadline(&self) -> Option<Duration> {
@@ -203,7 +207,7 @@ impl Machine for HostedLedger {
         })
     }
 
-    fn end(&mut self, _: Unavailable) -> Vec<(Token, Answer)> {
+    fn shut_down(&mut self, _: ShardError) -> Vec<(RequestToken, LeaderResult)> {
         self.change_signal.send_replace(());
         Vec::new()
     }
@@ -213,33 +217,35 @@ impl Machine for HostedLedger {
     }
 
     /// Whether the partition can take the records of `request`: it needs enough in-sync replicas and free disk space. Only requests that add a client's data count as client writes, so that rejections and cancellations still work on a nearly full disk.
-    fn has_room(partition: &Arc<Partition>, request: Option<&Request>) -> bool {
+    fn has_capacity(partition: &Arc<Partition>, request: Option<&Request>) -> bool {
         let for_client = match request {
             // It writes only tombstones, which a full disk takes.
-            Some(Request::User { ask: Ask::Erase, .. }) => return true,
-            Some(Request::User { ask, .. }) => match ask {
-                Ask::Answer(answers) => answers.templates.iter().all(|&(_, accepts)| accepts),
-                ask => matches!(ask, Ask::Send(_) | Ask::Contact(..)),
+            Some(Request::User { operation: UserOperation::Erase, .. }) => return true,
+            Some(Request::User { operation: ask, .. }) => match ask {
+                UserOperation::RecordAnswers(answers) => {
+                    answers.templates.iter().all(|&(_, accepts)| accepts)
+                }
+                ask => matches!(ask, UserOperation::Send(_) | UserOperation::SetContact(..)),
             },
             Some(Request::Scan { scan, .. }) => matches!(scan, Scan::Broadcast(_)),
             _ => false,
         };
-        !partition.lacks_replicas()
-            && partition.log().is_ok_and(|log| log.has_room(STEP_BYTES, for_client))
+        !partition.is_under_min_isr()
+            && partition.log().is_ok_and(|log| log.has_disk_space(STEP_BYTES, for_client))
     }
 
-    fn belong_together(one: &[u8], other: &[u8]) -> bool {
-        ledger::user_of(one) == ledger::user_of(other)
+    fn must_share_batch(one: &[u8], other: &[u8]) -> bool {
+        ledger::user_of_record(one) == ledger::user_of_record(other)
     }
 
-    fn refuse(_: &Request, cause: Unavailable) -> Answer {
+    fn reject_request(_: &Request, cause: ShardError) -> LeaderResult {
         Err(unavailable_message(cause))
     }
 
     /// Replaces a reply whose records may not have been committed. Delivery attempts are still handed to the sender, which has to report them as not tried in case the records survive.
-    fn replace(result: Answer, cause: Unavailable) -> Answer {
+    fn fail_reply(result: LeaderResult, cause: ShardError) -> LeaderResult {
         match result {
-            Ok(Ok(Reply::Parcels(attempts))) => Ok(Ok(Reply::Unconfirmed(attempts))),
+            Ok(Ok(Reply::Attempts(attempts))) => Ok(Ok(Reply::UncommittedAttempts(attempts))),
             _ => Err(unavailable_message(cause)),
         }
     }

@@ -4,15 +4,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forms::record::Draft;
+use forms::record::RecordInput;
 use gateway::Agent;
-use http::api::encoding::{Choices, SchemaChoice};
+use http::api::encoding::{KeyValueSchemas, SchemaChoice};
 use http::call::Call;
 use http::error::{Error, Result, invalid};
 use http::limits::{DECODED_BYTES_MAX, RECORDS_BYTES_MAX, SCHEMAS_BYTES_MAX};
-use http::reading::decoding::{Decoded, Decoder, Part, Parts};
+use http::reading::decoding::{DecodedPayload, DecodedRecord, Decoder, RecordParts};
 use parking_lot::Mutex;
-use registry::{Mark, Refusal, Side, Which};
+use registry::{RecordSide, SchemaId, SchemaRegistryError, VersionSelector};
 use tokio::runtime::Handle;
 
 use crate::agent::RegistryAgent;
@@ -30,7 +30,7 @@ pub(crate) struct SchemaDecoder {
 
 #[derive(Default)]
 struct SchemaCache {
-    schemas: HashMap<Mark, Option<Arc<ParsedSchema>>>,
+    schemas: HashMap<SchemaId, Option<Arc<ParsedSchema>>>,
     bytes: usize,
     expires_at: Duration,
     /// The registry has not answered, so further records do not wait for it.
@@ -48,7 +48,7 @@ impl SchemaDecoder {
 
     /// Returns the schema for an id or GUID, from the cache or else from the registry. `None` if it is unknown, denied or unavailable.
     /// Blocks the calling thread.
-    fn schema(&self, schema_id: Mark) -> Option<Arc<ParsedSchema>> {
+    fn schema(&self, schema_id: SchemaId) -> Option<Arc<ParsedSchema>> {
         let now = self.agent.gateway().env().clock.monotonic();
         {
             let mut cache = self.cache.lock();
@@ -65,7 +65,7 @@ impl SchemaDecoder {
 
         let (sender, response) = tokio::sync::oneshot::channel();
         let agent = self.agent.clone();
-        self.runtime.spawn(async move { drop(sender.send(agent.schema_of(schema_id).await)) });
+        self.runtime.spawn(async move { drop(sender.send(agent.schema_by_id(schema_id).await)) });
         let response = response.blocking_recv().ok()?;
         let mut cache = self.cache.lock();
         cache.is_registry_down =
@@ -80,41 +80,49 @@ impl SchemaDecoder {
 
 impl Decoder for SchemaDecoder {
     /// Decodes a record's key and value to JSON, each with the schema that its prefix or its header names. A part is `None` if it is null, or its schema is not available.
-    fn decode(&self, (key, value, headers): Parts<'_>) -> Decoded {
-        let decode_part = |side: Side, bytes: Option<&[u8]>| {
-            let header = headers.iter().rfind(|&&(name, _)| name == side.header().as_bytes());
-            let (schema_id, payload) = Mark::of(bytes?, header.and_then(|&(_, value)| value))?;
+    fn decode(&self, (key, value, headers): RecordParts<'_>) -> DecodedRecord {
+        let decode_part = |side: RecordSide, bytes: Option<&[u8]>| {
+            let header =
+                headers.iter().rfind(|&&(name, _)| name == side.schema_id_header().as_bytes());
+            let (schema_id, payload) =
+                SchemaId::from_record(bytes?, header.and_then(|&(_, value)| value))?;
             let parsed = self.schema(schema_id)?;
             let json = parsed.schema.decode_to_text(&payload).map_err(|error| error.to_string());
             let json = json.and_then(|json| match json.get().len() {
                 ..=DECODED_BYTES_MAX => Ok(json),
                 _ => Err(format!("its JSON has more than {DECODED_BYTES_MAX} bytes")),
             });
-            Some(Part { id: parsed.id, json })
+            Some(DecodedPayload { schema_id: parsed.id, json })
         };
-        Decoded { key: decode_part(Side::Key, key), value: decode_part(Side::Value, value) }
+        DecodedRecord {
+            key: decode_part(RecordSide::Key, key),
+            value: decode_part(RecordSide::Value, value),
+        }
     }
 }
 
 /// Encodes the JSON keys and values of the records in `drafts` with the chosen schemas, and puts the schema id before each. A null key or value stays null.
 pub(super) async fn encode(
     call: &Call,
-    mut drafts: Vec<Draft>,
-    choices: Choices,
-) -> Result<Vec<Draft>> {
-    for (side, choice) in [Side::Key, Side::Value].into_iter().zip(choices) {
+    mut drafts: Vec<RecordInput>,
+    choices: KeyValueSchemas,
+) -> Result<Vec<RecordInput>> {
+    for (side, choice) in [RecordSide::Key, RecordSide::Value].into_iter().zip(choices) {
         let Some(SchemaChoice { subject, version, message }) = choice else { continue };
-        let subject = subject.unwrap_or_else(|| side.subject(call.name("topic")));
+        let subject = subject.unwrap_or_else(|| side.subject(call.path_param("topic")));
         let parsed = RegistryAgent::new(call.agent.clone())
-            .schema_in(subject, version.map_or(Which::Latest, Which::Number))
+            .schema_by_version(
+                subject,
+                version.map_or(VersionSelector::Latest, VersionSelector::Number),
+            )
             .await
             .map_err(to_http_error)?;
-        let encoding = call.app.work(move || {
+        let encoding = call.app.run_blocking(move || {
             let mut bytes = 0;
             for (record_number, draft) in (1..).zip(&mut drafts) {
                 let (part, is_text) = match side {
-                    Side::Key => (&mut draft.key, draft.is_key_text),
-                    Side::Value => (&mut draft.value, draft.is_value_text),
+                    RecordSide::Key => (&mut draft.key, draft.is_key_text),
+                    RecordSide::Value => (&mut draft.value, draft.is_value_text),
                 };
                 let Some(input) = part else { continue };
                 let message = message.as_deref();
@@ -144,10 +152,12 @@ pub(super) async fn encode(
                     )));
                 }
 
-                *part = Some(Mark::Id(parsed.id).before(&payload));
+                *part = Some(SchemaId::Id(parsed.id).prepend_to(&payload));
                 // Consumers would prefer an old schema id in a header to the new one.
                 let old_headers = std::mem::take(&mut draft.headers);
-                for (name, value) in old_headers.iter().filter(|&(name, _)| name != side.header()) {
+                for (name, value) in
+                    old_headers.iter().filter(|&(name, _)| name != side.schema_id_header())
+                {
                     draft.headers.push(name, value).map_err(invalid)?;
                 }
             }
@@ -158,7 +168,7 @@ pub(super) async fn encode(
     Ok(drafts)
 }
 
-fn to_http_error(Refusal { error_code, message }: Refusal) -> Error {
+fn to_http_error(SchemaRegistryError { error_code, message }: SchemaRegistryError) -> Error {
     use http::error::Code::{Denied, Invalid, NotFound, Unavailable};
     let code = match error_code.status() {
         403 => Denied,
@@ -166,5 +176,5 @@ fn to_http_error(Refusal { error_code, message }: Refusal) -> Error {
         500.. => Unavailable,
         _ => Invalid,
     };
-    code.says(message)
+    code.with_message(message)
 }

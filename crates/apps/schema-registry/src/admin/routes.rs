@@ -4,13 +4,13 @@
 
 use super::records;
 use crate::agent::RegistryAgent;
-use forms::record::Draft;
+use forms::record::RecordInput;
 use futures_util::future::BoxFuture;
 use gateway::Agent;
-use http::api::encoding::Choices;
+use http::api::encoding::KeyValueSchemas;
 use http::call::SchemaRegistry;
 use http::reading::decoding::Decoder;
-use http::routes::{Handler, Need, Route};
+use http::routes::{Handler, RequiredAccess, Route};
 use std::str::FromStr;
 
 use axum::http::StatusCode;
@@ -18,18 +18,19 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::call::Call;
 use http::error::Error;
-use http::exchange::query;
-use http::response::{json, set};
+use http::exchange::parse_query;
+use http::response::{json, set_header};
 use registry::{
-    Call as RegistryCall, Code, Config, Format, Mark, Page, Refusal, Shown, Submission,
+    Config, DeletedFilter, Format, Page, RegistryCall, RegistryErrorCode, SchemaId,
+    SchemaRegistryError, Submission,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
-const BAD_REQUEST: Code = Code(400);
+const BAD_REQUEST: RegistryErrorCode = RegistryErrorCode(400);
 
-type Result<T> = std::result::Result<T, Refusal>;
+type Result<T> = std::result::Result<T, SchemaRegistryError>;
 
 /// Turns a request into a call of the registry, or directly into its response.
 type RouteParser = fn(&Request<'_>) -> Result<RouteAction>;
@@ -58,11 +59,11 @@ const ROUTES: &[(&str, RouteParser)] = &[
     ("GET /contexts", |_| Ok(RouteAction::Respond(json!(["."])))),
     ("GET /schemas/types", |_| Ok(RouteAction::Respond(json!(Format::ALL)))),
     ("GET /schemas", |request| plain_call(RegistryCall::All { prefix: request.prefix(), shown: request.deletion_filter(), latest_only: request.flag("latestOnly"), page: request.page() })),
-    ("GET /schemas/ids/{id}", |request| plain_call(RegistryCall::Schema { mark: Mark::Id(request.id()?) })),
-    ("GET /schemas/ids/{id}/schema", |request| Ok(RouteAction::Call(RegistryCall::Schema { mark: Mark::Id(request.id()?) }, schema_text_only))),
+    ("GET /schemas/ids/{id}", |request| plain_call(RegistryCall::Schema { mark: SchemaId::Id(request.id()?) })),
+    ("GET /schemas/ids/{id}/schema", |request| Ok(RouteAction::Call(RegistryCall::Schema { mark: SchemaId::Id(request.id()?) }, schema_text_only))),
     ("GET /schemas/ids/{id}/versions", |request| Ok(RouteAction::Call(RegistryCall::Uses { id: request.id()?, shown: request.deletion_filter() }, paginate))),
     ("GET /schemas/ids/{id}/subjects", |request| Ok(RouteAction::Call(RegistryCall::Uses { id: request.id()?, shown: request.deletion_filter() }, subject_names))),
-    ("GET /schemas/guids/{id}", |request| plain_call(RegistryCall::Schema { mark: Mark::Guid(request.id()?) })),
+    ("GET /schemas/guids/{id}", |request| plain_call(RegistryCall::Schema { mark: SchemaId::Guid(request.id()?) })),
     ("GET /subjects", |request| Ok(RouteAction::Call(RegistryCall::Subjects { prefix: request.prefix(), shown: request.deletion_filter() }, paginate))),
     ("POST /subjects/{subject}", |request| plain_call(RegistryCall::LookUp { subject: request.subject(), submission: request.submission()?, normalize: request.flag("normalize"), shown: request.deletion_filter() })),
     ("DELETE /subjects/{subject}", |request| plain_call(RegistryCall::DeleteSubject { subject: request.subject(), permanent: request.flag("permanent") })),
@@ -70,9 +71,9 @@ const ROUTES: &[(&str, RouteParser)] = &[
     ("GET /subjects/{subject}/versions", |request| Ok(RouteAction::Call(RegistryCall::Versions { subject: request.subject(), shown: request.deletion_filter() }, paginate))),
     ("POST /subjects/{subject}/versions", |request| plain_call(RegistryCall::Register { subject: request.subject(), submission: request.submission()?, normalize: request.flag("normalize") })),
     ("GET /subjects/{subject}/versions/{version}", |request| plain_call(request.version_call()?)),
-    ("DELETE /subjects/{subject}/versions/{version}", |request| plain_call(RegistryCall::DeleteVersion { subject: request.subject(), which: request.call.name("version").parse()?, permanent: request.flag("permanent") })),
+    ("DELETE /subjects/{subject}/versions/{version}", |request| plain_call(RegistryCall::DeleteVersion { subject: request.subject(), which: request.call.path_param("version").parse()?, permanent: request.flag("permanent") })),
     ("GET /subjects/{subject}/versions/{version}/schema", |request| Ok(RouteAction::Call(request.version_call()?, schema_text_only))),
-    ("GET /subjects/{subject}/versions/{version}/referencedby", |request| Ok(RouteAction::Call(RegistryCall::Referrers { subject: request.subject(), which: request.call.name("version").parse()? }, paginate))),
+    ("GET /subjects/{subject}/versions/{version}/referencedby", |request| Ok(RouteAction::Call(RegistryCall::Referrers { subject: request.subject(), which: request.call.path_param("version").parse()? }, paginate))),
     ("POST /compatibility/subjects/{subject}/versions", check_compatibility),
     ("POST /compatibility/subjects/{subject}/versions/{version}", check_compatibility),
     ("GET /config", get_config),
@@ -91,7 +92,7 @@ const ROUTES: &[(&str, RouteParser)] = &[
 
 /// Builds the call that checks a schema's compatibility, against the version in the path if there is one. Without `verbose`, the response has only `is_compatible`.
 fn check_compatibility(request: &Request<'_>) -> Result<RouteAction> {
-    let against = Some(request.call.name("version"))
+    let against = Some(request.call.path_param("version"))
         .filter(|version| !version.is_empty())
         .map(str::parse)
         .transpose()?;
@@ -136,15 +137,15 @@ fn set_config(request: &Request<'_>) -> Result<RouteAction> {
             (_, Value::Null | Value::Bool(false)) => {}
             (_, Value::String(text)) if text.is_empty() => {}
             _ => {
-                return Err(Code::BAD_LEVEL.because(format_args!(
+                return Err(RegistryErrorCode::BAD_LEVEL.with_message(format_args!(
                     "The field '{name:.60}' is not supported. There are compatibility, a text, and normalize, true or false."
                 )));
             }
         }
     }
 
-    Code::BAD_LEVEL
-        .unless(config != Config::default(), "The body has neither compatibility nor normalize.")?;
+    RegistryErrorCode::BAD_LEVEL
+        .ensure(config != Config::default(), "The body has neither compatibility nor normalize.")?;
     Ok(RouteAction::Call(
         RegistryCall::SetConfig { subject: request.optional_subject(), config },
         |_, config| {
@@ -203,11 +204,11 @@ impl Request<'_> {
         self.parameter(name).eq_ignore_ascii_case("true")
     }
 
-    fn deletion_filter(&self) -> Shown {
+    fn deletion_filter(&self) -> DeletedFilter {
         match (self.flag("deletedOnly") || self.flag("deleted_only"), self.flag("deleted")) {
-            (true, _) => Shown::Deleted,
-            (false, true) => Shown::All,
-            (false, false) => Shown::Live,
+            (true, _) => DeletedFilter::Deleted,
+            (false, true) => DeletedFilter::All,
+            (false, false) => DeletedFilter::Live,
         }
     }
 
@@ -224,7 +225,7 @@ impl Request<'_> {
     }
 
     fn subject(&self) -> String {
-        in_default_context(self.call.name("subject"))
+        in_default_context(self.call.path_param("subject"))
     }
 
     /// The subject of a setting; `None` for the whole registry.
@@ -233,14 +234,16 @@ impl Request<'_> {
     }
 
     fn id<T: FromStr>(&self) -> Result<T> {
-        let id = self.call.name("id");
-        id.parse().map_err(|_| Code::NO_SCHEMA.because(format_args!("Schema {id:.60} not found.")))
+        let id = self.call.path_param("id");
+        id.parse().map_err(|_| {
+            RegistryErrorCode::NO_SCHEMA.with_message(format_args!("Schema {id:.60} not found."))
+        })
     }
 
     fn version_call(&self) -> Result<RegistryCall> {
         Ok(RegistryCall::Version {
             subject: self.subject(),
-            which: self.call.name("version").parse()?,
+            which: self.call.path_param("version").parse()?,
             shown: self.deletion_filter(),
         })
     }
@@ -248,20 +251,22 @@ impl Request<'_> {
     fn json<T: DeserializeOwned>(&self) -> Result<T> {
         let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
         BAD_REQUEST
-            .unless(body.trim_ascii_start().starts_with(b"{"), "The body must be a JSON object.")?;
-        serde_json::from_slice(body)
-            .map_err(|error| BAD_REQUEST.because(format_args!("The body is invalid: {error}.")))
+            .ensure(body.trim_ascii_start().starts_with(b"{"), "The body must be a JSON object.")?;
+        serde_json::from_slice(body).map_err(|error| {
+            BAD_REQUEST.with_message(format_args!("The body is invalid: {error}."))
+        })
     }
 
     /// Parses the request's body as a schema to register, look up or check.
     fn submission(&self) -> Result<Submission> {
         let body = self.json::<Value>()?;
-        Code::BAD_SCHEMA.unless(
+        RegistryErrorCode::BAD_SCHEMA.ensure(
             body["schema"].is_string(),
             r#"The body needs the schema as a string, such as {"schema": "{\"type\": \"int\"}"}."#,
         )?;
         serde_json::from_value(body).map_err(|error| {
-            Code::BAD_SCHEMA.because(format_args!("The body is invalid: {error}."))
+            RegistryErrorCode::BAD_SCHEMA
+                .with_message(format_args!("The body is invalid: {error}."))
         })
     }
 
@@ -277,8 +282,10 @@ impl Request<'_> {
         if self.parameter("format") == "serialized"
             && response["schemaType"] == Format::Protobuf.name()
             && let Some(id) = response["id"].as_i64().and_then(|id| id.try_into().ok())
-            && let Some(descriptor) =
-                agent.schema_of(Mark::Id(id)).await?.and_then(|parsed| parsed.schema.serialized())
+            && let Some(descriptor) = agent
+                .schema_by_id(SchemaId::Id(id))
+                .await?
+                .and_then(|parsed| parsed.schema.descriptor_base64())
         {
             response["schema"] = descriptor.into();
         }
@@ -293,9 +300,9 @@ fn in_default_context(subject: &str) -> String {
 
 /// Serves one request of Confluent's schema registry API. A string result is a schema's text, and is sent as it is.
 async fn handle(call: Call, body: Bytes, parser: RouteParser) -> http::error::Result<Response> {
-    let request = Request { call: &call, parameters: query(&call.head)?, body };
+    let request = Request { call: &call, parameters: parse_query(&call.head)?, body };
     Ok(match request.execute(parser).await {
-        Ok(Value::String(text)) => http::response::typed(MEDIA_TYPE, text.into()),
+        Ok(Value::String(text)) => http::response::response_with_type(MEDIA_TYPE, text.into()),
         Ok(result) => respond(StatusCode::OK, &result),
         Err(error) => error_response(&error),
     })
@@ -303,11 +310,11 @@ async fn handle(call: Call, body: Bytes, parser: RouteParser) -> http::error::Re
 
 fn respond(status: StatusCode, body: &impl serde::Serialize) -> Response {
     let mut response = json(status, body);
-    set(&mut response, "content-type", MEDIA_TYPE);
+    set_header(&mut response, "content-type", MEDIA_TYPE);
     response
 }
 
-fn error_response(error: &Refusal) -> Response {
+fn error_response(error: &SchemaRegistryError) -> Response {
     respond(
         StatusCode::from_u16(error.error_code.status())
             .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
@@ -317,7 +324,9 @@ fn error_response(error: &Refusal) -> Response {
 
 /// A failure of the router, such as a missing login, in the form that the registry's clients read.
 fn router_error_response(error: Error) -> Response {
-    error_response(&Code(error.code.status().as_u16().into()).because(error.message))
+    error_response(
+        &RegistryErrorCode(error.code.status().as_u16().into()).with_message(error.message),
+    )
 }
 
 /// The paths of the schema registry. The console uses the second, because a browser sends its cookie only below `/api/v1`.
@@ -327,7 +336,7 @@ const PATH_PREFIXES: [&str; 2] = ["/registry", "/api/v1/registry"];
 pub struct RegistryApi;
 
 impl SchemaRegistry for RegistryApi {
-    fn failure_for(&self, path: &str) -> Option<fn(Error) -> Response> {
+    fn error_formatter(&self, path: &str) -> Option<fn(Error) -> Response> {
         PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix)).then_some(router_error_response)
     }
 
@@ -338,9 +347,9 @@ impl SchemaRegistry for RegistryApi {
     fn encode<'a>(
         &self,
         call: &'a Call,
-        drafts: Vec<Draft>,
-        choices: Choices,
-    ) -> BoxFuture<'a, http::error::Result<Vec<Draft>>> {
+        drafts: Vec<RecordInput>,
+        choices: KeyValueSchemas,
+    ) -> BoxFuture<'a, http::error::Result<Vec<RecordInput>>> {
         Box::pin(records::encode(call, drafts, choices))
     }
 }
@@ -354,11 +363,15 @@ pub fn routes() -> Vec<Route> {
                 let line = line.replacen(' ', &format!(" {prefix}"), 1) + suffix;
                 let handler: Box<Handler> =
                     Box::new(move |call, body| Box::pin(handle(call, body, parser)));
-                let route = Route::new(&line, Need::Login, "", |_| {}, handler);
+                let route = Route::new(&line, RequiredAccess::Authenticated, "", |_| {}, handler);
                 // A look-up and a check change nothing.
                 let is_brief = route.path.contains("/compatibility/")
                     || line.starts_with("POST") && !line.contains("/versions");
-                Route { body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX, is_brief, ..route }
+                Route {
+                    body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX,
+                    is_cancellable: is_brief,
+                    ..route
+                }
             },
         )
     };

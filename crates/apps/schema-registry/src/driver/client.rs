@@ -1,32 +1,29 @@
 //! Sends requests to the registry's leader.
 
-use super::shard::Schemas;
+use super::shard::LocalRegistry;
 use gateway::link::{self, Effect};
-use gateway::{Remote, unavailable};
+use gateway::{InternalClient, unavailable};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::internal::SCHEMAS_TOPIC;
 use gateway::{Error, Kind};
-use registry::{Code, Refusal, Registry, Reply, Request};
+use registry::{Registry, RegistryErrorCode, Reply, Request, SchemaRegistryError};
 
 use crate::limits::REGISTRY_WAIT;
 
 /// What a node keeps for the registry.
 pub(crate) struct RegistryClient {
-    pub remote: Arc<Remote>,
+    pub remote: Arc<InternalClient>,
     /// The registry, if this node leads it.
-    #[deprecated = "RN:pub:7159266:schemas:local_registry"]
-    pub schemas: Schemas,
+    pub local_registry: LocalRegistry,
     /// Limits the threads that parse and compare schemas.
     #[cfg(feature = "schemas")]
-    #[deprecated = "RN:pub:9999170:parsers:parser_permits"]
-    pub parsers: Arc<tokio::sync::Semaphore>,
+    pub parser_permits: Arc<tokio::sync::Semaphore>,
     /// Limits the calls that hold references and earlier versions in memory.
     #[cfg(feature = "schemas")]
-    #[deprecated = "RN:pub:168986:submissions:submission_permits"]
-    pub submissions: tokio::sync::Semaphore,
+    pub submission_permits: tokio::sync::Semaphore,
 }
 
 /// A request to the registry.
@@ -43,8 +40,9 @@ struct LeaderRequest {
 struct JsonResponse(String);
 
 impl LeaderRequest {
-    fn encode(request: &Request) -> Result<LeaderRequest, Refusal> {
-        let json = serde_json::to_string(request).map_err(|error| Code::FAILED.because(error))?;
+    fn encode(request: &Request) -> Result<LeaderRequest, SchemaRegistryError> {
+        let json = serde_json::to_string(request)
+            .map_err(|error| RegistryErrorCode::FAILED.with_message(error))?;
         Ok(LeaderRequest { json, may_write: request.may_write() })
     }
 }
@@ -60,35 +58,35 @@ impl link::Request for LeaderRequest {
 }
 
 impl RegistryClient {
-    pub(crate) fn new(remote: Arc<Remote>) -> RegistryClient {
+    pub(crate) fn new(remote: Arc<InternalClient>) -> RegistryClient {
         RegistryClient {
-            schemas: Schemas::new(remote.replicas.clone()),
+            local_registry: LocalRegistry::new(remote.replicas.clone()),
             remote,
             #[cfg(feature = "schemas")]
-            parsers: Arc::new(tokio::sync::Semaphore::new(crate::limits::PARSERS_MAX)),
+            parser_permits: Arc::new(tokio::sync::Semaphore::new(crate::limits::PARSERS_MAX)),
             #[cfg(feature = "schemas")]
-            submissions: tokio::sync::Semaphore::new(crate::limits::SUBMISSIONS_MAX),
+            submission_permits: tokio::sync::Semaphore::new(crate::limits::SUBMISSIONS_MAX),
         }
     }
 
     async fn handle(self: Arc<Self>, encoded: LeaderRequest) -> gateway::Result<JsonResponse> {
         let request =
-            serde_json::from_str(&encoded.json).map_err(|error| Kind::Invalid.because(error))?;
-        let response = self.schemas.ask(request).await.map_err(unavailable)?;
+            serde_json::from_str(&encoded.json).map_err(|error| Kind::Invalid.error(error))?;
+        let response = self.local_registry.handle(request).await.map_err(unavailable)?;
         serde_json::to_string(&response)
             .map(JsonResponse)
-            .map_err(|error| Kind::Failed.because(error))
+            .map_err(|error| Kind::Failed.error(error))
     }
 }
 
-pub(crate) fn to_registry_error(Error { kind, message }: Error) -> Refusal {
+pub(crate) fn to_registry_error(Error { kind, message }: Error) -> SchemaRegistryError {
     let code = match kind {
-        Kind::Denied => Code::DENIED,
-        Kind::TimedOut => Code::TIMED_OUT,
-        Kind::Unavailable | Kind::NoTopic | Kind::Busy => Code::NO_LEADER,
-        _ => Code::FAILED,
+        Kind::Denied => RegistryErrorCode::DENIED,
+        Kind::TimedOut => RegistryErrorCode::TIMED_OUT,
+        Kind::Unavailable | Kind::NoTopic | Kind::Busy => RegistryErrorCode::NO_LEADER,
+        _ => RegistryErrorCode::FAILED,
     };
-    code.because(message)
+    code.with_message(message)
 }
 
 pub(crate) fn has_schemas_topic(client: &RegistryClient) -> bool {
@@ -100,35 +98,38 @@ pub(crate) async fn call_leader(
     client: &RegistryClient,
     request: &Request,
     timeout: Duration,
-) -> Result<Reply, Refusal> {
+) -> Result<Reply, SchemaRegistryError> {
     let node = client.remote.node();
-    Code::NO_LEADER
-        .unless(!node.is_cut_off(), "The node cannot reach a majority of the cluster.")?;
+    RegistryErrorCode::NO_LEADER.ensure(
+        !node.is_cut_off_from_quorum(),
+        "The node cannot reach a majority of the cluster.",
+    )?;
     if !has_schemas_topic(client) {
         // Another node may just have created it.
-        env::clock::timeout(timeout, Box::pin(node.catch_up())).await;
+        env::clock::timeout(timeout, Box::pin(node.wait_until_applied())).await;
     }
 
     if !has_schemas_topic(client) {
-        let (reply, records) = Registry::default().take(0, request.clone());
-        Code::NO_LEADER
-            .unless(records.is_empty(), "The topic of the registry does not exist yet.")?;
+        let (reply, records) = Registry::default().handle(0, request.clone());
+        RegistryErrorCode::NO_LEADER
+            .ensure(records.is_empty(), "The topic of the registry does not exist yet.")?;
         return reply;
     }
 
     let encoded = LeaderRequest::encode(request)?;
     let router = &client.remote.router;
     let topic_partition = (SCHEMAS_TOPIC.into(), 0);
-    let call = router.at_leader(&topic_partition, &encoded, router.within(timeout));
+    let call = router.call_leader(&topic_partition, &encoded, router.deadlines_after(timeout));
     let response = Box::pin(call).await.map_err(to_registry_error)?;
-    serde_json::from_str(&response.0).map_err(|error| Code::FAILED.because(error))?
+    serde_json::from_str(&response.0)
+        .map_err(|error| RegistryErrorCode::FAILED.with_message(error))?
 }
 
 /// Serves the registry requests of other nodes. Also lets this node's partitions look up the schema ids of a subject, to validate produced records. A failed look-up gives `None`.
 pub(crate) fn serve(client: &Arc<RegistryClient>) {
     client.remote.router.serve(client, RegistryClient::handle);
     let weak = Arc::downgrade(client);
-    client.remote.replicas.schema_gate.ask_with(move |subject| {
+    client.remote.replicas.schema_gate.set_registry_lookup(move |subject| {
         let client = weak.upgrade();
         Box::pin(async move {
             match call_leader(&*client?, &Request::Marks { subject }, REGISTRY_WAIT).await {

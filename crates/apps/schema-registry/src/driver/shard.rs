@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use broker::Partition;
 use broker::Replicas;
-use broker::access::{Acls, Resource, SCHEMAS};
-use broker::coordinator::{CoordinatorRecord, Token};
+use broker::access::{Acls, Resource, SCHEMA_ACL_PREFIX};
+use broker::coordinator::{CoordinatorRecord, RequestToken};
 use broker::internal::SCHEMAS_TOPIC;
 use records::{ProducerId, Timestamp};
-use registry::{Code, Refusal, Registry, Reply, Request};
+use registry::{Registry, RegistryErrorCode, Reply, Request, SchemaRegistryError};
 use tokio::sync::mpsc;
 
-use broker::coordinator::fresh_recovery;
-use broker::coordinator::{Coordinator, Machine, Step, Unavailable};
+use broker::coordinator::unhandled_unclean_election;
+use broker::coordinator::{Coordinator, Machine, ShardError, Step};
 
 /// How long a reply waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,13 +23,11 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 const STEP_BYTES: u64 = 2 << 20;
 
 /// The registry's result, or why the registry is unavailable.
-#[deprecated = "RN:pub:3718422:Answer:LeaderResult"]
-pub type Answer = Result<Result<Reply, Refusal>, &'static str>;
+pub type LeaderResult = Result<Result<Reply, SchemaRegistryError>, &'static str>;
 
 /// The registry, on the node that leads it.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1249960:Schemas:LocalRegistry"]
-pub struct Schemas {
+pub struct LocalRegistry {
     pub(crate) coordinator: Arc<Coordinator<RegistryMachine>>,
 }
 
@@ -41,43 +39,42 @@ pub(crate) struct RegistryMachine {
     damaged_records: i64,
 }
 
-impl Schemas {
-    pub(crate) fn new(replicas: Arc<Replicas>) -> Schemas {
+impl LocalRegistry {
+    pub(crate) fn new(replicas: Arc<Replicas>) -> LocalRegistry {
         let node = &replicas.node;
         let env = node.env.clone();
         let quorum = node.quorum.clone();
         let tasks = mpsc::unbounded_channel().0;
-        Schemas {
+        LocalRegistry {
             coordinator: Arc::new(Coordinator::new(env, replicas, COMMIT_TIMEOUT, quorum, tasks)),
         }
     }
 
     /// Handles a request in the schema registry, if this node leads its topic. The reply waits until all earlier records are committed.
-    #[deprecated = "RN:pub:249480:ask:handle"]
-    pub async fn ask(&self, request: Request) -> Answer {
+    pub async fn handle(&self, request: Request) -> LeaderResult {
         let shard =
-            self.coordinator.shard(0).ok_or(unavailable_message(Unavailable::NotCoordinator))?;
+            self.coordinator.shard(0).ok_or(unavailable_message(ShardError::NotCoordinator))?;
         // While the topic takes no records, a producer must still be able to start, so a schema that is registered already is only looked up.
         if let Request::Register { subject, draft, .. } = &request
             && draft.definition.id == 0
-            && !RegistryMachine::has_room(shard.partition(), None)
+            && !RegistryMachine::has_capacity(shard.partition(), None)
         {
             let subject = subject.clone();
             let digest = draft.digest;
-            let look_up = Request::LookUp { subject, digest, shown: registry::Shown::Live };
-            if let Ok(existing) = self.coordinator.ask(&shard, look_up, None).await? {
+            let look_up = Request::LookUp { subject, digest, shown: registry::DeletedFilter::Live };
+            if let Ok(existing) = self.coordinator.submit(&shard, look_up, None).await? {
                 return Ok(Ok(existing));
             }
         }
-        self.coordinator.ask(&shard, request, None).await
+        self.coordinator.submit(&shard, request, None).await
     }
 }
 
-fn unavailable_message(cause: Unavailable) -> &'static str {
+fn unavailable_message(cause: ShardError) -> &'static str {
     match cause {
-        Unavailable::NotCoordinator => "The leader of __schemas is changing.",
-        Unavailable::Loading => "A new leader is reading __schemas.",
-        Unavailable::NotAvailable => {
+        ShardError::NotCoordinator => "The leader of __schemas is changing.",
+        ShardError::Loading => "A new leader is reading __schemas.",
+        ShardError::NotAvailable => {
             "__schemas takes no records: too few replicas are in sync, or its disk is full."
         }
     }
@@ -85,26 +82,29 @@ fn unavailable_message(cause: Unavailable) -> &'static str {
 
 /// The prefix of the subjects that count towards the same per-user limit as `subject`. The ACLs of topics count for their subjects.
 fn quota_scope(acls: &Acls, subject: &str) -> Option<String> {
-    let name = format!("{SCHEMAS}{subject}");
-    let subject_scope =
-        acls.scope(Resource::topic(&name)).map(|prefix| prefix.strip_prefix(SCHEMAS).unwrap_or(""));
+    let name = format!("{SCHEMA_ACL_PREFIX}{subject}");
+    let subject_scope = acls
+        .longest_allowed_prefix(Resource::topic(&name))
+        .map(|prefix| prefix.strip_prefix(SCHEMA_ACL_PREFIX).unwrap_or(""));
     let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
-    subject_scope.max(topic.and_then(|topic| acls.scope(Resource::topic(topic)))).map(str::to_owned)
+    subject_scope
+        .max(topic.and_then(|topic| acls.longest_allowed_prefix(Resource::topic(topic))))
+        .map(str::to_owned)
 }
 
 fn barrier_step(
     records: Vec<CoordinatorRecord>,
-    replies: Vec<(Token, Answer)>,
+    replies: Vec<(RequestToken, LeaderResult)>,
 ) -> Step<RegistryMachine> {
-    Step { records, transaction: None, replies, barrier: true, tasks: Vec::new() }
+    Step { records, transaction: None, replies, awaits_earlier_appends: true, tasks: Vec::new() }
 }
 
 impl Machine for RegistryMachine {
     const TOPIC: &'static str = SCHEMAS_TOPIC;
-    const MAY_BE_ORDINARY: bool = true;
+    const MAY_BE_USER_TOPIC: bool = true;
     type Config = Arc<Replicas>;
     type Request = Request;
-    type Reply = Answer;
+    type Reply = LeaderResult;
     type Task = ();
 
     fn create(replicas: Arc<Replicas>) -> RegistryMachine {
@@ -123,20 +123,20 @@ impl Machine for RegistryMachine {
         }
     }
 
-    fn skip(&mut self, records: i64) {
+    fn skip_damaged(&mut self, records: i64) {
         self.damaged_records = self.damaged_records.saturating_add(records);
     }
 
     /// Runs after a new leader has replayed the registry's topic. It tells the registry of records that may be lost, through damage, a restored backup or a recovery, so that no schema id is given out twice.
-    fn begin(&mut self, _: Duration) {
+    fn finish_replay(&mut self, _: Duration) {
         let node = &self.replicas.node;
         let now_ms = node.env.clock.wall_ms();
-        self.registry.begin(self.damaged_records, now_ms);
+        self.registry.finish_replay(self.damaged_records, now_ms);
         if !self.registry.has_used_ids() && node.image().may_have_lost_topics() {
             // The first schema may have been registered after the backup.
-            self.registry.restored(now_ms);
-        } else if let Some(epoch) = fresh_recovery(&self.replicas, SCHEMAS_TOPIC, 0) {
-            self.registry.recovered(epoch.0, now_ms);
+            self.registry.skip_ids_after_restore(now_ms);
+        } else if let Some(epoch) = unhandled_unclean_election(&self.replicas, SCHEMAS_TOPIC, 0) {
+            self.registry.skip_ids_after_recovery(epoch.0, now_ms);
         }
         if self.unreadable_records > 0 {
             tracing::error!(
@@ -147,12 +147,20 @@ impl Machine for RegistryMachine {
         }
     }
 
-    fn take(&mut self, _: Duration, wall: Timestamp, token: Token, request: Request) -> Step<Self> {
+    fn handle_request(
+        &mut self,
+        _: Duration,
+        wall: Timestamp,
+        token: RequestToken,
+        request: Request,
+    ) -> Step<Self> {
         let scope =
             |subject: &str| quota_scope(self.replicas.node.image().policy().acls(), subject);
-        let (reply, records) = self.registry.take_in_scope(wall.0, request, scope);
-        if let Err(Refusal { error_code: Code::TOO_LARGE, message }) = &reply {
-            broker::refusals::note("http", message);
+        let (reply, records) = self.registry.handle_with_limits(wall.0, request, scope);
+        if let Err(SchemaRegistryError { error_code: RegistryErrorCode::TOO_LARGE, message }) =
+            &reply
+        {
+            broker::refusals::record_limit_hit("http", message);
         }
         let records = records.into_iter().map(|(key, value)| CoordinatorRecord { key, value });
         barrier_step(records.collect(), vec![(token, Ok(reply))])
@@ -166,7 +174,7 @@ impl Machine for RegistryMachine {
         barrier_step(Vec::new(), Vec::new())
     }
 
-    fn end(&mut self, _: Unavailable) -> Vec<(Token, Answer)> {
+    fn shut_down(&mut self, _: ShardError) -> Vec<(RequestToken, LeaderResult)> {
         Vec::new()
     }
 
@@ -174,21 +182,21 @@ impl Machine for RegistryMachine {
         request.may_write()
     }
 
-    fn has_room(partition: &Arc<Partition>, _: Option<&Request>) -> bool {
+    fn has_capacity(partition: &Arc<Partition>, _: Option<&Request>) -> bool {
         let for_client = true;
-        !partition.lacks_replicas()
-            && partition.log().is_ok_and(|log| log.has_room(STEP_BYTES, for_client))
+        !partition.is_under_min_isr()
+            && partition.log().is_ok_and(|log| log.has_disk_space(STEP_BYTES, for_client))
     }
 
-    fn belong_together(_: &[u8], _: &[u8]) -> bool {
+    fn must_share_batch(_: &[u8], _: &[u8]) -> bool {
         true
     }
 
-    fn refuse(_: &Request, cause: Unavailable) -> Answer {
+    fn reject_request(_: &Request, cause: ShardError) -> LeaderResult {
         Err(unavailable_message(cause))
     }
 
-    fn replace(_: Answer, cause: Unavailable) -> Answer {
+    fn fail_reply(_: LeaderResult, cause: ShardError) -> LeaderResult {
         Err(unavailable_message(cause))
     }
 }

@@ -13,8 +13,8 @@ fn order(fields: &[&str]) -> Submission {
     Submission { schema, ..Submission::default() }
 }
 
-fn parse(submission: Submission) -> Result<ParsedDraft, Refusal> {
-    let resolved = Resolved {
+fn parse(submission: Submission) -> Result<ParsedDraft, SchemaRegistryError> {
+    let resolved = ResolvedReferences {
         references: Vec::new(),
         referred: Vec::new(),
         imports: Vec::new(),
@@ -74,9 +74,10 @@ fn a_new_field_without_a_default_breaks_only_backward_compatibility() {
     let (_, new) = parse(order(&[ID, NOTE])).unwrap();
     let breaks_at = |level| {
         let (old, _) = parse(order(&[ID])).unwrap();
-        let bundle = Bundle { definition: old.definition, imports: Vec::new() };
-        let stamp = Stamp { level, ids: vec![1], last_version: 1 };
-        incompatibility_messages(&new, &Earlier { stamp, versions: vec![(1, bundle)] }).unwrap()
+        let bundle = SchemaWithImports { definition: old.definition, imports: Vec::new() };
+        let stamp = CompatibilityStamp { level, ids: vec![1], last_version: 1 };
+        incompatibility_messages(&new, &VersionsToCompare { stamp, versions: vec![(1, bundle)] })
+            .unwrap()
     };
 
     let backward = breaks_at(Level::Backward);

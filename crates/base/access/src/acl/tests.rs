@@ -28,7 +28,7 @@ fn rules(texts: &[impl AsRef<str>]) -> Acls {
 }
 
 fn decide(acls: &Acls, action: Action, topic: &str) -> Option<bool> {
-    acls.deciding("User:app", HERE, action, Resource::topic(topic)).map(|acl| acl.allows)
+    acls.find_deciding("User:app", HERE, action, Resource::topic(topic)).map(|acl| acl.allows)
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn only_a_rule_that_reaches_the_topic_or_its_names_allows_names() {
         (&["+all other", "+describe mqtt", "+all nats:>"], false),
         (&["+all *", "+read mqtt:#", "-all *"], false),
     ] {
-        assert_eq!(rules(texts).allow_names_in("User:app", "mqtt"), expected, "{texts:?}");
+        assert_eq!(rules(texts).allows_any_mqtt_in("User:app", "mqtt"), expected, "{texts:?}");
     }
 }
 
@@ -74,8 +74,8 @@ fn deny_wins_and_implies_nothing() {
     assert_eq!(decide(&acls, Action::Write, "orders"), None);
     assert_eq!(decide(&acls, Action::Read, "payments"), Some(false));
     assert_eq!(decide(&acls, Action::Describe, "pay"), Some(true));
-    assert_eq!(acls.deciding("User:ap", HERE, Action::Read, Resource::topic("orders")), None);
-    assert_eq!(acls.deciding("User:app", HERE, Action::Read, Resource::group("orders")), None);
+    assert_eq!(acls.find_deciding("User:ap", HERE, Action::Read, Resource::topic("orders")), None);
+    assert_eq!(acls.find_deciding("User:app", HERE, Action::Read, Resource::group("orders")), None);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn hosts_are_addresses_or_networks() {
 #[test]
 fn some_topic_is_allowed_unless_a_denial_covers_all_of_them() {
     let some = |texts: &[&str]| {
-        rules(texts).allow_some("User:app", HERE, Action::Write, ResourceKind::Topic)
+        rules(texts).allows_any_of_kind("User:app", HERE, Action::Write, ResourceKind::Topic)
     };
     assert!(some(&["+write ab*", "-write ab"]));
     assert!(!some(&["+write ab*", "-write a*"]));

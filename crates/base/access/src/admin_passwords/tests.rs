@@ -1,9 +1,9 @@
 //! What withdraws a value of `admin.password`, and how long the policy remembers it.
 
 use super::*;
-use crate::{Change, Policy};
+use crate::{Policy, PolicyChange};
 
-fn apply(policy: &mut Policy, changes: &[Change]) {
+fn apply(policy: &mut Policy, changes: &[PolicyChange]) {
     for change in changes {
         assert_eq!(policy.check(change), Ok(()));
         policy.apply(change);
@@ -12,11 +12,11 @@ fn apply(policy: &mut Policy, changes: &[Change]) {
 
 fn start(policy: &mut Policy, node: i32, password: &str) {
     let value = AdminPassword::new(node, "admin", password.as_bytes(), b"salt");
-    apply(policy, &Change::admin_password(&value));
+    apply(policy, &PolicyChange::set_admin_password(&value));
 }
 
 fn set_by_command(policy: &mut Policy, password: &str) {
-    apply(policy, &Change::password("admin", password, b"pepper"));
+    apply(policy, &PolicyChange::set_password("admin", password, b"pepper"));
 }
 
 fn copy_of(policy: &Policy) -> Policy {
@@ -31,15 +31,18 @@ fn is_withdrawn(policy: &Policy, password: &str) -> bool {
 
 #[test]
 fn any_other_change_of_a_credential_withdraws_all_earlier_values() {
-    let removal =
-        Change::SetCredential { user: "admin".to_owned(), hash: Hash::Sha512, credential: None };
-    let replacement = Change::password("admin", "typed", b"pepper").remove(0);
+    let removal = PolicyChange::SetCredential {
+        user: "admin".to_owned(),
+        hash: ScramHash::Sha512,
+        credential: None,
+    };
+    let replacement = PolicyChange::set_password("admin", "typed", b"pepper").remove(0);
 
     for command in [removal, replacement] {
         let mut policy = Policy::default();
         start(&mut policy, 1, "first");
         start(&mut policy, 2, "second");
-        apply(&mut policy, &Change::password("app", "other", b"pepper"));
+        apply(&mut policy, &PolicyChange::set_password("app", "other", b"pepper"));
         assert!(!is_withdrawn(&policy, "first") && !is_withdrawn(&policy, "second"));
 
         apply(&mut policy, &[command]);
@@ -70,11 +73,12 @@ fn each_node_keeps_its_newest_values() {
 
 #[test]
 fn a_command_withdraws_a_password_that_no_node_has_started_with() {
-    let removal = |hash| Change::SetCredential { user: "admin".to_owned(), hash, credential: None };
-    let replacement = Change::password("admin", "next", b"pepper");
+    let removal =
+        |hash| PolicyChange::SetCredential { user: "admin".to_owned(), hash, credential: None };
+    let replacement = PolicyChange::set_password("admin", "next", b"pepper");
     let of_one_hash = replacement[1..].to_vec();
 
-    for command in [replacement, of_one_hash, Hash::ALL.map(removal).to_vec()] {
+    for command in [replacement, of_one_hash, ScramHash::ALL.map(removal).to_vec()] {
         let mut policy = Policy::default();
         start(&mut policy, 1, "first");
         set_by_command(&mut policy, "leaked");
@@ -111,7 +115,7 @@ fn a_user_without_recorded_values_leaves_no_former_passwords() {
 fn former_passwords_are_limited_and_displace_no_value_of_a_node() {
     let mut policy = Policy::default();
     start(&mut policy, 1, "first");
-    for number in 0..=FORMER_ADMIN_CREDENTIALS_MAX / Hash::ALL.len() + 1 {
+    for number in 0..=FORMER_ADMIN_CREDENTIALS_MAX / ScramHash::ALL.len() + 1 {
         set_by_command(&mut policy, &number.to_string());
     }
 

@@ -19,8 +19,8 @@ fn acl(text: &str) -> Acl {
 
 fn check(text: &str) -> Result<(), String> {
     let acl = acl(text);
-    let defect = acl.defect(&["User:admin".to_owned()]);
-    defect.and_then(|defect| defect.refusal_of(&acl)).map_or(Ok(()), Err)
+    let defect = acl.find_mistake(&["User:admin".to_owned()]);
+    defect.and_then(|defect| defect.rejection_message(&acl)).map_or(Ok(()), Err)
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn an_acl_that_works_is_accepted() {
 
 #[test]
 fn a_quota_is_for_the_user_that_was_meant() {
-    let user = |name| Entity::from_parts([("user", name)]).unwrap();
+    let user = |name| QuotaEntity::from_parts([("user", name)]).unwrap();
     for (typed, meant) in [
         ("*", None),
         ("<default>", None),
@@ -95,10 +95,13 @@ fn a_quota_is_for_the_user_that_was_meant() {
         ("User:kim", Some("kim")),
         ("User:user:7", Some("user:7")),
     ] {
-        assert!(user(Some(typed)).defect().is_some(), "{typed} must be reported if it is stored");
-        assert_eq!(user(Some(typed)).to_effective(), Ok(user(meant)), "{typed}");
+        assert!(
+            user(Some(typed)).find_mistake().is_some(),
+            "{typed} must be reported if it is stored"
+        );
+        assert_eq!(user(Some(typed)).normalize_and_check(), Ok(user(meant)), "{typed}");
     }
     for typed in ["app*", "user:kim", "Group:x"] {
-        assert!(user(Some(typed)).to_effective().is_err(), "{typed}");
+        assert!(user(Some(typed)).normalize_and_check().is_err(), "{typed}");
     }
 }

@@ -1,6 +1,6 @@
 //! Hashes that another implementation has made of one password.
 
-use crate::{Change, Credential, Hash, Policy};
+use crate::{Credential, Policy, PolicyChange, ScramHash};
 
 const RABBITMQ: [&str; 3] = [
     "kI3GCqRGmQczlAqvk1F/BgE7o1IKCiYD7K4Yf8LaCJMScJvK",
@@ -14,12 +14,12 @@ const MOSQUITTO: [&str; 2] = [
 
 #[test]
 fn each_scheme_accepts_its_password_and_no_other() {
-    let rabbitmq = RABBITMQ.map(|it| Credential::of_rabbitmq(it, None).unwrap());
+    let rabbitmq = RABBITMQ.map(|it| Credential::from_rabbitmq_hash(it, None).unwrap());
     assert_eq!(rabbitmq.clone().map(|it| it.to_rabbitmq().unwrap().0), RABBITMQ);
     for credential in
-        rabbitmq.into_iter().chain(MOSQUITTO.map(|it| Credential::of_mosquitto(it).unwrap()))
+        rabbitmq.into_iter().chain(MOSQUITTO.map(|it| Credential::from_mosquitto_hash(it).unwrap()))
     {
-        let accepts = |it: &str| credential.accepts(Hash::Imported, it.as_bytes());
+        let accepts = |it: &str| credential.verify_password(ScramHash::Imported, it.as_bytes());
         assert_eq!(["pässword", "password", ""].map(accepts), [true, false, false]);
     }
 }
@@ -27,23 +27,27 @@ fn each_scheme_accepts_its_password_and_no_other() {
 #[test]
 fn a_damaged_hash_is_refused() {
     for text in ["", "plain", "$6$$", "$7$0$AAAA$AAAA", "$argon2id$v=19$m=1", &MOSQUITTO[1][..90]] {
-        assert!(Credential::of_mosquitto(text).is_err(), "{text}");
+        assert!(Credential::from_mosquitto_hash(text).is_err(), "{text}");
     }
     for (text, algorithm) in
         [("", None), ("AAAA", None), (RABBITMQ[0], Some("rabbit_password_hashing_md5"))]
     {
-        assert!(Credential::of_rabbitmq(text, algorithm).is_err(), "{text}");
+        assert!(Credential::from_rabbitmq_hash(text, algorithm).is_err(), "{text}");
     }
 }
 
 #[test]
 fn a_new_password_replaces_the_imported_one_for_good() {
-    let credential = Credential::of_mosquitto(MOSQUITTO[0]).ok();
-    let import = Change::SetCredential { user: "ann".to_owned(), hash: Hash::Imported, credential };
+    let credential = Credential::from_mosquitto_hash(MOSQUITTO[0]).ok();
+    let import = PolicyChange::SetCredential {
+        user: "ann".to_owned(),
+        hash: ScramHash::Imported,
+        credential,
+    };
     let mut policy = Policy::default();
     assert_eq!(policy.check(&import), Ok(()));
     policy.apply(&import);
-    policy.apply(&Change::password("ann", "new", "salt")[0]);
-    assert_eq!(Vec::from_iter(policy.users()["ann"].keys()), [&Hash::Sha256]);
+    policy.apply(&PolicyChange::set_password("ann", "new", "salt")[0]);
+    assert_eq!(Vec::from_iter(policy.users()["ann"].keys()), [&ScramHash::Sha256]);
     assert!(policy.check(&import).is_err());
 }

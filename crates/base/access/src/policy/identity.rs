@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Change, Invalid, Policy, check_name, ensure};
+use super::{Policy, PolicyChange, PolicyError, check_name, ensure};
 use crate::acl::{Acl, WILDCARD};
 use crate::limits::ENTRIES_MAX;
 use crate::principal::{ANONYMOUS, DELETED_SUFFIX, deleted_principal, principal_of};
-use crate::quota::{Entity, Name};
+use crate::quota::{EntityName, QuotaEntity};
 use crate::user_id::{Deletion, UserId};
 
 impl Policy {
@@ -42,8 +42,7 @@ impl Policy {
     ///
     /// Denials stay, because they still restrict what the broker does on the user's behalf: its routes and its delayed messages. If `allow.everyone.if.no.acl.found` is set (`allows_without_acl`), the last ACL on a resource stays too, or the deletion would open that resource to everybody.
     #[must_use]
-    #[deprecated = "RN:pub:2683079:acls_outlasting:acls_surviving_deletion"]
-    pub fn acls_outlasting(&self, user: &str, allows_without_acl: bool) -> Vec<Acl> {
+    pub fn acls_surviving_deletion(&self, user: &str, allows_without_acl: bool) -> Vec<Acl> {
         let has_other_user = |acl: &Acl| {
             self.acls.iter().any(|other| {
                 other.principal != acl.principal
@@ -57,7 +56,7 @@ impl Policy {
         surviving
             .map(|acl| {
                 // In an MQTT filter, `%u` has to keep standing for the original user name.
-                let name = match acl.names() {
+                let name = match acl.mqtt_filter() {
                     Some(_) => acl.name.replace("%u", user),
                     None => acl.name.clone(),
                 };
@@ -67,15 +66,14 @@ impl Policy {
     }
 
     /// The entities whose quotas are removed when the user is deleted.
-    pub fn quota_entities_of(&self, user: &str) -> impl Iterator<Item = &Entity> {
-        let name = Name::Named(user.into());
+    pub fn quota_entities_of(&self, user: &str) -> impl Iterator<Item = &QuotaEntity> {
+        let name = EntityName::Named(user.into());
         self.quotas.keys().filter(move |entity| entity.user.as_ref() == Some(&name))
     }
 
     /// Whether a password, an ACL, a quota or a delegation token names the user.
     #[must_use]
-    #[deprecated = "RN:pub:611622:mentions:references_user"]
-    pub fn mentions(&self, user: &str) -> bool {
+    pub fn references_user(&self, user: &str) -> bool {
         let principal = principal_of(user);
         self.users.contains_key(user)
             || self.acls_of(user).next().is_some()
@@ -87,37 +85,36 @@ impl Policy {
     ///
     /// A password or an allow ACL for a deleted name creates a new user with that name. If the tombstones are at their limit, deleting a user evicts the oldest tombstone whose name was not reused, so that a deletion is never rejected.
     #[must_use]
-    #[deprecated = "RN:pub:2647752:deletion_update_for:tombstone_update_for"]
-    pub fn deletion_update_for(&self, change: &Change) -> Option<Change> {
+    pub fn tombstone_update_for(&self, change: &PolicyChange) -> Option<PolicyChange> {
         let user = match change {
-            Change::SetCredential { user, credential: Some(_), .. } => user,
-            Change::AddAcl(acl) if acl.allows => acl.principal.strip_prefix("User:")?,
-            Change::DeleteUser { user, .. } => {
+            PolicyChange::SetCredential { user, credential: Some(_), .. } => user,
+            PolicyChange::AddAcl(acl) if acl.allows => acl.principal.strip_prefix("User:")?,
+            PolicyChange::DeleteUser { user, .. } => {
                 if self.deletions.len() < ENTRIES_MAX || self.deletions.contains_key(user) {
                     return None;
                 }
                 let not_reused =
                     self.deletions.iter().filter(|(_, deletion)| !deletion.has_successor);
                 let (oldest, _) = not_reused.min_by_key(|(_, deletion)| deletion.at_ms)?;
-                return Some(Change::SetDeletion(oldest.clone(), None));
+                return Some(PolicyChange::SetDeletion(oldest.clone(), None));
             }
             _ => return None,
         };
 
         let tombstone = self.deletions.get(user).filter(|deletion| !deletion.has_successor)?;
         let reused = Deletion { has_successor: true, ..*tombstone };
-        Some(Change::SetDeletion(user.to_owned(), Some(reused)))
+        Some(PolicyChange::SetDeletion(user.to_owned(), Some(reused)))
     }
 
     /// Checks that a user can be deleted. Fails for `*` and `ANONYMOUS` unless they have a password, and for a user who is already deleted and no longer referenced.
-    pub(super) fn check_deletion(&self, user: &str) -> Result<(), Invalid> {
+    pub(super) fn check_deletion(&self, user: &str) -> Result<(), PolicyError> {
         check_name("A user's name", user.as_bytes())?;
         ensure(
             !is_wildcard_or_anonymous(user) || self.users.contains_key(user),
             &format!("'{user}' is no user, so it cannot be deleted. Remove its ACLs instead."),
         )?;
-        if self.user_id(user).is_none() && !self.mentions(user) {
-            return Err(Invalid::NotFound);
+        if self.user_id(user).is_none() && !self.references_user(user) {
+            return Err(PolicyError::NotFound);
         }
         Ok(())
     }
@@ -126,7 +123,11 @@ impl Policy {
     pub(super) fn delete_user(&mut self, user: &str, at_ms: i64, successor: UserId) {
         let credentials = self.users.get(user).cloned().unwrap_or_default();
         for hash in credentials.into_keys() {
-            self.apply(&Change::SetCredential { user: user.to_owned(), hash, credential: None });
+            self.apply(&PolicyChange::SetCredential {
+                user: user.to_owned(),
+                hash,
+                credential: None,
+            });
         }
         // `*` and `ANONYMOUS` stand for many clients, so they lose only their password.
         if is_wildcard_or_anonymous(user) {

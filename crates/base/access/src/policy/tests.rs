@@ -3,15 +3,19 @@
 use super::*;
 
 /// `user=app client-id` is the default client id of the user `app`.
-fn entity(text: &str) -> Entity {
+fn entity(text: &str) -> QuotaEntity {
     let parts = text
         .split(' ')
         .map(|part| part.split_once('=').map_or((part, None), |(a, b)| (a, Some(b))));
-    Entity::from_parts(parts).unwrap()
+    QuotaEntity::from_parts(parts).unwrap()
 }
 
-fn quota(text: &str, rate: f64) -> Change {
-    Change::SetQuota { entity: entity(text), kind: QuotaKind::Produce, rate: Some(Rate::new(rate)) }
+fn quota(text: &str, rate: f64) -> PolicyChange {
+    PolicyChange::SetQuota {
+        entity: entity(text),
+        kind: QuotaKind::Produce,
+        rate: Some(Rate::new(rate)),
+    }
 }
 
 #[test]
@@ -31,9 +35,12 @@ fn quotas_apply_in_kafkas_order() {
     let mut policy = Policy::default();
     for (rate, (set, sharing)) in (1..).map(f64::from).zip(weakest_first) {
         policy.apply(&quota(set, rate));
-        assert_eq!(policy.quota(&entity(both), QuotaKind::Produce), Some((entity(sharing), rate)));
+        assert_eq!(
+            policy.find_quota(&entity(both), QuotaKind::Produce),
+            Some((entity(sharing), rate))
+        );
     }
-    assert_eq!(policy.quota(&entity(both), QuotaKind::Fetch), None);
+    assert_eq!(policy.find_quota(&entity(both), QuotaKind::Fetch), None);
 }
 
 #[test]
@@ -47,7 +54,7 @@ fn senseless_quotas_are_refused() {
 
 #[test]
 fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
-    let token = Token {
+    let token = DelegationToken {
         id: "t".to_owned(),
         owner: "User:u".to_owned(),
         requester: "User:admin".to_owned(),
@@ -59,17 +66,17 @@ fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
 
     let mut policy = Policy::default();
     let mut copy = Policy::default();
-    let changes = Change::password("u", "secret", b"salt");
+    let changes = PolicyChange::set_password("u", "secret", b"salt");
     changes
         .iter()
-        .chain(&[quota("user", 1.5), Change::AddToken(token)])
+        .chain(&[quota("user", 1.5), PolicyChange::AddToken(token)])
         .for_each(|it| policy.apply(it));
     policy.to_changes().for_each(|change| copy.apply(&change));
     assert_eq!(copy, policy);
 
-    for hash in Hash::ALL {
+    for hash in ScramHash::ALL {
         assert_eq!(policy.tokens().len(), 1);
-        policy.apply(&Change::SetCredential { user: "u".to_owned(), hash, credential: None });
+        policy.apply(&PolicyChange::SetCredential { user: "u".to_owned(), hash, credential: None });
     }
     assert!(policy.users().is_empty() && policy.tokens().is_empty());
 }
@@ -77,17 +84,17 @@ fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
 #[test]
 fn an_incarnation_outlasts_a_snapshot_and_a_new_password() {
     let mut policy = Policy::default();
-    let first = [Change::SetBirth("u".to_owned(), 7)]
+    let first = [PolicyChange::SetBirth("u".to_owned(), 7)]
         .into_iter()
-        .chain(Change::password("u", "old", b"salt"));
+        .chain(PolicyChange::set_password("u", "old", b"salt"));
     first.for_each(|it| policy.apply(&it));
 
     let before = policy.clone();
-    Change::password("u", "new", b"pepper").iter().for_each(|it| policy.apply(it));
-    assert!(!policy.ends_logins_of(&before));
+    PolicyChange::set_password("u", "new", b"pepper").iter().for_each(|it| policy.apply(it));
+    assert!(!policy.may_end_sessions_of(&before));
 
-    policy.apply(&Change::EndLogins("u".to_owned(), 8));
-    assert!(policy.ends_logins_of(&before));
+    policy.apply(&PolicyChange::EndLogins("u".to_owned(), 8));
+    assert!(policy.may_end_sessions_of(&before));
     let mut copy = Policy::default();
     policy.to_changes().for_each(|it| copy.apply(&it));
     assert_eq!(copy, policy);
@@ -98,8 +105,8 @@ fn a_revoked_key_loses_its_tokens_and_gets_no_new_one() {
     let leaked = "a".repeat(KEY_ID_DIGITS);
     let other = "b".repeat(KEY_ID_DIGITS);
     let add_token = |random: &str, key_id: Option<&str>| {
-        Change::AddToken(Token {
-            id: Token::new_id(random, key_id, &["c".repeat(KEY_ID_DIGITS)]),
+        PolicyChange::AddToken(DelegationToken {
+            id: DelegationToken::new_id(random, key_id, &["c".repeat(KEY_ID_DIGITS)]),
             owner: "User:u".to_owned(),
             requester: "User:admin".to_owned(),
             renewers: Vec::new(),
@@ -115,10 +122,10 @@ fn a_revoked_key_loses_its_tokens_and_gets_no_new_one() {
     policy.apply(&add_token("3", None));
     let before = policy.clone();
 
-    policy.apply(&Change::RevokeKey { id: leaked.clone(), subject: String::new() });
-    let kept: Vec<_> = policy.tokens().values().map(Token::key_id).collect();
+    policy.apply(&PolicyChange::RevokeKey { id: leaked.clone(), subject: String::new() });
+    let kept: Vec<_> = policy.tokens().values().map(DelegationToken::key_id).collect();
     assert_eq!(kept, [Some(other.as_str()), None]);
-    assert!(policy.ends_logins_of(&before));
+    assert!(policy.may_end_sessions_of(&before));
     assert!(policy.check(&add_token("4", Some(&leaked))).is_err());
     assert_eq!(policy.check(&add_token("4", Some(&other))), Ok(()));
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const HASH: Hash = Hash::Sha256;
+const HASH: ScramHash = ScramHash::Sha256;
 const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 const OWN_NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
 
@@ -10,7 +10,7 @@ fn example() -> (ScramClientFirst, Credential) {
     let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
     (
         ScramClientFirst::parse(&format!("n,,n=user,r={NONCE}")).unwrap(),
-        Credential::of_password(HASH, b"pencil", &salt),
+        Credential::from_password(HASH, b"pencil", &salt),
     )
 }
 
@@ -18,14 +18,17 @@ fn example() -> (ScramClientFirst, Credential) {
 fn both_sides_repeat_the_example() {
     let (hello, credential) = example();
     let proof = ScramClientFirst::new("user", false, NONCE)
-        .prove(HASH, b"pencil", &hello.challenge(&credential, OWN_NONCE))
+        .client_final(HASH, b"pencil", &hello.server_first_message(&credential, OWN_NONCE))
         .unwrap();
-    assert!(proof.answer.ends_with(",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="));
-    let farewell = hello.verify(HASH, &credential, OWN_NONCE, &proof.answer).unwrap();
+    assert!(proof.message.ends_with(",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="));
+    let farewell = hello.verify(HASH, &credential, OWN_NONCE, &proof.message).unwrap();
     assert_eq!(farewell, "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
-    assert!(proof.farewell.matches(farewell.as_bytes()));
-    assert_eq!(hello.verify(HASH, &credential, "another", &proof.answer), None, "a replay");
-    assert!(credential.accepts(HASH, b"pencil") && !credential.accepts(HASH, b"pencil "));
+    assert!(proof.expected_server_final.matches(farewell.as_bytes()));
+    assert_eq!(hello.verify(HASH, &credential, "another", &proof.message), None, "a replay");
+    assert!(
+        credential.verify_password(HASH, b"pencil")
+            && !credential.verify_password(HASH, b"pencil ")
+    );
 }
 
 #[test]
@@ -59,9 +62,9 @@ fn a_correct_proof_does_not_excuse_another_nonce_or_header() {
         let exchange = format!(
             "{},{},{signed}",
             hello.client_first_bare,
-            hello.challenge(&credential, OWN_NONCE)
+            hello.server_first_message(&credential, OWN_NONCE)
         );
-        let key = HASH.sign(&HASH.salted(password, &credential.salt, 4096), CLIENT_KEY);
+        let key = HASH.sign(&HASH.salted_password(password, &credential.salt, 4096), CLIENT_KEY);
         let proof =
             xor(key.expose(), HASH.sign(&credential.stored_key, exchange.as_bytes()).expose())
                 .unwrap();
@@ -84,7 +87,7 @@ fn a_client_rejects_a_foreign_or_weak_challenge() {
     for challenge in ["r=xb,s=c2FsdA==,i=4096", "r=ab,s=c2FsdA==,i=1", "m=x,r=ab,s=c2FsdA==,i=4096"]
     {
         assert!(
-            ScramClientFirst::new("u", false, "a").prove(HASH, b"p", challenge).is_none(),
+            ScramClientFirst::new("u", false, "a").client_final(HASH, b"p", challenge).is_none(),
             "{challenge}"
         );
     }

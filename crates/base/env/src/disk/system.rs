@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use super::tree::SyncedTree;
-use super::{DirEntry, Disk, File, Lock, OpenMode, PAGE_BYTES, Space};
+use super::{DirEntry, Disk, DiskSpace, File, Lock, OpenMode, PAGE_BYTES};
 use crate::os;
 
 /// The mode of an ordinary file, before the umask applies. No umask lets other users change it.
@@ -164,7 +164,7 @@ impl Disk for SystemDisk {
         watched_dir.synced.lock().sync(&watched_dir.dir, path)
     }
 
-    fn watch(&self, path: &Path) -> io::Result<()> {
+    fn watch_write_errors(&self, path: &Path) -> io::Result<()> {
         // Fill the cache of this check now. Its first call opens a file, which may be impossible when the result is needed.
         os::file_system_sync_reports_errors();
         let watched_dir = WatchedDir::new(std::fs::File::open(path)?);
@@ -224,15 +224,15 @@ impl Disk for SystemDisk {
         }
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let stat = rustix::fs::statvfs(path)?;
-        Ok(Space {
+        Ok(DiskSpace {
             total: stat.f_blocks.saturating_mul(stat.f_frsize),
             available: stat.f_bavail.saturating_mul(stat.f_frsize),
         })
     }
 
-    fn handles_max(&self) -> usize {
+    fn open_files_max(&self) -> usize {
         // Use three fifths of the process's limit. The rest is for connections and for files that are open only briefly.
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(OPEN_FILES_MAX);
@@ -333,7 +333,7 @@ impl File for SystemFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let _stopwatch = crate::timings::SYNCS.begin();
+        let _stopwatch = crate::timings::FSYNC_TIMINGS.begin();
         self.file.sync_data()
     }
 
@@ -351,7 +351,7 @@ impl File for SystemFile {
         Ok(i64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(i64::MAX))
     }
 
-    fn born_ns(&self) -> Option<i128> {
+    fn created_ns(&self) -> Option<i128> {
         os::created_ns(&self.file)
     }
 

@@ -68,8 +68,7 @@ impl Net {
 
     /// Runs the handshake of a layered network, such as TLS, on a connection that [`Net::connect`] opened to an address of
     /// `host_and_port`. Other networks return the stream unchanged.
-    #[deprecated = "RN:pub:4838280:shake_hands:run_handshake"]
-    pub async fn shake_hands(&self, stream: Stream, host_and_port: &str) -> io::Result<Stream> {
+    pub async fn run_handshake(&self, stream: Stream, host_and_port: &str) -> io::Result<Stream> {
         let Net::Layered(_, handshake) = self else { return Ok(stream) };
         let host = host_and_port.rsplit_once(':').map_or(host_and_port, |(host, _)| host);
         handshake.run(stream, host.trim_matches(['[', ']'])).await

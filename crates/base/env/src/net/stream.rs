@@ -17,9 +17,8 @@ pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
     /// See [`Stream::poll_readable`].
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
 
-    /// See [`Stream::unit_bytes`].
-    #[deprecated = "RN:pub:7113821:unit_bytes:record_bytes"]
-    fn unit_bytes(&self) -> Option<usize> {
+    /// See [`Stream::record_bytes`].
+    fn record_bytes(&self) -> Option<usize> {
         None
     }
 
@@ -29,8 +28,7 @@ pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
     }
 
     /// The stream below it, if there is one. What is not flushed is dropped.
-    #[deprecated = "RN:pub:1609596:into_below:into_inner"]
-    fn into_below(self: Box<Self>) -> Option<Stream> {
+    fn into_inner(self: Box<Self>) -> Option<Stream> {
         None
     }
 }
@@ -58,11 +56,10 @@ impl Stream {
 
     /// The size of the records in which a layer such as TLS sends. Written bytes then reach the socket only after a flush, and the peer can read a write of at most this size either completely or not at all. `None` if writes go straight to the socket.
     #[must_use]
-    #[deprecated = "RN:pub:2908196:unit_bytes:record_bytes"]
-    pub fn unit_bytes(&self) -> Option<usize> {
+    pub fn record_bytes(&self) -> Option<usize> {
         match self {
             Stream::Tcp(_) | Stream::Simulated(_) => None,
-            Stream::Layered(stream) => stream.unit_bytes(),
+            Stream::Layered(stream) => stream.record_bytes(),
         }
     }
 
@@ -70,7 +67,7 @@ impl Stream {
     #[must_use]
     pub fn into_socket(self) -> Option<Stream> {
         match self {
-            Stream::Layered(stream) => stream.into_below()?.into_socket(),
+            Stream::Layered(stream) => stream.into_inner()?.into_socket(),
             socket => Some(socket),
         }
     }

@@ -39,8 +39,7 @@ impl Socket {
 
     /// Whether the peer has closed or reset the connection. Bytes before that may still be unread.
     #[must_use]
-    #[deprecated = "RN:pub:8812860:has_ended:is_closed_by_peer"]
-    pub fn has_ended(&self) -> bool {
+    pub fn is_closed_by_peer(&self) -> bool {
         // The handle is gone once the owner has dropped the connection.
         let Some(write_half) = &*self.write_half.lock() else { return true };
         let ready = pin!(write_half.as_ref().ready(Interest::READABLE));

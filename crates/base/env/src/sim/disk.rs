@@ -11,7 +11,7 @@
 //!
 //! A crash invalidates the handles, locks and processes from before it. Tests request faults in
 //! advance: see [`SimDisk::fail_write`], [`SimDisk::stop_at`] and the other methods in `inject.rs`,
-//! and [`SimDisk::lie`] for syncs that do nothing. Nothing is random except with the seed of
+//! and [`SimDisk::skip_syncs`] for syncs that do nothing. Nothing is random except with the seed of
 //! [`CrashLoss::Random`].
 //!
 //! This disk is stricter than real file systems, where syncing a file usually makes its name
@@ -36,14 +36,14 @@ use parking_lot::{Mutex, MutexGuard};
 pub use self::content::SECTOR_BYTES;
 use self::crash_random::CrashRandom;
 use self::faults::InjectedFaults;
-pub use self::faults::Lie;
+pub use self::faults::SkippedSyncs;
 use self::file::SimFile;
 use self::names::{Entry, Inode, NameChange};
 use self::stall::Stall;
 pub use self::stall::StallCallback;
 use self::state::{ChangeOutcome, DiskState, io_error};
 use super::clock::SimClock;
-use crate::disk::{DirEntry, Disk, File, Lock, OpenMode, Space};
+use crate::disk::{DirEntry, Disk, DiskSpace, File, Lock, OpenMode};
 
 /// How much unsynced data a crash loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,8 +91,7 @@ impl SimDisk {
 
     /// Returns this simulated disk as a new process sees it. Each simulated crash starts a new generation. After the next one, anything left of that process, such as a thread, can no longer read or change the disk.
     #[must_use]
-    #[deprecated = "RN:pub:9460826:of_process:for_new_process"]
-    pub fn of_process(&self) -> SimDisk {
+    pub fn for_new_process(&self) -> SimDisk {
         let process_generation = Some(self.state.lock().generation);
         let sync_stall = self.sync_stall.clone();
         let read_stall = self.read_stall.clone();
@@ -103,7 +102,7 @@ impl SimDisk {
     /// Fails with `EMFILE` if the limit on open files that a test has set is exceeded.
     fn check_open_file_limit(&self, state: &DiskState) -> io::Result<()> {
         // Every open handle holds a reference to the state, and hardly anything else does.
-        match state.faults.handles {
+        match state.faults.open_files_max {
             // As on the real disk, the limit for long-lived files is three fifths of the kernel's.
             Some(long_lived_max) if Arc::strong_count(&self.state) > long_lived_max / 3 * 5 => {
                 Err(io::Error::from_raw_os_error(EMFILE))
@@ -128,7 +127,7 @@ impl SimDisk {
         let mut state = self.state.lock();
         state.generation += 1;
         state.locks.clear();
-        state.watched.clear();
+        state.watched_dirs.clear();
         state.faults = InjectedFaults::default();
 
         let mut rng = match loss {
@@ -140,17 +139,16 @@ impl SimDisk {
             file.crash(rng.as_mut());
         }
 
-        state.names.crash(rng.as_mut());
+        state.namespace.crash(rng.as_mut());
         // A file without a directory entry does not survive.
-        let linked_inodes = state.names.inodes();
+        let linked_inodes = state.namespace.inodes();
         state.files.retain(|inode, _| linked_inodes.contains(inode));
     }
 
     /// The number of changes requested so far: writes, syncs and changes of names.
     #[must_use]
-    #[deprecated = "RN:pub:6233823:changes:change_count"]
-    pub fn changes(&self) -> u64 {
-        self.state.lock().changes
+    pub fn change_count(&self) -> u64 {
+        self.state.lock().change_count
     }
 
     /// Copies the complete simulated disk, without the injected faults that are still pending.
@@ -160,8 +158,8 @@ impl SimDisk {
         let copy = DiskState {
             last_inode: state.last_inode,
             files: state.files.clone(),
-            names: state.names.clone(),
-            lie: state.lie,
+            namespace: state.namespace.clone(),
+            skipped_syncs: state.skipped_syncs,
             ..DiskState::default()
         };
         let clock = self.clock.clone();
@@ -193,9 +191,11 @@ impl Disk for SimDisk {
         let is_missing = matches!(&existing, Err(error) if error.kind() == io::ErrorKind::NotFound);
         let inode = match mode {
             OpenMode::Read | OpenMode::Write => existing?,
-            OpenMode::Create | OpenMode::Direct if is_missing => state.create(path)?,
+            OpenMode::Create | OpenMode::Direct if is_missing => state.create_file(path)?,
             OpenMode::Create | OpenMode::Direct => existing?,
-            OpenMode::CreateNew | OpenMode::CreateSecret if is_missing => state.create(path)?,
+            OpenMode::CreateNew | OpenMode::CreateSecret if is_missing => {
+                state.create_file(path)?
+            }
             OpenMode::CreateNew | OpenMode::CreateSecret => {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
@@ -203,7 +203,7 @@ impl Disk for SimDisk {
 
         Ok(Arc::new(SimFile {
             state: self.state.clone(),
-            stall: self.sync_stall.clone(),
+            sync_stall: self.sync_stall.clone(),
             read_stall: self.read_stall.clone(),
             generation: state.generation,
             inode,
@@ -218,7 +218,7 @@ impl Disk for SimDisk {
         let mut state = self.lock_if_alive()?;
         let mut missing: Vec<PathBuf> = Vec::new();
         for dir in path.ancestors() {
-            match state.names.get(dir) {
+            match state.namespace.get(dir) {
                 Some(Entry::Dir) => break,
                 Some(Entry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
                 None if dir.parent().is_none() => break,
@@ -227,8 +227,8 @@ impl Disk for SimDisk {
         }
 
         for dir in missing.into_iter().rev() {
-            state.atomic_change_to(&dir)?;
-            state.names.apply(NameChange::Create(dir, Entry::Dir));
+            state.begin_atomic_change_at(&dir)?;
+            state.namespace.apply(NameChange::Create(dir, Entry::Dir));
         }
         Ok(())
     }
@@ -238,23 +238,23 @@ impl Disk for SimDisk {
         let state = self.lock_if_alive()?;
         self.check_open_file_limit(&state)?;
         // The sync covers only the changes from before it began. The lock is released during a delay, so that the test can make more.
-        let change_count = state.names.changes();
+        let change_count = state.namespace.change_count();
         drop(state);
         self.sync_stall.wait(path);
 
         let mut state = self.lock_if_alive()?;
-        state.names.check_dir(path)?;
-        if state.sync(path)? == ChangeOutcome::Fails {
+        state.namespace.check_dir(path)?;
+        if state.begin_sync(path)? == ChangeOutcome::Fails {
             return Err(io_error());
         }
-        if state.lie != Some(Lie::Directories) {
-            state.names.sync(path, change_count);
+        if state.skipped_syncs != Some(SkippedSyncs::Directories) {
+            state.namespace.sync(path, change_count);
         }
         Ok(())
     }
 
-    fn watch(&self, path: &Path) -> io::Result<()> {
-        self.lock_if_alive()?.watched.insert(path.to_owned());
+    fn watch_write_errors(&self, path: &Path) -> io::Result<()> {
+        self.lock_if_alive()?.watched_dirs.insert(path.to_owned());
         Ok(())
     }
 
@@ -263,12 +263,12 @@ impl Disk for SimDisk {
         let (name_change_count, file_change_counts) = {
             let state = self.lock_if_alive()?;
             // A watched directory already has an open descriptor.
-            if !state.watched.contains(path) {
+            if !state.watched_dirs.contains(path) {
                 self.check_open_file_limit(&state)?;
             }
             let file_change_counts =
-                state.files.iter().map(|(inode, content)| (*inode, content.changes()));
-            (state.names.changes(), file_change_counts.collect::<BTreeMap<Inode, u64>>())
+                state.files.iter().map(|(inode, content)| (*inode, content.change_count()));
+            (state.namespace.change_count(), file_change_counts.collect::<BTreeMap<Inode, u64>>())
         };
 
         self.sync_stall.wait(path);
@@ -277,7 +277,7 @@ impl Disk for SimDisk {
             return Err(io_error());
         }
 
-        let fails = state.sync(path)? == ChangeOutcome::Fails;
+        let fails = state.begin_sync(path)? == ChangeOutcome::Fails;
         for (inode, content) in &mut state.files {
             let change_count = file_change_counts.get(inode).copied().unwrap_or(0);
             // As on Linux, data whose write-back has failed never becomes durable.
@@ -287,20 +287,20 @@ impl Disk for SimDisk {
         if fails {
             return Err(io_error());
         }
-        if state.lie != Some(Lie::Directories) {
-            state.names.sync_all(name_change_count);
+        if state.skipped_syncs != Some(SkippedSyncs::Directories) {
+            state.namespace.sync_all(name_change_count);
         }
         Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.lock_if_alive()?;
-        if state.names.get(from).is_none() {
+        if state.namespace.get(from).is_none() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.names.check_parent(to)?;
-        state.atomic_change_to(from)?;
-        state.names.apply(NameChange::Rename(from.to_owned(), to.to_owned()));
+        state.namespace.check_parent(to)?;
+        state.begin_atomic_change_at(from)?;
+        state.namespace.apply(NameChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
@@ -314,34 +314,34 @@ impl Disk for SimDisk {
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock_if_alive()?;
         state.file_at(path)?;
-        state.atomic_change_to(path)?;
-        state.names.apply(NameChange::Remove(path.to_owned()));
+        state.begin_atomic_change_at(path)?;
+        state.namespace.apply(NameChange::Remove(path.to_owned()));
         Ok(())
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock_if_alive()?;
-        state.names.check_dir(path)?;
-        state.atomic_change_to(path)?;
-        state.names.apply(NameChange::Remove(path.to_owned()));
+        state.namespace.check_dir(path)?;
+        state.begin_atomic_change_at(path)?;
+        state.namespace.apply(NameChange::Remove(path.to_owned()));
         Ok(())
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         let state = self.lock_if_alive()?;
-        state.names.check_dir(path)?;
-        Ok(state.names.children(path))
+        state.namespace.check_dir(path)?;
+        Ok(state.namespace.children(path))
     }
 
     fn exists(&self, path: &Path) -> bool {
         let Ok(state) = self.lock_if_alive() else { return false };
-        path.parent().is_none() || state.names.get(path).is_some()
+        path.parent().is_none() || state.namespace.get(path).is_some()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {
         let mut state = self.lock_if_alive()?;
         if state.file_at(path).is_err() {
-            state.create(path)?;
+            state.create_file(path)?;
         }
         if !state.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -354,14 +354,14 @@ impl Disk for SimDisk {
         }))
     }
 
-    fn space(&self, _path: &Path) -> io::Result<Space> {
+    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
         let state = self.lock_if_alive()?;
-        let total = state.faults.space.unwrap_or(SPACE_BYTES);
-        Ok(Space { total, available: total.saturating_sub(state.used()) })
+        let total = state.faults.capacity_bytes.unwrap_or(SPACE_BYTES);
+        Ok(DiskSpace { total, available: total.saturating_sub(state.used_bytes()) })
     }
 
-    fn handles_max(&self) -> usize {
-        self.state.lock().faults.handles.unwrap_or(usize::MAX)
+    fn open_files_max(&self) -> usize {
+        self.state.lock().faults.open_files_max.unwrap_or(usize::MAX)
     }
 }
 

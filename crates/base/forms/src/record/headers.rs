@@ -1,4 +1,4 @@
-//! The headers of a [`super::Draft`]: an object, or a list of objects with `name` and `value`.
+//! The headers of a [`super::RecordInput`]: an object, or a list of objects with `name` and `value`.
 
 use std::fmt;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn read(json: &str) -> Result<Draft, String> {
+fn read(json: &str) -> Result<RecordInput, String> {
     serde_json::from_str(json).map_err(|error| error.to_string())
 }
 

@@ -73,8 +73,7 @@ impl CompactionFailures {
     }
 
     /// Whether the log's last compaction has failed and its backoff is not over. Keeps the log from being closed as idle meanwhile, because only open logs are compacted. Forgets the failure of a log that was closed.
-    #[deprecated = "RN:pub:5585314:is_pausing:is_backing_off"]
-    pub fn is_pausing(&mut self, key: &TopicPartition, now: Duration) -> bool {
+    pub fn is_backing_off(&mut self, key: &TopicPartition, now: Duration) -> bool {
         let Some(failed_log) = self.0.get(key) else { return false };
         let Some(log) = failed_log.log_if_open() else {
             self.clear(key);

@@ -7,13 +7,13 @@ use uuid::Uuid;
 
 use super::*;
 use crate::testing::Bench;
-use crate::throttle::FullSpeed;
-use crate::{Cleanup, LogConfig, Origin};
+use crate::throttle::Unthrottled;
+use crate::{AppendOrigin, CleanupPolicy, LogConfig};
 
 fn config() -> LogConfig {
     LogConfig {
         segment_bytes: 200,
-        cleanup: Cleanup { delete: false, compact: true },
+        cleanup: CleanupPolicy { delete: false, compact: true },
         ..LogConfig::default()
     }
 }
@@ -23,24 +23,24 @@ fn fill(bench: &Bench, log: &Log, batches: usize) {
         let mut builder = BatchBuilder::new(Codec::None);
         builder.push(bench.now(), Some(b"key"), Some(b"a value"), &[]);
         let bytes = builder.build().unwrap();
-        log.append_as_leader(&bytes, LeaderEpoch(0), Origin::Client).unwrap();
+        log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Client).unwrap();
     }
     log.sync().unwrap();
 }
 
-fn candidate(topic: &str, log: &Arc<Log>) -> Candidate {
-    Candidate {
+fn candidate(topic: &str, log: &Arc<Log>) -> CleanerCandidate {
+    CleanerCandidate {
         topic: topic.into(),
         partition: 0,
         log: log.clone(),
-        limit: log.durable_end(),
-        is_sealed_early: false,
+        high_watermark: log.durable_end(),
+        rolls_early: false,
     }
 }
 
-fn round(cleaner: &Cleaner, candidates: &[Candidate]) -> Option<String> {
-    match cleaner.round(candidates.to_vec(), &CompactionConfig::default(), &FullSpeed) {
-        CleanerOutcome::Nothing => None,
+fn round(cleaner: &Cleaner, candidates: &[CleanerCandidate]) -> Option<String> {
+    match cleaner.compact_next(candidates.to_vec(), &CompactionConfig::default(), &Unthrottled) {
+        CleanerOutcome::NothingDue => None,
         CleanerOutcome::Done(chosen, _) => Some(chosen.topic.to_string()),
         CleanerOutcome::Failed(chosen, error) => Some(format!("{}: {error}", chosen.topic)),
     }
@@ -72,7 +72,7 @@ fn the_dirtiest_log_is_compacted_first_and_progress_is_saved() {
     assert_eq!(round(&cleaner, &[candidate("t", &bench.log)]), None);
     assert_eq!(bench.log.cleaned_end(), Some(Offset(12)));
 
-    cleaner.forget("u");
+    cleaner.forget_topic("u");
     let text = bench.sim.env().disk.read(&path, 1000).unwrap();
     assert!(text.starts_with(b"0\n2\nt 0 12\n#crc32c 0 "), "{text:?}");
 }
@@ -117,7 +117,7 @@ fn a_failed_compaction_is_repeated_with_growing_pauses_and_reported_until_it_wor
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
     fill(&bench, &bench.log, 10);
     let one = [candidate("t", &bench.log)];
-    bench.sim.disk.forget_pages();
+    bench.sim.disk.drop_page_cache();
     bench.sim.disk.fail_reads(true);
 
     let mut attempts = Vec::new();
@@ -163,7 +163,7 @@ fn damaged_records_are_quarantined_and_skipped_by_the_next_run() {
     let failed = round(&cleaner, &one).unwrap();
     assert!(failed.starts_with("t: ") && failed.contains("is damaged"), "{failed}");
     assert!(cleaner.failures().is_empty());
-    assert_eq!(bench.log.damages().len(), 1);
+    assert_eq!(bench.log.damaged_ranges().len(), 1);
     assert_eq!(round(&cleaner, &one).as_deref(), Some("t"));
     assert_eq!(round(&cleaner, &one), None);
 }

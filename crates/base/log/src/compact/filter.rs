@@ -61,24 +61,19 @@ enum Tombstones {
 pub(crate) struct BatchFilter<'a> {
     pub selection: RecordSelection<'a>,
     pub transactions: TransactionTracker,
-    #[deprecated = "RN:pub:4396269:last_of:last_batch_by_producer"]
-    pub last_of: LastBatchByProducer,
+    pub last_batch_by_producer: LastBatchByProducer,
     /// The offsets at which one leader epoch follows another, in order.
     pub epoch_changes: Vec<Offset>,
     pub now: Timestamp,
     /// The delete horizon for tombstones and markers that do not have one yet.
-    #[deprecated = "RN:pub:1944154:horizon:delete_horizon"]
-    pub horizon: Timestamp,
-    /// See [`crate::Log::keep_marks_from`].
-    #[deprecated = "RN:pub:6117973:marks_kept_from:tombstones_retained_from"]
-    pub marks_kept_from: &'a AtomicI64,
+    pub delete_horizon: Timestamp,
+    /// See [`crate::Log::retain_tombstones_from`].
+    pub tombstones_retained_from: &'a AtomicI64,
     pub compression: Compression,
     pub decompressed_bytes_max: usize,
-    #[deprecated = "RN:pub:5742483:kept:retained"]
-    pub kept: RetainedRecords,
+    pub retained: RetainedRecords,
     /// Records whose keys are looked up together.
-    #[deprecated = "RN:pub:2522350:together:lookup_group"]
-    pub together: Vec<CandidateRecord>,
+    pub lookup_group: Vec<CandidateRecord>,
 }
 
 /// A record that may be kept.
@@ -142,32 +137,37 @@ impl<'a> BatchFilter<'a> {
         let epoch_changes = log.epochs.read().change_offsets().collect();
         BatchFilter {
             selection,
-            transactions: TransactionTracker::from(aborted, Offset::ZERO),
-            last_of: log.writer.lock().producers.last_batch_by_producer(limit),
+            transactions: TransactionTracker::starting_at(aborted, Offset::ZERO),
+            last_batch_by_producer: log.writer.lock().producers.last_batch_by_producer(limit),
             epoch_changes,
             now,
-            horizon: now.plus_ms(delete_retention_ms),
-            marks_kept_from: tombstones_retained_from,
+            delete_horizon: now.plus_ms(delete_retention_ms),
+            tombstones_retained_from,
             compression: config.compression,
             decompressed_bytes_max: config.decompressed_bytes_max,
-            kept: RetainedRecords::default(),
-            together: Vec::with_capacity(LOOKUP_GROUP_SIZE),
+            retained: RetainedRecords::default(),
+            lookup_group: Vec::with_capacity(LOOKUP_GROUP_SIZE),
         }
     }
     /// Decides whether compaction retains, rewrites or discards the next batch. `is_last` means that it is the last batch of the new segment, whose header preserves the segment's end offset. An error says why the batch cannot be read.
-    #[deprecated = "RN:pub:4393007:next:filter_batch"]
-    pub fn next(&mut self, batch: &Batch<'_>, is_last: bool) -> Result<BatchAction, String> {
+    pub fn filter_batch(
+        &mut self,
+        batch: &Batch<'_>,
+        is_last: bool,
+    ) -> Result<BatchAction, String> {
         let header = &batch.header;
         let is_control = header.attributes.is_control();
         // True for a batch of an aborted transaction, and for a marker whose transaction has no batches left.
         let has_no_live_records = if is_control {
-            self.transactions.control(batch)
+            self.transactions.on_control_batch(batch)
         } else {
-            self.transactions.data(header)
+            self.transactions.on_data_batch(header)
         };
         let has_no_live_records = match self.selection {
             // The key map does not cover this batch, so nothing is known about its keys.
-            RecordSelection::LatestPerKey(key_map) if header.last_offset() >= key_map.end() => {
+            RecordSelection::LatestPerKey(key_map)
+                if header.last_offset() >= key_map.end_offset() =>
+            {
                 return Ok(BatchAction::Retain);
             }
             RecordSelection::Offsets(_) if is_control => return Ok(BatchAction::Retain),
@@ -178,7 +178,7 @@ impl<'a> BatchFilter<'a> {
         };
         let delete_horizon =
             header.attributes.has_delete_horizon().then_some(header.base_timestamp);
-        let retained_from = Offset(self.marks_kept_from.load(Ordering::Acquire));
+        let retained_from = Offset(self.tombstones_retained_from.load(Ordering::Acquire));
         let borders_epoch = self.borders_epoch_change(header, retained_from);
         let is_needed_by_replica = borders_epoch || header.last_offset() >= retained_from;
         let is_past_horizon =
@@ -197,21 +197,21 @@ impl<'a> BatchFilter<'a> {
             return Ok(BatchAction::Retain);
         }
 
-        let section = UncompressedRecords::of(batch, self.decompressed_bytes_max)
+        let section = UncompressedRecords::from_batch(batch, self.decompressed_bytes_max)
             .map_err(|error| error.to_string())?;
         let tombstones = if is_past_horizon { Tombstones::Discard } else { Tombstones::Retain };
         self.select_records(batch, &section, tombstones)?;
-        if self.kept.count == 0 {
+        if self.retained.count == 0 {
             return Ok(if keeps_header {
                 BatchAction::Rewrite(encode_empty_batch(header)?)
             } else {
                 BatchAction::Discard
             });
         }
-        if delete_horizon.is_none() && (self.kept.has_tombstone || is_control) {
+        if delete_horizon.is_none() && (self.retained.has_tombstone || is_control) {
             return Ok(BatchAction::Rewrite(self.rewrite_with_delete_horizon(header, &section)?));
         }
-        if self.kept.count == header.record_count {
+        if self.retained.count == header.record_count {
             return Ok(BatchAction::Retain);
         }
         Ok(BatchAction::Rewrite(self.rewrite_with_retained_records(header, &section)?))
@@ -226,7 +226,8 @@ impl<'a> BatchFilter<'a> {
 
     /// Whether this batch carries its producer's last sequence number or epoch, so that compaction must retain its header even without records.
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
-        let last_batch = header.producer_id.and_then(|producer| self.last_of.get(&producer));
+        let last_batch =
+            header.producer_id.and_then(|producer| self.last_batch_by_producer.get(&producer));
         match last_batch {
             Some((_, Some(offset))) => *offset == header.last_offset(),
             // The producer has no data batch, so only a marker preserves its epoch.
@@ -250,35 +251,35 @@ impl<'a> BatchFilter<'a> {
             RecordSelection::LatestPerKey(key_map) => Some(key_map),
             RecordSelection::Offsets(_) => None,
         };
-        self.kept.clear();
+        self.retained.clear();
         let mut records = batch.records(section);
         let mut record_start = 0;
         loop {
-            self.together.clear();
-            while self.together.len() < LOOKUP_GROUP_SIZE
+            self.lookup_group.clear();
+            while self.lookup_group.len() < LOOKUP_GROUP_SIZE
                 && let Some(record) = records.next()
             {
                 let record = record.map_err(|error| error.to_string())?;
                 let record_end = section.len() - records.rest().len();
                 let key = record.key.zip(key_map).filter(|_| !is_control);
-                self.together.push(CandidateRecord {
+                self.lookup_group.push(CandidateRecord {
                     byte_range: record_start..record_end,
                     offset: header.base_offset.plus(i64::from(record.offset_delta)),
                     timestamp: record.timestamp(header),
                     is_tombstone: record.value.is_none() && key_map.is_some(),
-                    key: key.map(|(key, key_map)| key_map.hashed(key)),
+                    key: key.map(|(key, key_map)| key_map.hash_key(key)),
                 });
                 record_start = record_end;
             }
 
-            if self.together.is_empty() {
+            if self.lookup_group.is_empty() {
                 return Ok(());
             }
 
             if let Some(key_map) = key_map {
-                key_map.fetch(self.together.iter().filter_map(|record| record.key));
+                key_map.prefetch_slots(self.lookup_group.iter().filter_map(|record| record.key));
             }
-            for record in &self.together {
+            for record in &self.lookup_group {
                 let is_retained = match self.selection {
                     RecordSelection::Offsets(needed_offsets) => {
                         needed_offsets.contains(&record.offset)
@@ -293,7 +294,7 @@ impl<'a> BatchFilter<'a> {
                     }
                 };
                 if is_retained {
-                    self.kept.push(record);
+                    self.retained.push(record);
                 }
             }
         }
@@ -310,7 +311,7 @@ impl<'a> BatchFilter<'a> {
     fn retained_max_timestamp(&self, header: &BatchHeader) -> Timestamp {
         match header.attributes.timestamp_type() {
             TimestampType::LogAppendTime => header.max_timestamp,
-            TimestampType::CreateTime => self.kept.max_timestamp.unwrap_or(Timestamp::NONE),
+            TimestampType::CreateTime => self.retained.max_timestamp.unwrap_or(Timestamp::NONE),
         }
     }
 
@@ -321,11 +322,11 @@ impl<'a> BatchFilter<'a> {
         section: &[u8],
     ) -> Result<Vec<u8>, String> {
         let mut records = Vec::with_capacity(section.len());
-        for (byte_range, _) in &self.kept.byte_ranges {
+        for (byte_range, _) in &self.retained.byte_ranges {
             records.extend_from_slice(section.get(byte_range.clone()).unwrap_or_default());
         }
         let max_timestamp = self.retained_max_timestamp(header);
-        let header = BatchHeader { record_count: self.kept.count, max_timestamp, ..*header };
+        let header = BatchHeader { record_count: self.retained.count, max_timestamp, ..*header };
         let codec = header.codec();
         recompress_section(
             &Batch { header, bytes: &[] },
@@ -347,7 +348,7 @@ impl<'a> BatchFilter<'a> {
             .level(self.compression_level(codec))
             .base_offset(header.base_offset)
             .leader_epoch(header.leader_epoch)
-            .base_timestamp(self.horizon)
+            .base_timestamp(self.delete_horizon)
             .last_offset_delta(header.last_offset_delta);
         if let Some(id) = header.producer_id {
             builder = builder.producer(id, header.producer_epoch, header.base_sequence);
@@ -357,7 +358,7 @@ impl<'a> BatchFilter<'a> {
         }
 
         builder = builder.attributes(header.attributes.with_delete_horizon(true));
-        for (byte_range, count) in &self.kept.byte_ranges {
+        for (byte_range, count) in &self.retained.byte_ranges {
             let record_bytes = section.get(byte_range.clone()).unwrap_or_default();
             for record in Records::new(record_bytes, *count) {
                 let record = record.map_err(|error| error.to_string())?;

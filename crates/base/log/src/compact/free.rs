@@ -13,12 +13,12 @@ use records::{BatchHeader, Offset};
 use super::filter::{BatchFilter, RecordSelection, count_needed_offsets};
 use super::meter::IoMeter;
 use super::transactions::TransactionScan;
-use super::{Compacted, OffsetSet};
+use super::{CompactionStats, OffsetSet};
 use crate::error::{CompactionError, LogError};
 use crate::log::Log;
 use crate::rescan::for_each_header;
 use crate::segment::Segment;
-use crate::throttle::Pace;
+use crate::throttle::IoThrottle;
 
 /// A segment below this share of `segment.bytes` is merged with neighbours that are rewritten anyway.
 const SMALL_SEGMENT_DIVISOR: u64 = 16;
@@ -46,14 +46,13 @@ impl SegmentUsage {
 
 impl Log {
     /// Reclaims disk space by removing the records whose offsets are not in `needed_offsets` from the sealed segments below `limit`. Rewrites segments only where more than half of the bytes go. The records of a transaction stay until its marker is below `committed_end`.
-    #[deprecated = "RN:pub:5632850:free:remove_unneeded_records"]
-    pub fn free(
+    pub fn remove_unneeded_records(
         &self,
         needed_offsets: &OffsetSet,
         limit: Offset,
         committed_end: Offset,
-        throttle: &dyn Pace,
-    ) -> Result<Compacted, CompactionError> {
+        throttle: &dyn IoThrottle,
+    ) -> Result<CompactionStats, CompactionError> {
         let _guard = self.compaction.run_lock.lock();
         self.ensure_writable()?;
         let result = self.remove_unneeded_locked(
@@ -68,10 +67,9 @@ impl Log {
         result
     }
 
-    /// The parts of `offsets` from which [`Log::free`] may have removed records since the log was opened.
+    /// The parts of `offsets` from which [`Log::remove_unneeded_records`] may have removed records since the log was opened.
     #[must_use]
-    #[deprecated = "RN:pub:4559866:freed_among:removed_ranges_in"]
-    pub fn freed_among(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
+    pub fn removed_ranges_in(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
         let removed_offsets = self.compaction.removed_offsets.lock();
         let clip =
             |range: &Range<Offset>| range.start.max(offsets.start)..range.end.min(offsets.end);
@@ -84,16 +82,16 @@ impl Log {
         needed_offsets: &OffsetSet,
         limit: Offset,
         committed_end: Offset,
-        throttle: &dyn Pace,
-    ) -> Result<Compacted, CompactionError> {
+        throttle: &dyn IoThrottle,
+    ) -> Result<CompactionStats, CompactionError> {
         let all_segments = self.segments.load_full();
         let log_start = self.log_start();
         let sealed_count = all_segments.len().saturating_sub(1);
         let end = all_segments
-            .partition_point(|segment| segment.extent().next <= limit)
+            .partition_point(|segment| segment.end().next_offset <= limit)
             .min(sealed_count);
         let begin =
-            all_segments.partition_point(|segment| segment.extent().next <= log_start).min(end);
+            all_segments.partition_point(|segment| segment.end().next_offset <= log_start).min(end);
         let segments = &all_segments[begin..end];
 
         let to_error =
@@ -101,12 +99,12 @@ impl Log {
         let groups = self.group_sparse_segments(segments, needed_offsets).map_err(to_error)?;
         // A log with quarantined records is left alone, because the marker of an aborted transaction may be among them.
         let has_damage = self.quarantine.load().is_some();
-        let mut stats = Compacted { from: log_start, ..Compacted::default() };
+        let mut stats = CompactionStats { start_offset: log_start, ..CompactionStats::default() };
         if groups.is_empty() || has_damage {
             return Ok(stats);
         }
 
-        let TransactionScan { aborted, settled: decided_end } = self
+        let TransactionScan { aborted, decided_end } = self
             .scan_transactions(segments, &all_segments[end..], committed_end)
             .map_err(to_error)?;
         let config = self.config();
@@ -116,7 +114,7 @@ impl Log {
 
         for group in groups {
             let (Some(first), Some(last)) = (group.first(), group.last()) else { continue };
-            let offsets = first.base..last.extent().next;
+            let offsets = first.base_offset..last.end().next_offset;
             if offsets.end > decided_end {
                 break;
             }
@@ -129,10 +127,10 @@ impl Log {
                 .rewrite_group(group, &aborted, &mut filter, &config, &mut meter)
                 .map_err(|error| self.explain_by_segment_change(group, error))?;
             stats.add_group(group, &cleaned);
-            stats.end = offsets.end;
+            stats.end_offset = offsets.end;
             self.replace_segments(group, &cleaned, &config)?;
         }
-        Ok(Compacted { bytes_read: meter.bytes_read, ..stats })
+        Ok(CompactionStats { bytes_read: meter.bytes_read, ..stats })
     }
 
     /// Groups consecutive segments that are worth rewriting, because less than half of their bytes belong to `needed_offsets`. Small segments are merged with such neighbours. The needed records of each group fit into one segment.
@@ -153,7 +151,7 @@ impl Log {
                 Some((indexes, group_usage))
                     if indexes.end == index
                         && group_usage.plus(usage).needed_bytes <= segment_bytes / 2
-                        && segment.extent().next - segments[indexes.start].base
+                        && segment.end().next_offset - segments[indexes.start].base_offset
                             <= i64::from(i32::MAX) =>
                 {
                     indexes.end += 1;
@@ -172,12 +170,12 @@ impl Log {
         segment: &Arc<Segment>,
         needed_offsets: &OffsetSet,
     ) -> Result<SegmentUsage, LogError> {
-        let segment_end = segment.extent();
+        let segment_end = segment.end();
         let bytes = u64::from(segment_end.size);
         // Retention frees what lies below the log start, once the whole segment does.
-        let offsets = segment.base.max(self.log_start())..segment_end.next;
+        let offsets = segment.base_offset.max(self.log_start())..segment_end.next_offset;
         if offsets.is_empty()
-            || segment.has_holes()
+            || segment.has_damage()
             || needed_offsets.gaps(&offsets).next().is_none()
         {
             return Ok(SegmentUsage { bytes, needed_bytes: bytes });
@@ -189,7 +187,7 @@ impl Log {
             &*self.env.disk,
             &Mutex::default(),
             segments,
-            segment.base,
+            segment.base_offset,
             |_, header, _| {
                 usage.needed_bytes += estimate_needed_bytes(header, needed_offsets);
                 Ok(())

@@ -11,8 +11,7 @@ pub(crate) struct HashSecret(pub u64, pub u64);
 
 impl HashSecret {
     /// Creates a secret from random bytes.
-    #[deprecated = "RN:pub:5607277:of:from_bytes"]
-    pub fn of(bytes: [u8; 16]) -> HashSecret {
+    pub fn from_bytes(bytes: [u8; 16]) -> HashSecret {
         let (low, high) = SipHasher13::new_with_key(&bytes).keys();
         HashSecret(low, high)
     }
@@ -31,7 +30,7 @@ mod tests {
     /// Key indexes store these bits.
     #[test]
     fn hashes_are_those_of_release_1_0_0() {
-        let secret = HashSecret::of(std::array::from_fn(|n| u8::try_from(n).unwrap()));
+        let secret = HashSecret::from_bytes(std::array::from_fn(|n| u8::try_from(n).unwrap()));
         let input: Vec<u8> = (0..40).collect();
         for (len, first, second) in [
             (0, 0xbea5_8827_b2bc_7ee7, 0x0130_30dd_6adb_62fd),

@@ -16,7 +16,7 @@ use super::hash::{HashSecret, hash};
 /// Size of a slot, in bytes.
 pub(crate) const SLOT_BYTES: usize = 16;
 
-/// Number of keys that are looked up together (see [`KeyMap::fetch`]). Their slots fit into the L1
+/// Number of keys that are looked up together (see [`KeyMap::prefetch_slots`]). Their slots fit into the L1
 /// cache.
 pub(crate) const LOOKUP_GROUP_SIZE: usize = 256;
 
@@ -90,8 +90,7 @@ impl KeyMap {
     }
 
     /// Whether `new_keys` more keys fit, the last of them at `last_offset`. An empty map grows if necessary: at least one batch must fit, or compaction would never make progress. No key fits if `last_offset` is too far from the start of the map, because slots store 32-bit relative offsets.
-    #[deprecated = "RN:pub:8671501:make_room:try_reserve"]
-    pub fn make_room(&mut self, new_keys: usize, last_offset: Offset) -> bool {
+    pub fn try_reserve(&mut self, new_keys: usize, last_offset: Offset) -> bool {
         if u32::try_from(last_offset - self.start_offset)
             .map_or(true, |relative| relative == u32::MAX)
         {
@@ -113,9 +112,8 @@ impl KeyMap {
         true
     }
 
-    /// Hashes a key. The result is valid until the next call to [`KeyMap::make_room`].
-    #[deprecated = "RN:pub:1810647:hashed:hash_key"]
-    pub fn hashed(&self, key: &[u8]) -> HashedKey {
+    /// Hashes a key. The result is valid until the next call to [`KeyMap::try_reserve`].
+    pub fn hash_key(&self, key: &[u8]) -> HashedKey {
         let (first, second) = hash(self.secret, key);
         let words = [low_32_bits(first), low_32_bits(first >> 32), low_32_bits(second)];
         HashedKey { home_slot: home_slot_of(first, self.slots.len()), hash_words: words }
@@ -123,8 +121,7 @@ impl KeyMap {
 
     /// Loads the slots of several keys into the cache at once. Without this, every lookup would
     /// wait for memory, which is most of the cost of a map that is larger than the caches.
-    #[deprecated = "RN:pub:9709280:fetch:prefetch_slots"]
-    pub fn fetch(&self, keys: impl Iterator<Item = HashedKey>) {
+    pub fn prefetch_slots(&self, keys: impl Iterator<Item = HashedKey>) {
         let slots = keys.filter_map(|key| self.slots.get(key.home_slot));
         std::hint::black_box(slots.fold(0, |all, slot| all ^ slot[3]));
     }
@@ -148,14 +145,12 @@ impl KeyMap {
     }
 
     /// Records that all keys before `end` were added.
-    #[deprecated = "RN:pub:1669834:entered:advance_end_offset"]
-    pub fn entered(&mut self, end: Offset) {
+    pub fn advance_end_offset(&mut self, end: Offset) {
         self.end_offset = self.end_offset.max(end);
     }
 
     /// Every record before this offset was added. The map knows nothing about later records.
-    #[deprecated = "RN:pub:2274312:end:end_offset"]
-    pub fn end(&self) -> Offset {
+    pub fn end_offset(&self) -> Offset {
         self.end_offset
     }
 
@@ -229,16 +224,16 @@ mod tests {
         for n in 0..40_000_i64 {
             let key = format!("key-{}", (n * 7919) % 10_007);
             let offset = Offset(1000 + n);
-            assert!(map.make_room(1, offset));
-            map.put(map.hashed(key.as_bytes()), offset);
+            assert!(map.try_reserve(1, offset));
+            map.put(map.hash_key(key.as_bytes()), offset);
             model.insert(key, offset);
         }
 
         assert_eq!(map.len(), model.len());
         for (key, offset) in &model {
-            assert_eq!(map.get(map.hashed(key.as_bytes())), Some(*offset), "{key}");
+            assert_eq!(map.get(map.hash_key(key.as_bytes())), Some(*offset), "{key}");
         }
-        assert_eq!(map.get(map.hashed(b"never written")), None);
+        assert_eq!(map.get(map.hash_key(b"never written")), None);
     }
 
     #[test]
@@ -246,32 +241,32 @@ mod tests {
         let size = KeyMapLimits { bytes_max: 100 * SLOT_BYTES, load_factor: 0.9 };
         let mut map = KeyMap::new(size, SECRET, Offset(0), Offset(1_000_000));
         let mut entered = 0_i64;
-        while map.make_room(1, Offset(entered)) {
-            map.put(map.hashed(&entered.to_be_bytes()), Offset(entered));
+        while map.try_reserve(1, Offset(entered)) {
+            map.put(map.hash_key(&entered.to_be_bytes()), Offset(entered));
             entered += 1;
         }
 
         assert_eq!(entered, 90);
         for n in 0..entered {
-            assert_eq!(map.get(map.hashed(&n.to_be_bytes())), Some(Offset(n)));
+            assert_eq!(map.get(map.hash_key(&n.to_be_bytes())), Some(Offset(n)));
         }
-        assert_eq!(map.get(map.hashed(b"other")), None);
+        assert_eq!(map.get(map.hash_key(b"other")), None);
     }
 
     #[test]
     fn one_batch_always_fits_and_the_offsets_have_a_limit() {
         let size = KeyMapLimits { bytes_max: 1, load_factor: 0.9 };
         let mut map = KeyMap::new(size, SECRET, Offset(0), Offset(1_000_000));
-        assert!(map.make_room(5000, Offset(4999)));
+        assert!(map.try_reserve(5000, Offset(4999)));
         for n in 0..5000_i64 {
-            map.put(map.hashed(&n.to_be_bytes()), Offset(n));
+            map.put(map.hash_key(&n.to_be_bytes()), Offset(n));
         }
-        assert_eq!(map.get(map.hashed(&77_i64.to_be_bytes())), Some(Offset(77)));
-        assert!(!map.make_room(1, Offset(5000)), "only the first batch may exceed the limit");
+        assert_eq!(map.get(map.hash_key(&77_i64.to_be_bytes())), Some(Offset(77)));
+        assert!(!map.try_reserve(1, Offset(5000)), "only the first batch may exceed the limit");
 
         let size = KeyMapLimits { bytes_max: 1 << 20, load_factor: 0.9 };
         let mut map = KeyMap::new(size, SECRET, Offset(5), Offset(1 << 40));
-        assert!(map.make_room(1, Offset(5 + i64::from(u32::MAX) - 1)));
-        assert!(!map.make_room(1, Offset(5 + i64::from(u32::MAX))));
+        assert!(map.try_reserve(1, Offset(5 + i64::from(u32::MAX) - 1)));
+        assert!(!map.try_reserve(1, Offset(5 + i64::from(u32::MAX))));
     }
 }

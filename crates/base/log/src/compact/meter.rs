@@ -1,14 +1,14 @@
 //! Counts the bytes that a compaction reads and writes, and reports them to its throttle.
 
 use crate::error::CompactionError;
-use crate::throttle::Pace;
+use crate::throttle::IoThrottle;
 
-/// How many bytes are processed between two calls of [`Pace::spent`].
+/// How many bytes are processed between two calls of [`IoThrottle::continue_after`].
 const STEP_BYTES: u64 = 256 << 10;
 
-/// Counts bytes and reports them to [`Pace::spent`].
+/// Counts bytes and reports them to [`IoThrottle::continue_after`].
 pub(crate) struct IoMeter<'a> {
-    pub(super) throttle: &'a dyn Pace,
+    pub(super) throttle: &'a dyn IoThrottle,
     pub(super) unreported_bytes: u64,
     pub(super) bytes_read: u64,
 }
@@ -25,7 +25,7 @@ impl IoMeter<'_> {
         if self.unreported_bytes < STEP_BYTES {
             return Ok(());
         }
-        if self.throttle.spent(std::mem::take(&mut self.unreported_bytes)) {
+        if self.throttle.continue_after(std::mem::take(&mut self.unreported_bytes)) {
             Ok(())
         } else {
             Err(CompactionError::Stopped)

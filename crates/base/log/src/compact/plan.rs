@@ -17,8 +17,7 @@ const BATCH_BYTES_MIN: u32 = 61;
 
 /// The part of a log that can be compacted.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[deprecated = "RN:pub:9891759:Cleanable:CleanableRange"]
-pub struct Cleanable {
+pub struct CleanableRange {
     /// Everything before this offset is already compacted.
     pub first_dirty: Offset,
     /// Nothing from this offset on can be compacted yet.
@@ -31,7 +30,7 @@ pub struct Cleanable {
     pub is_overdue: bool,
 }
 
-impl Cleanable {
+impl CleanableRange {
     /// The dirty share of the bytes.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "a ratio needs no more precision")]
@@ -49,8 +48,7 @@ impl Cleanable {
 
 impl Log {
     /// Determines which sealed segments can be compacted below `limit`, the high watermark, and how many of their bytes are dirty. The range also ends at the durable end, at the first open transaction, and at the first segment within `min.compaction.lag.ms`.
-    #[deprecated = "RN:pub:6271193:cleanable:cleanable_range"]
-    pub fn cleanable(&self, limit: Offset) -> Result<Cleanable, LogError> {
+    pub fn cleanable_range(&self, limit: Offset) -> Result<CleanableRange, LogError> {
         let config = self.config.load();
         let now_ms = self.env.clock.wall_ms();
         let log_start = self.log_start();
@@ -59,13 +57,14 @@ impl Log {
 
         // An earlier compaction skipped a damaged segment. Once that is repaired, the whole log counts as dirty again.
         let is_repaired =
-            self.has_skipped_damage() && !sealed.iter().any(|segment| segment.has_holes());
+            self.has_skipped_damage() && !sealed.iter().any(|segment| segment.has_damage());
         let cleaned_end = self.cleaned_end().filter(|end| *end <= self.log_end() && !is_repaired);
         let first_dirty = cleaned_end.unwrap_or(log_start).max(log_start);
         let open_transaction = self.first_open_transaction().unwrap_or(Offset::MAX);
-        let offset_limit = limit.min(self.durable_end()).min(open_transaction).min(active.base);
+        let offset_limit =
+            limit.min(self.durable_end()).min(open_transaction).min(active.base_offset);
 
-        let mut cleanable = Cleanable {
+        let mut cleanable = CleanableRange {
             first_dirty,
             first_uncleanable: first_dirty,
             clean_bytes: 0,
@@ -73,23 +72,23 @@ impl Log {
             is_overdue: false,
         };
         for segment in sealed {
-            let segment_end = segment.extent();
+            let segment_end = segment.end();
             let size = u64::from(segment_end.size);
-            if segment_end.next <= log_start {
+            if segment_end.next_offset <= log_start {
                 continue;
             }
-            if segment_end.next <= first_dirty {
+            if segment_end.next_offset <= first_dirty {
                 cleanable.clean_bytes += size;
                 continue;
             }
 
-            if segment_end.next > offset_limit
+            if segment_end.next_offset > offset_limit
                 || self.is_within_min_lag(segment, config.min_compaction_lag_ms, now_ms)?
             {
                 break;
             }
 
-            cleanable.first_uncleanable = segment_end.next;
+            cleanable.first_uncleanable = segment_end.next_offset;
             cleanable.dirty_bytes += size;
             if !cleanable.is_overdue && config.max_compaction_lag_ms < i64::MAX.unsigned_abs() {
                 cleanable.is_overdue =
@@ -109,7 +108,7 @@ impl Log {
         if lag_ms == 0 {
             return Ok(false);
         }
-        let newest = segment.newest(&*self.env.disk, &Mutex::default())?;
+        let newest = segment.largest_timestamp(&*self.env.disk, &Mutex::default())?;
         let lag = i64::try_from(lag_ms).unwrap_or(i64::MAX);
         Ok(newest.0 > now_ms.saturating_sub(lag))
     }
@@ -124,7 +123,7 @@ impl Log {
         let file = segment.file(&*self.env.disk, &Mutex::default())?;
         let oldest = match read_first_timestamp(&*file, segment)? {
             Some(timestamp) => timestamp,
-            None => segment.newest(&*self.env.disk, &Mutex::default())?,
+            None => segment.largest_timestamp(&*self.env.disk, &Mutex::default())?,
         };
         let lag = i64::try_from(lag_ms).unwrap_or(i64::MAX);
         Ok(oldest.0 < now_ms.saturating_sub(lag))
@@ -137,23 +136,23 @@ pub(crate) fn group_segments_by_size<'a>(
     end: Offset,
     config: &LogConfig,
 ) -> Vec<&'a [Arc<Segment>]> {
-    let count = segments.partition_point(|segment| segment.base < end);
+    let count = segments.partition_point(|segment| segment.base_offset < end);
     let mut remaining = segments.get(..count).unwrap_or_default();
     let mut groups = Vec::new();
     while let Some(first) = remaining.first() {
         let mut group_bytes: u64 = 0;
         let fits = |segment: &&Arc<Segment>| {
-            if segment.has_holes() {
+            if segment.has_damage() {
                 return false;
             }
-            let segment_end = segment.extent();
+            let segment_end = segment.end();
             group_bytes += u64::from(segment_end.size);
             let index_entries =
                 group_bytes / u64::from(config.index_interval_bytes.max(BATCH_BYTES_MIN)) + 2;
             let index_bytes = index_entries * u64::try_from(TIME_ENTRY_LEN).unwrap_or(u64::MAX);
             group_bytes <= u64::from(config.segment_bytes)
                 && index_bytes <= u64::from(config.segment_index_bytes)
-                && segment_end.next - first.base <= i64::from(i32::MAX)
+                && segment_end.next_offset - first.base_offset <= i64::from(i32::MAX)
         };
 
         let group_len = remaining.iter().take_while(fits).count().max(1);

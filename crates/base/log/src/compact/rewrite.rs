@@ -32,20 +32,16 @@ const WRITE_BYTES: usize = 256 << 10;
 /// yet.
 #[derive(Debug)]
 pub(crate) struct CleanedSegment {
-    #[deprecated = "RN:pub:4021289:base:base_offset"]
-    pub base: Offset,
-    #[deprecated = "RN:pub:3175066:log:log_path"]
-    pub log: PathBuf,
-    #[deprecated = "RN:pub:3628085:extent:segment_end"]
-    pub extent: SegmentEnd,
+    pub base_offset: Offset,
+    pub log_path: PathBuf,
+    pub segment_end: SegmentEnd,
     pub index: Arc<SegmentIndex>,
     /// The aborted transactions whose markers are in the new segment. Their records are gone, except
     /// those that the key map did not reach, and those that readers have just found in the old
     /// segments.
     pub aborted: Arc<Vec<TxnIndexEntry>>,
     /// The current and final names of the index files.
-    #[deprecated = "RN:pub:7705236:beside:index_renames"]
-    pub beside: Vec<(PathBuf, PathBuf)>,
+    pub index_renames: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Log {
@@ -59,17 +55,18 @@ impl Log {
         meter: &mut IoMeter<'_>,
     ) -> Result<CleanedSegment, CompactionError> {
         let Some((first, last)) = group.first().zip(group.last()) else {
-            return Err(CompactionError::Changed);
+            return Err(CompactionError::SegmentsChanged);
         };
 
         let disk = &*self.env.disk;
-        let path = cleaned_path(&self.dir, first.base, names::LOG);
-        let end_offset = last.extent().next;
-        let ends_in_group =
-            |entry: &&TxnIndexEntry| (first.base..end_offset).contains(&entry.transaction.last);
+        let path = cleaned_path(&self.dir, first.base_offset, names::LOG);
+        let end_offset = last.end().next_offset;
+        let ends_in_group = |entry: &&TxnIndexEntry| {
+            (first.base_offset..end_offset).contains(&entry.transaction.marker_offset)
+        };
         let mut aborted: Vec<TxnIndexEntry> =
             aborted.iter().filter(ends_in_group).copied().collect();
-        aborted.sort_by_key(|entry| entry.transaction.last);
+        aborted.sort_by_key(|entry| entry.transaction.marker_offset);
 
         let result =
             self.write_filtered_batches(&path, group, filter, config, meter).and_then(|output| {
@@ -78,7 +75,7 @@ impl Log {
         if result.is_err() {
             for extension in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
                 // The next start removes what is left.
-                let _ = files::remove(disk, &cleaned_path(&self.dir, first.base, extension));
+                let _ = files::remove(disk, &cleaned_path(&self.dir, first.base_offset, extension));
             }
         }
         result
@@ -95,20 +92,20 @@ impl Log {
     ) -> Result<CleanedSegmentWriter, CompactionError> {
         let disk = &*self.env.disk;
         let cache = Mutex::new(SegmentCache::default());
-        let base_offset = group.first().map_or(Offset::ZERO, |first| first.base);
+        let base_offset = group.first().map_or(Offset::ZERO, |first| first.base_offset);
         let mut output =
             CleanedSegmentWriter::create(disk, path, base_offset, config.index_interval_bytes)?;
         for (index, segment) in group.iter().enumerate() {
-            let segment_end = segment.extent();
+            let segment_end = segment.end();
             let source_path = segment.path();
             let file = segment.file(disk, &cache)?;
             output.modified_ms = output.modified_ms.max(file.modified_ms().unwrap_or(0));
 
             let is_last_segment = index + 1 == group.len();
             let mut walk = segment.batches(&*file, 0, segment_end.size);
-            let mut previous_end = segment.base;
+            let mut previous_end = segment.base_offset;
             while let Some((position, batch)) =
-                walk.next().map_err(|error| error.in_file(&source_path, previous_end))?
+                walk.next().map_err(|error| error.into_log_error(&source_path, previous_end))?
             {
                 let header = batch.header;
                 check_base_offset(segment, &header, position, previous_end)?;
@@ -118,12 +115,13 @@ impl Log {
 
                 let end_position = u64::from(position) + size as u64;
                 let is_last = is_last_segment && end_position == u64::from(segment_end.size);
-                let action = filter.next(&batch, is_last).map_err(|what| LogError::Damaged {
-                    path: source_path.clone(),
-                    position: u64::from(position),
-                    offset: header.base_offset,
-                    what,
-                })?;
+                let action =
+                    filter.filter_batch(&batch, is_last).map_err(|what| LogError::Damaged {
+                        path: source_path.clone(),
+                        position: u64::from(position),
+                        offset: header.base_offset,
+                        what,
+                    })?;
 
                 let bytes_written = match &action {
                     BatchAction::Retain => output.append_batch(batch.bytes)?,
@@ -165,7 +163,7 @@ impl CleanedSegmentWriter {
             .map_err(|error| LogError::io(path, "create", error))?;
         Ok(CleanedSegmentWriter {
             path: path.to_owned(),
-            segment: Segment::active(path.to_owned(), base_offset, file.clone()),
+            segment: Segment::new_active(path.to_owned(), base_offset, file.clone()),
             file,
             index_interval_bytes,
             buffer: Vec::with_capacity(WRITE_BYTES),
@@ -176,16 +174,16 @@ impl CleanedSegmentWriter {
 
     /// Appends a batch to the compacted segment and its indexes, and returns its size in bytes. Fails if its offsets do not follow the previous batch, or if the segment would exceed 2 GiB.
     fn append_batch(&mut self, batch: &[u8]) -> Result<usize, LogError> {
-        let segment_end = self.segment.extent();
+        let segment_end = self.segment.end();
         let damage_error = |what: String| LogError::Damaged {
             path: self.path.clone(),
             position: u64::from(segment_end.size),
-            offset: segment_end.next,
+            offset: segment_end.next_offset,
             what,
         };
 
         let header = BatchHeader::parse(batch).map_err(|error| damage_error(error.to_string()))?;
-        if header.base_offset < segment_end.next {
+        if header.base_offset < segment_end.next_offset {
             return Err(damage_error(format!("the next batch has offset {}", header.base_offset)));
         }
 
@@ -194,7 +192,7 @@ impl CleanedSegmentWriter {
             return Err(damage_error("a segment holds at most 2 GiB".to_owned()));
         }
 
-        self.segment.publish(&[BatchSummary::of(&header)], self.index_interval_bytes);
+        self.segment.publish(&[BatchSummary::from_header(&header)], self.index_interval_bytes);
         if self.buffer.len() + batch.len() > WRITE_BYTES {
             self.flush()?;
         }
@@ -226,17 +224,17 @@ fn finish_cleaned_segment(
     aborted: Vec<TxnIndexEntry>,
 ) -> Result<CleanedSegment, LogError> {
     output.flush()?;
-    let base_offset = output.segment.base;
+    let base_offset = output.segment.base_offset;
     // The age of records without a timestamp counts from the file's modification time. If it cannot
     // be set, they are kept longer.
     let _ = output.file.set_modified_ms(output.modified_ms);
-    let segment_end = output.segment.extent();
+    let segment_end = output.segment.end();
     assert!(
         u64::from(segment_end.size) == output.bytes_written,
         "the segment's size differs from the bytes written"
     );
 
-    let index = Arc::new(output.segment.finished_index());
+    let index = Arc::new(output.segment.index_snapshot());
     let (offsets, times) = index.encode();
     let txn_index = TxnIndexFile::encode(&aborted, segment_end.size);
     let contents =
@@ -251,17 +249,10 @@ fn finish_cleaned_segment(
     }
 
     files::sync_dir(disk, dir)?;
-    let segment_end = SegmentEnd { size: segment_end.size, next: end_offset };
+    let segment_end = SegmentEnd { size: segment_end.size, next_offset: end_offset };
     let log_path = path.to_owned();
     let aborted = Arc::new(aborted);
-    Ok(CleanedSegment {
-        base: base_offset,
-        log: log_path,
-        extent: segment_end,
-        index,
-        aborted,
-        beside: index_renames,
-    })
+    Ok(CleanedSegment { base_offset, log_path, segment_end, index, aborted, index_renames })
 }
 
 fn cleaned_path(dir: &Path, base_offset: Offset, extension: &str) -> PathBuf {
@@ -275,7 +266,7 @@ pub(super) fn check_base_offset(
     position: u32,
     previous_end: Offset,
 ) -> Result<(), LogError> {
-    let end = segment.extent().next;
+    let end = segment.end().next_offset;
     if header.base_offset >= previous_end && header.next_offset() <= end {
         return Ok(());
     }

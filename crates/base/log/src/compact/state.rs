@@ -41,8 +41,7 @@ impl Default for CompactionState {
 
 impl CompactionState {
     /// Lowers what is known about compacted offsets after the log was truncated to `end`.
-    #[deprecated = "RN:pub:8443011:cut:truncate_to"]
-    pub fn cut(&self, end: Offset) {
+    pub fn truncate_to(&self, end: Offset) {
         // An unknown end (-1) becomes 0. Otherwise the cleaner's checkpoint would be applied later, and would mark the records that
         // replace the truncated ones as compacted.
         let clamp_to_end = |cleaned_end: i64| Some(cleaned_end.clamp(0, end.0.max(0)));

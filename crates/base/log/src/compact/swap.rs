@@ -64,7 +64,7 @@ impl Log {
         else {
             self.remove_cleaned_files(cleaned);
             open_check?;
-            return Err(CompactionError::Changed);
+            return Err(CompactionError::SegmentsChanged);
         };
 
         if let Err(error) = self.prepare_swap(cleaned) {
@@ -84,20 +84,23 @@ impl Log {
     /// Prepares the swap of a compacted segment: syncs the log, persists its recovery point, and voids the write-ahead journal's entries for the old segments. Those entries name file positions, so replaying them after a crash would corrupt the new file.
     fn prepare_swap(&self, cleaned: &CleanedSegment) -> Result<(), LogError> {
         self.sync_locked()?;
-        assert!(cleaned.extent.next <= self.synced_end(), "compacted records that are not durable");
+        assert!(
+            cleaned.segment_end.next_offset <= self.synced_end(),
+            "compacted records that are not durable"
+        );
         self.persist_checkpoint_offsets()?;
         match &self.journal {
-            Some(journal_handle) => {
-                self.fence_dir_unless_transient(journal_handle.forget(cleaned.extent.next))
-            }
+            Some(journal_handle) => self.fence_dir_unless_transient(
+                journal_handle.forget_segments_below(cleaned.segment_end.next_offset),
+            ),
             None => Ok(()),
         }
     }
 
     /// Removes the new files. The next start removes any that are left.
     fn remove_cleaned_files(&self, cleaned: &CleanedSegment) {
-        let index_paths = cleaned.beside.iter().map(|(path, _)| path);
-        for path in index_paths.chain([&cleaned.log]) {
+        let index_paths = cleaned.index_renames.iter().map(|(path, _)| path);
+        for path in index_paths.chain([&cleaned.log_path]) {
             let _ = files::remove(&*self.env.disk, path);
         }
     }
@@ -113,19 +116,19 @@ impl Log {
         let disk = &*self.env.disk;
         let swap_path = self.dir.join(format!(
             "{}{}",
-            names::segment_file(cleaned.base, names::LOG),
+            names::segment_file(cleaned.base_offset, names::LOG),
             names::SWAP
         ));
-        rename(disk, &cleaned.log, &swap_path)?;
+        rename(disk, &cleaned.log_path, &swap_path)?;
         self.sync_partition_dir()?;
 
         // Keep the new index in memory: until the renames below, the index file may still be the
         // old one.
-        let base_offset = cleaned.base;
-        let segment_end = cleaned.extent;
+        let base_offset = cleaned.base_offset;
+        let segment_end = cleaned.segment_end;
         let new_segment =
-            Arc::new(Segment::compacted(swap_path, base_offset, segment_end, &cleaned.index));
-        new_segment.aborted.set_filed(&cleaned.aborted);
+            Arc::new(Segment::new_compacted(swap_path, base_offset, segment_end, &cleaned.index));
+        new_segment.txn_index.set_in_file(&cleaned.aborted);
         {
             // Appends may have added segments at the end. The caller's `sync_lock` prevents all other changes.
             let _writer = self.writer.lock();
@@ -135,7 +138,7 @@ impl Log {
         }
         let mut segments = Vec::new();
         for segment in old_segments {
-            let extensions: &[&str] = match segment.base == cleaned.base {
+            let extensions: &[&str] = match segment.base_offset == cleaned.base_offset {
                 // The new segment has the same base offset, so the producer snapshot still applies.
                 true => &[names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX],
                 false => &[
@@ -150,15 +153,16 @@ impl Log {
             segments
                 .push((segment.clone(), segment.rename_with_suffix(disk, extensions, &suffix)?));
         }
-        for (from, to) in &cleaned.beside {
+        for (from, to) in &cleaned.index_renames {
             rename(disk, from, to)?;
         }
         self.sync_partition_dir()?;
-        new_segment.rename(disk, &self.dir.join(names::segment_file(cleaned.base, names::LOG)))?;
+        new_segment
+            .rename(disk, &self.dir.join(names::segment_file(cleaned.base_offset, names::LOG)))?;
         self.sync_partition_dir()?;
         let delete_at =
             self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
-        self.pending_deletions.lock().push(DeletedSegments { due: delete_at, segments });
+        self.pending_deletions.lock().push(DeletedSegments { delete_at, segments });
         Ok(())
     }
 }
@@ -189,20 +193,21 @@ impl SwapFile {
         let to_error = |error| LogError::io(&path, "open", error);
         let file = disk.open(&path, OpenMode::Read).map_err(to_error)?;
         let size = u32::try_from(file.len().map_err(to_error)?).unwrap_or(u32::MAX);
-        let segment = Segment::active(path.clone(), base_offset, file.clone());
+        let segment = Segment::new_active(path.clone(), base_offset, file.clone());
 
         let mut walk = HeaderWalk::new(&*file, 0, size);
         while let Some((_, header)) =
-            walk.next().map_err(|error| error.in_file(&path, segment.extent().next))?
+            walk.next().map_err(|error| error.into_log_error(&path, segment.end().next_offset))?
         {
-            segment.publish(&[BatchSummary::of(&header)], index_interval_bytes);
+            segment.publish(&[BatchSummary::from_header(&header)], index_interval_bytes);
         }
         Ok(Some(SwapFile { path, base_offset, segment }))
     }
 
     /// Whether the file with this base offset and extension belongs to a segment that the swap file replaces. The producer snapshot at the swap file's own base offset stays, because it still applies.
     pub fn replaces(&self, base_offset: Offset, extension: &str) -> bool {
-        let is_inside = base_offset >= self.base_offset && base_offset < self.segment.extent().next;
+        let is_inside =
+            base_offset >= self.base_offset && base_offset < self.segment.end().next_offset;
         is_inside
             && match extension {
                 names::LOG | names::INDEX | names::TIME_INDEX | names::TXN_INDEX => true,
@@ -213,7 +218,7 @@ impl SwapFile {
 
     /// Finishes an interrupted compaction: writes the indexes and gives the `.log.swap` file its final name. The files of the old segments must be gone. The first consumer who needs the list of aborted transactions rebuilds it.
     pub fn finish(&self, disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
-        let (offsets, times) = self.segment.finished_index().encode();
+        let (offsets, times) = self.segment.index_snapshot().encode();
         for (extension, content) in [(names::INDEX, offsets), (names::TIME_INDEX, times)] {
             let path = dir.join(names::segment_file(self.base_offset, extension));
             let file = files::write(disk, &path, &content)?;
@@ -223,7 +228,7 @@ impl SwapFile {
         files::sync_dir(disk, dir)?;
         rename(disk, &self.path, &dir.join(names::segment_file(self.base_offset, names::LOG)))?;
         files::sync_dir(disk, dir)?;
-        let bytes = to_usize(self.segment.extent().size);
+        let bytes = to_usize(self.segment.end().size);
         tracing::info!(segment = %self.path.display(), bytes, "finished an interrupted compaction");
         Ok(())
     }

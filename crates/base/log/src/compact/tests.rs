@@ -11,18 +11,18 @@ use records::{
     ProducerId, batches,
 };
 
-use super::{Compacted, CompactionConfig};
+use super::{CompactionConfig, CompactionStats};
 use crate::error::CompactionError;
 use crate::testing::{Bench, TOPIC};
-use crate::throttle::{FullSpeed, Pace};
-use crate::{AppendError, Cleanup, LogConfig, LogError, Origin};
+use crate::throttle::{IoThrottle, Unthrottled};
+use crate::{AppendError, AppendOrigin, CleanupPolicy, LogConfig, LogError};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 fn config() -> LogConfig {
     LogConfig {
         segment_bytes: 400,
-        cleanup: Cleanup { delete: false, compact: true },
+        cleanup: CleanupPolicy { delete: false, compact: true },
         ..LogConfig::default()
     }
 }
@@ -48,9 +48,9 @@ fn seal(bench: &Bench) {
     bench.log.sync().unwrap();
 }
 
-fn compact(bench: &Bench) -> Option<Compacted> {
+fn compact(bench: &Bench) -> Option<CompactionStats> {
     let limit = bench.log.durable_end();
-    bench.log.compact(limit, &CompactionConfig::default(), &FullSpeed).unwrap()
+    bench.log.compact(limit, &CompactionConfig::default(), &Unthrottled).unwrap()
 }
 
 /// All records of the log, formatted as `offset key=value`.
@@ -89,7 +89,7 @@ fn the_last_record_of_each_key_keeps_its_offset() {
     put(&bench, &[("c", Some("active"))]);
 
     let done = compact(&bench).unwrap();
-    assert_eq!((done.from, done.end, done.keys), (Offset(0), Offset(5), 3));
+    assert_eq!((done.start_offset, done.end_offset, done.key_count), (Offset(0), Offset(5), 3));
     assert_eq!(shown(&bench), ["2 c=1", "3 a=2", "4 b=2", "5 c=active"]);
 
     // The batch keeps its offset range.
@@ -192,7 +192,7 @@ fn end_transaction(bench: &Bench, producer: i64, committed: bool) {
     let marker = EndTxnMarker { committed, coordinator_epoch: 1 };
     let bytes =
         BatchBuilder::end_txn(marker, ProducerId(producer), ProducerEpoch(0), bench.now()).unwrap();
-    bench.log.append_as_leader(&bytes, LeaderEpoch(0), Origin::Coordinator).unwrap();
+    bench.log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Coordinator).unwrap();
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn nothing_above_the_limit_is_compacted() {
     bench.log.sync().unwrap();
     assert_eq!(bench.log.segment_count(), 8);
     // Each segment holds one record. The segment with offset 4 does not end below the limit.
-    bench.log.compact(Offset(4), &CompactionConfig::default(), &FullSpeed).unwrap().unwrap();
+    bench.log.compact(Offset(4), &CompactionConfig::default(), &Unthrottled).unwrap().unwrap();
     assert_eq!(shown(&bench), ["3 a=3", "4 a=4", "5 a=5", "6 a=6", "7 a=7"]);
 
     bench.log.set_config(LogConfig {
@@ -266,7 +266,7 @@ fn a_transaction_is_not_compacted_while_its_marker_may_be_truncated() {
         end_transaction(&bench, 1, committed);
         seal(&bench);
         let all = ["0 a=1", "1 a=2", "2 b=3", "3 marker"];
-        bench.log.compact(limit, &CompactionConfig::default(), &FullSpeed).unwrap();
+        bench.log.compact(limit, &CompactionConfig::default(), &Unthrottled).unwrap();
         assert_eq!(
             shown(&bench),
             all,
@@ -291,7 +291,7 @@ fn a_small_key_map_needs_several_runs() {
     seal(&bench);
     let small = CompactionConfig { map_bytes_max: 16 * 20, load_factor: 0.9 };
     let mut runs = 0;
-    while bench.log.compact(bench.log.durable_end(), &small, &FullSpeed).unwrap().is_some() {
+    while bench.log.compact(bench.log.durable_end(), &small, &Unthrottled).unwrap().is_some() {
         runs += 1;
     }
 
@@ -320,7 +320,7 @@ fn small_segments_are_merged() {
 
     // A reader whose offset was removed continues with the next record.
     let slice = bench.log.read(Offset(3), Offset::MAX, 1000, true).unwrap();
-    assert_eq!((slice.start, slice.next), (Offset(19), Offset(20)));
+    assert_eq!((slice.start_offset, slice.next_offset), (Offset(19), Offset(20)));
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn damage_ends_the_run_without_any_change() {
     // is made too high once, and once lower than that of the batch before.
     for (position, bit) in [(65, 0), (10, 0), (7, 7), (7, 2)] {
         assert!(bench.sim.disk.flip_bit(&path, position, bit));
-        let result = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &FullSpeed);
+        let result = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &Unthrottled);
         let Err(CompactionError::Storage(LogError::Damaged { path: found, .. })) = result else {
             panic!("{position}: {result:?}");
         };
@@ -360,13 +360,13 @@ fn damage_ends_the_run_without_any_change() {
         assert_eq!(bench.log.segment_count(), count);
         assert!(bench.sim.disk.flip_bit(&path, position, bit));
     }
-    assert!(bench.log.fenced().is_none());
+    assert!(bench.log.fatal_error().is_none());
 }
 
 struct StopAfter(std::sync::atomic::AtomicU64);
 
-impl Pace for StopAfter {
-    fn spent(&self, _bytes: u64) -> bool {
+impl IoThrottle for StopAfter {
+    fn continue_after(&self, _bytes: u64) -> bool {
         self.0.fetch_sub(1, std::sync::atomic::Ordering::Relaxed) > 1
     }
 }
@@ -401,9 +401,9 @@ fn a_full_disk_does_not_fence_the_log() {
 
     seal(&bench);
     bench.sim.disk.limit_space(0);
-    let result = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &FullSpeed);
+    let result = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &Unthrottled);
     assert!(matches!(result, Err(CompactionError::Storage(LogError::Io { .. }))), "{result:?}");
-    assert!(bench.log.fenced().is_none());
+    assert!(bench.log.fatal_error().is_none());
 
     bench.sim.disk.limit_space(1 << 20);
     compact(&bench).unwrap();
@@ -434,7 +434,7 @@ fn truncating_to_a_removed_offset_ends_after_the_remaining_records() {
 
 #[test]
 fn empty_batches_do_not_hold_up_retention() {
-    let both = Cleanup { delete: true, compact: true };
+    let both = CleanupPolicy { delete: true, compact: true };
     let config =
         LogConfig { cleanup: both, retention_ms: Some(60_000), segment_bytes: 100, ..config() };
     let bench = Bench::new(config);
@@ -489,8 +489,8 @@ fn recovery_removes_unfinished_files_and_finishes_swaps() {
 /// A pace that calls a function at the first step of a run.
 struct AtFirst<F: Fn()>(F, std::sync::atomic::AtomicBool);
 
-impl<F: Fn() + Send + Sync> Pace for AtFirst<F> {
-    fn spent(&self, _bytes: u64) -> bool {
+impl<F: Fn() + Send + Sync> IoThrottle for AtFirst<F> {
+    fn continue_after(&self, _bytes: u64) -> bool {
         if !self.1.swap(true, std::sync::atomic::Ordering::AcqRel) {
             (self.0)();
         }
@@ -498,12 +498,12 @@ impl<F: Fn() + Send + Sync> Pace for AtFirst<F> {
     }
 }
 
-/// The run ends with [`CompactionError::Changed`], and the next run can compact the rest.
+/// The run ends with [`CompactionError::SegmentsChanged`], and the next run can compact the rest.
 #[test]
 fn retention_during_a_run_is_not_a_storage_error() {
     let config = LogConfig {
         segment_bytes: 800_000,
-        cleanup: Cleanup { delete: true, compact: true },
+        cleanup: CleanupPolicy { delete: true, compact: true },
         retention_ms: Some(60_000),
         ..config()
     };
@@ -526,7 +526,7 @@ fn retention_during_a_run_is_not_a_storage_error() {
     let limit = bench.log.durable_end();
     let pace = AtFirst(retention, std::sync::atomic::AtomicBool::new(false));
     let result = bench.log.compact(limit, &CompactionConfig::default(), &pace);
-    assert!(matches!(result, Err(CompactionError::Changed)), "{result:?}");
+    assert!(matches!(result, Err(CompactionError::SegmentsChanged)), "{result:?}");
 }
 
 /// Neither before the point of no return of a swap nor after it.
@@ -546,18 +546,18 @@ fn running_out_of_descriptors_does_not_fence_the_log() {
         let first = bench.log.segments.load()[0].clone();
 
         match nth {
-            0 => sim.disk.limit_handles(0),
+            0 => sim.disk.limit_open_files(0),
             nth => {
                 let limited = sim.clone();
-                let limit = move |_: &Path| limited.disk.limit_handles(0);
+                let limit = move |_: &Path| limited.disk.limit_open_files(0);
                 sim.disk.stall_sync(nth, Box::new(limit));
             }
         }
 
-        let done = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &FullSpeed);
-        assert!(bench.log.fenced().is_none(), "at sync {nth}: {done:?}");
+        let done = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &Unthrottled);
+        assert!(bench.log.fatal_error().is_none(), "at sync {nth}: {done:?}");
         sim.disk.stall_sync(u64::MAX, Box::new(|_| {}));
-        sim.disk.limit_handles(1000);
+        sim.disk.limit_open_files(1000);
         unchanged += usize::from(Arc::ptr_eq(&first, &bench.log.segments.load()[0]));
         if done.is_err() {
             compact(&bench).unwrap();
@@ -574,8 +574,8 @@ fn running_out_of_descriptors_does_not_fence_the_log() {
 /// Appends a record at each step of a run.
 struct Appending<'a>(&'a Bench);
 
-impl Pace for Appending<'_> {
-    fn spent(&self, _bytes: u64) -> bool {
+impl IoThrottle for Appending<'_> {
+    fn continue_after(&self, _bytes: u64) -> bool {
         put(self.0, &[("new", Some("meanwhile"))]);
         true
     }
@@ -612,8 +612,11 @@ fn needed(ranges: &[(i64, i64)]) -> crate::OffsetSet {
     ranges.iter().map(|(start, end)| Offset(*start)..Offset(*end)).collect()
 }
 
-fn free(bench: &Bench, needed: &crate::OffsetSet) -> Compacted {
-    bench.log.free(needed, bench.log.durable_end(), bench.log.log_end(), &FullSpeed).unwrap()
+fn free(bench: &Bench, needed: &crate::OffsetSet) -> CompactionStats {
+    bench
+        .log
+        .remove_unneeded_records(needed, bench.log.durable_end(), bench.log.log_end(), &Unthrottled)
+        .unwrap()
 }
 
 #[test]
@@ -626,7 +629,9 @@ fn a_transaction_is_freed_once_its_marker_in_the_active_segment_is_committed() {
     let marker = bench.log.log_end();
     end_transaction(&bench, 7, true);
     let needed = needed(&[(0, 1), (30, i64::MAX)]);
-    let free = |committed| bench.log.free(&needed, Offset(30), committed, &FullSpeed).unwrap();
+    let free = |committed| {
+        bench.log.remove_unneeded_records(&needed, Offset(30), committed, &Unthrottled).unwrap()
+    };
 
     assert_eq!(free(marker).segments_before, 0, "the marker may still be truncated");
     assert_eq!(free(marker.next()).segments_after, 1);
@@ -646,7 +651,7 @@ fn freeing_keeps_the_needed_records_at_their_offsets() {
     assert_eq!(shown(&bench), ["1 b=-", "45 a=1", "46 b=-"]);
     assert_eq!(freed.segments_after, 1, "sparse segments are merged");
     assert_eq!(
-        bench.log.freed_among(&(Offset(40)..Offset(50))),
+        bench.log.removed_ranges_in(&(Offset(40)..Offset(50))),
         [Offset(40)..Offset(45), Offset(47)..Offset(50)]
     );
     assert_eq!(free(&bench, &needed).segments_before, 0, "a second run has nothing to gain");
@@ -677,7 +682,7 @@ fn a_freed_log_takes_at_most_twice_its_needed_bytes_and_outlasts_a_crash() {
         for _ in 0..200 {
             let values = vec![value.as_str(); 1 + (random.next_u64() % 8) as usize];
             let appended = bench.append(&values);
-            let offsets = appended.first.0..=appended.last.0;
+            let offsets = appended.first_offset.0..=appended.last_offset.0;
             stuck.extend(offsets.filter(|_| random.next_u64().is_multiple_of(5 + 10 * seed)));
         }
         seal(&bench);

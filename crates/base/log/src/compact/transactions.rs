@@ -25,8 +25,7 @@ pub(crate) struct TransactionScan {
     pub aborted: Vec<TxnIndexEntry>,
     /// Every transaction that began before this offset has its marker below the limit. A marker
     /// above the limit may still be truncated, and the transaction may then end the other way.
-    #[deprecated = "RN:pub:5209887:settled:decided_end"]
-    pub settled: Offset,
+    pub decided_end: Offset,
 }
 
 impl TransactionScan {
@@ -48,7 +47,7 @@ impl TransactionScan {
             scan.observe_batch(disk, segment, header, position, NewTransactions::Track)
         })?;
 
-        let end = segments.last().map_or(from, |last| last.extent().next);
+        let end = segments.last().map_or(from, |last| last.end().next_offset);
         *transaction_free_end = scan.first_transactional_offset.unwrap_or(end).max(from);
         if !scan.open_transactions.is_empty() {
             // These transactions have ended since, because nothing above an open transaction is
@@ -64,8 +63,8 @@ impl TransactionScan {
             )?;
         }
 
-        scan.aborted.sort_by_key(|aborted| aborted.transaction.first);
-        Ok(TransactionScan { aborted: scan.aborted, settled: scan.decided_end })
+        scan.aborted.sort_by_key(|aborted| aborted.transaction.first_offset);
+        Ok(TransactionScan { aborted: scan.aborted, decided_end: scan.decided_end })
     }
 }
 
@@ -139,9 +138,8 @@ impl TransactionScanner {
                 let marker_offset = header.base_offset;
                 let last_stable_offset =
                     self.open_transactions.values().min().copied().unwrap_or(marker_offset.next());
-                let transaction =
-                    AbortedTransaction { producer_id, first: first_offset, last: marker_offset };
-                self.aborted.push(TxnIndexEntry { transaction, stable: last_stable_offset });
+                let transaction = AbortedTransaction { producer_id, first_offset, marker_offset };
+                self.aborted.push(TxnIndexEntry { transaction, last_stable_offset });
             }
             Some(ControlKind::Commit) => {
                 self.open_transactions.remove(&producer_id);
@@ -171,16 +169,15 @@ pub(crate) struct TransactionTracker {
 
 impl TransactionTracker {
     /// Starts before the first batch at or after `from`.
-    #[deprecated = "RN:pub:5259234:from:starting_at"]
-    pub fn from(aborted: &[TxnIndexEntry], from: Offset) -> TransactionTracker {
+    pub fn starting_at(aborted: &[TxnIndexEntry], from: Offset) -> TransactionTracker {
         let transactions = aborted.iter().map(|entry| entry.transaction);
-        let upcoming_aborted = transactions.filter(|aborted| aborted.last >= from).collect();
+        let upcoming_aborted =
+            transactions.filter(|aborted| aborted.marker_offset >= from).collect();
         TransactionTracker { upcoming_aborted, ..TransactionTracker::default() }
     }
 
     /// Tracks a data batch during compaction, so that its transaction's marker is known to be still needed. Returns whether the batch belongs to an aborted transaction.
-    #[deprecated = "RN:pub:5948094:data:on_data_batch"]
-    pub fn data(&mut self, header: &BatchHeader) -> bool {
+    pub fn on_data_batch(&mut self, header: &BatchHeader) -> bool {
         self.open_aborted_up_to(header.last_offset());
         let Some(producer_id) = header.producer_id else { return false };
         if !header.attributes.is_transactional() {
@@ -196,8 +193,7 @@ impl TransactionTracker {
     }
 
     /// Tracks a control batch during compaction. Returns whether no data batch is left of the transaction that it ends, so that the marker may expire.
-    #[deprecated = "RN:pub:7293124:control:on_control_batch"]
-    pub fn control(&mut self, batch: &Batch<'_>) -> bool {
+    pub fn on_control_batch(&mut self, batch: &Batch<'_>) -> bool {
         self.open_aborted_up_to(batch.header.last_offset());
         let Some(producer_id) = batch.header.producer_id else { return false };
         match control_kind(batch) {
@@ -211,7 +207,7 @@ impl TransactionTracker {
 
     fn open_aborted_up_to(&mut self, offset: Offset) {
         while let Some(transaction) =
-            self.upcoming_aborted.pop_front_if(|transaction| transaction.first <= offset)
+            self.upcoming_aborted.pop_front_if(|transaction| transaction.first_offset <= offset)
         {
             self.open_aborted.entry(transaction.producer_id).or_insert(false);
         }

@@ -7,7 +7,7 @@ use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use uuid::Uuid;
 
 use super::*;
-use crate::{LogConfig, LogDir, Origin};
+use crate::{AppendOrigin, LogConfig, LogDir};
 
 /// A log directory with a few batches in two segments, closed cleanly.
 fn closed_log_dir() -> Sim {
@@ -22,7 +22,7 @@ fn closed_log_dir() -> Sim {
             BatchBuilder::new(Codec::None).producer(ProducerId(7), ProducerEpoch(1), n);
         builder.push(Timestamp(env.clock.wall_ms() + i64::from(n)), None, Some(b"value"), &[]);
         let bytes = builder.build().unwrap();
-        log.append_as_leader(&bytes, LeaderEpoch(3), Origin::Client).unwrap();
+        log.append_as_leader(&bytes, LeaderEpoch(3), AppendOrigin::Client).unwrap();
     }
 
     dir.close().unwrap();
@@ -95,8 +95,8 @@ fn damage_is_reported_with_its_position() {
     let log = Path::new("/d/t-0/00000000000000000000.log");
     assert!(sim.disk.flip_bit(log, 73 + 70, 2));
 
-    let batches: Vec<Entry> = open(&*sim.disk, log).unwrap().collect();
-    let damaged: Vec<bool> = batches.iter().map(Entry::is_damage).collect();
+    let batches: Vec<DumpEntry> = open(&*sim.disk, log).unwrap().collect();
+    let damaged: Vec<bool> = batches.iter().map(DumpEntry::is_damage).collect();
     assert_eq!(damaged, [false, true, false, false, false]);
     assert!(sim.disk.flip_bit(log, 146 + 16, 5));
 

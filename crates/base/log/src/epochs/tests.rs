@@ -2,8 +2,10 @@
 
 use super::*;
 
-fn epochs(entries: &[(i32, i64)]) -> Epochs {
-    Epochs { entries: entries.iter().map(|(e, o)| (LeaderEpoch(*e), Offset(*o))).collect() }
+fn epochs(entries: &[(i32, i64)]) -> LeaderEpochCache {
+    LeaderEpochCache {
+        entries: entries.iter().map(|(e, o)| (LeaderEpoch(*e), Offset(*o))).collect(),
+    }
 }
 
 #[test]
@@ -19,12 +21,16 @@ fn an_epoch_ends_where_the_next_one_starts() {
         (8, None),
     ] {
         let expected = expected.map(|(e, o)| (LeaderEpoch(e), Offset(o)));
-        assert_eq!(known.end_of(LeaderEpoch(epoch), Offset(80)), expected, "epoch {epoch}");
+        assert_eq!(known.end_offset_for(LeaderEpoch(epoch), Offset(80)), expected, "epoch {epoch}");
     }
 
-    assert_eq!(Epochs::default().end_of(LeaderEpoch(0), Offset(5)), None);
+    assert_eq!(LeaderEpochCache::default().end_offset_for(LeaderEpoch(0), Offset(5)), None);
     for (offset, epoch) in [(9, None), (10, Some(2)), (29, Some(2)), (30, Some(4)), (99, Some(7))] {
-        assert_eq!(known.of(Offset(offset)), epoch.map(LeaderEpoch), "offset {offset}");
+        assert_eq!(
+            known.epoch_for_offset(Offset(offset)),
+            epoch.map(LeaderEpoch),
+            "offset {offset}"
+        );
     }
 }
 
@@ -53,31 +59,31 @@ fn kafkas_file_round_trips_and_torn_ones_are_refused() {
     let known = epochs(&[(2, 10), (4, 30)]);
     let text = known.encode();
     assert_eq!(text, "0\n2\n2 10\n4 30\n");
-    assert_eq!(Epochs::decode(text.as_bytes()), Some(known));
+    assert_eq!(LeaderEpochCache::decode(text.as_bytes()), Some(known));
     for bad in
         ["", "0\n", "1\n0\n", "0\n2\n2 10\n", "0\n1\n2 10", "0\n2\n4 10\n2 30\n", "0\n1\n2 10\n\0"]
     {
-        assert_eq!(Epochs::decode(bad.as_bytes()), None, "{bad:?}");
+        assert_eq!(LeaderEpochCache::decode(bad.as_bytes()), None, "{bad:?}");
     }
 }
 
 #[test]
 fn the_newest_epoch_follows_every_change() {
-    let open = SharedEpochCache::new(Epochs::default());
-    assert_eq!(open.newest(), None);
+    let open = SharedEpochCache::new(LeaderEpochCache::default());
+    assert_eq!(open.latest(), None);
     assert!(!open.assign(LeaderEpoch(-1), Offset(0)));
 
     for (epoch, is_news) in [(2, true), (2, false), (5, true), (3, false)] {
         let start = Offset(i64::from(epoch) * 10);
         assert_eq!(open.assign(LeaderEpoch(epoch), start), is_news, "epoch {epoch}");
-        assert_eq!(open.newest(), open.read().latest(), "epoch {epoch}");
+        assert_eq!(open.latest(), open.read().latest(), "epoch {epoch}");
     }
 
     // After a truncation, an epoch that was removed can start again.
-    assert!(open.change(|epochs| epochs.truncate_from_end(Offset(50))));
-    assert_eq!(open.newest(), Some(LeaderEpoch(2)));
+    assert!(open.update(|epochs| epochs.truncate_from_end(Offset(50))));
+    assert_eq!(open.latest(), Some(LeaderEpoch(2)));
     assert!(open.assign(LeaderEpoch(5), Offset(40)));
-    assert!(open.change(|epochs| epochs.truncate_from_end(Offset(0))));
-    assert_eq!(open.newest(), None);
-    assert_eq!(SharedEpochCache::new(epochs(&[(4, 0)])).newest(), Some(LeaderEpoch(4)));
+    assert!(open.update(|epochs| epochs.truncate_from_end(Offset(0))));
+    assert_eq!(open.latest(), None);
+    assert_eq!(SharedEpochCache::new(epochs(&[(4, 0)])).latest(), Some(LeaderEpoch(4)));
 }

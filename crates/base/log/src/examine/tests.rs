@@ -53,12 +53,12 @@ impl TestSegment {
 
         let plot = SegmentToCheck {
             file: &*file,
-            base: self.base,
+            base_offset: self.base,
             size: u32::try_from(self.bytes.len()).unwrap(),
-            end: self.end,
-            is_exact,
+            end_offset: self.end,
+            is_end_exact: is_exact,
             contiguous_from: Offset::MAX,
-            epoch_of: &|_| Some(LeaderEpoch(7)),
+            epoch_for_offset: &|_| Some(LeaderEpoch(7)),
         };
         find_damaged_parts(&plot, &mut |_| true).unwrap()
     }
@@ -73,7 +73,14 @@ impl TestSegment {
         };
         let found: Vec<_> = found
             .iter()
-            .map(|flaw| (place(flaw.position), place(flaw.end_position), flaw.first.0, flaw.end.0))
+            .map(|flaw| {
+                (
+                    place(flaw.position),
+                    place(flaw.end_position),
+                    flaw.start_offset.0,
+                    flaw.end_offset.0,
+                )
+            })
             .collect();
         assert_eq!(found, expected);
     }
@@ -104,7 +111,7 @@ fn a_flipped_bit_damages_one_batch() {
                 assert_eq!(found.len(), 1, "batch {batch}, byte {byte}, bit {bit}: {found:?}");
                 let positions = (to_usize(found[0].position), to_usize(found[0].end_position));
                 assert_eq!(positions, (ends[0], ends[1]), "batch {batch}, byte {byte}, bit {bit}");
-                let range = (found[0].first.0, found[0].end.0);
+                let range = (found[0].start_offset.0, found[0].end_offset.0);
                 assert_eq!(range, (offsets[batch], offsets[batch + 1]), "{batch}, {byte}, {bit}");
             }
         }
@@ -171,7 +178,10 @@ fn missing_and_zeroed_bytes_are_damage() {
     segment.check(&[(3, 3, 16, 22)]);
     segment.bytes.truncate(segment.places[3] - 1);
     assert_eq!(segment.flaws(true).len(), 1);
-    assert_eq!((segment.flaws(true)[0].first.0, segment.flaws(true)[0].end.0), (15, 22));
+    assert_eq!(
+        (segment.flaws(true)[0].start_offset.0, segment.flaws(true)[0].end_offset.0),
+        (15, 22)
+    );
 
     let mut segment = without_gaps();
     let from = segment.places[1];
@@ -236,12 +246,12 @@ fn the_caller_can_stop_an_examination() {
 
     let plot = SegmentToCheck {
         file: &*file,
-        base: segment.base,
+        base_offset: segment.base,
         size: u32::try_from(segment.bytes.len()).unwrap(),
-        end: segment.end,
-        is_exact: true,
+        end_offset: segment.end,
+        is_end_exact: true,
         contiguous_from: Offset::MAX,
-        epoch_of: &|_| None,
+        epoch_for_offset: &|_| None,
     };
     assert!(matches!(find_damaged_parts(&plot, &mut |_| false), Err(ExamineError::Stopped)));
 }

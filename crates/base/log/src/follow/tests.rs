@@ -8,11 +8,11 @@ use records::{
 use super::*;
 use crate::compact::CompactionConfig;
 use crate::testing::{Bench, produce};
-use crate::throttle::FullSpeed;
-use crate::{Cleanup, Origin};
+use crate::throttle::Unthrottled;
+use crate::{AppendOrigin, CleanupPolicy};
 
 fn config() -> LogConfig {
-    let cleanup = Cleanup { delete: false, compact: true };
+    let cleanup = CleanupPolicy { delete: false, compact: true };
     LogConfig { segment_bytes: 900, index_interval_bytes: 100, cleanup, ..LogConfig::default() }
 }
 
@@ -23,7 +23,7 @@ fn compact(bench: &Bench, limit: Offset) {
         bench.log.roll(&mut writer, bench.log.log_end()).unwrap();
     }
     bench.log.sync().unwrap();
-    bench.log.compact(limit, &CompactionConfig::default(), &FullSpeed).unwrap();
+    bench.log.compact(limit, &CompactionConfig::default(), &Unthrottled).unwrap();
 }
 
 /// A compacted log with several epochs and with producers, some of which wrote transactions.
@@ -55,7 +55,7 @@ fn leader() -> Bench {
             let producer = ProducerId(3);
             let now = bench.now();
             let marker = BatchBuilder::end_txn(marker, producer, ProducerEpoch(0), now).unwrap();
-            log.append_as_leader(&marker, epoch, Origin::Coordinator).unwrap();
+            log.append_as_leader(&marker, epoch, AppendOrigin::Coordinator).unwrap();
         }
 
         if n % 50 == 49 {
@@ -93,9 +93,13 @@ fn check_same(leader: &Bench, follower: &Bench, story: &str) {
     assert_eq!(producers(one), producers(other), "{story}");
     for offset in 0..one.log_end().0 {
         let offset = Offset(offset);
-        let start = |log: &Log| log.read(offset, Offset::MAX, 1, true).unwrap().start;
+        let start = |log: &Log| log.read(offset, Offset::MAX, 1, true).unwrap().start_offset;
         assert_eq!(start(one), start(other), "{story}: {offset}");
-        assert_eq!(one.epoch_of(start(one)), other.epoch_of(start(one)), "{story}: {offset}");
+        assert_eq!(
+            one.epoch_for_offset(start(one)),
+            other.epoch_for_offset(start(one)),
+            "{story}: {offset}"
+        );
     }
 
     let last = leader.now().0;
@@ -104,8 +108,8 @@ fn check_same(leader: &Bench, follower: &Bench, story: &str) {
         assert_eq!(find(one), find(other), "{story}: {time}");
     }
 
-    assert_eq!(other.scrub(&FullSpeed).unwrap().found, 0, "{story}");
-    assert!(other.damages().is_empty(), "{story}");
+    assert_eq!(other.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0, "{story}");
+    assert!(other.damaged_ranges().is_empty(), "{story}");
 }
 
 #[test]
@@ -115,7 +119,7 @@ fn a_copy_of_a_compacted_log_survives_crashes_and_can_be_compacted() {
         let follower = Bench::new(config());
         follow(&leader, &follower, bytes_max);
         check_same(&leader, &follower, &format!("{bytes_max}"));
-        let sizes = follower.log.segments.load().iter().map(|it| it.extent().size).max().unwrap();
+        let sizes = follower.log.segments.load().iter().map(|it| it.end().size).max().unwrap();
         assert!(sizes <= 900, "a segment has {sizes} bytes");
         follower.log.commit().unwrap();
 
@@ -143,7 +147,7 @@ fn batches_that_do_not_continue_the_log_are_refused() {
     let bench = Bench::new(config());
     bench.copy(5, 3, &["a", "b"]).unwrap();
     let refusal = |bytes: &[u8]| match bench.log.append_as_follower(bytes) {
-        Ok(info) => format!("appended at {}", info.first),
+        Ok(info) => format!("appended at {}", info.first_offset),
         Err(error) => error.to_string(),
     };
     let at = |base, epoch| bench.copied(base, epoch, &["x", "y"]);
@@ -184,7 +188,7 @@ fn a_full_disk_refuses_batches_until_there_is_room() {
         let refused = bench.log.append_as_follower(&batches.concat());
         let Err(error) = refused else { break };
         assert!(matches!(&error, AppendError::Storage(error) if error.is_full()), "{error}");
-        assert!(bench.log.fenced().is_none());
+        assert!(bench.log.fatal_error().is_none());
         bench.sim.disk.limit_space(1 << 30);
         bench.dir.measure_space();
         bench.log.truncate_to(Offset(1)).unwrap();
@@ -200,11 +204,14 @@ fn a_full_disk_refuses_batches_until_there_is_room() {
 #[test]
 fn the_first_batch_may_begin_before_an_empty_log() {
     let bench = Bench::new(config());
-    bench.log.restart_at(Offset(52)).unwrap();
+    bench.log.truncate_fully_and_start_at(Offset(52)).unwrap();
     assert!(matches!(bench.copy(50, 3, &["a", "b"]), Err(AppendError::OutOfOrder { .. })));
 
     let info = bench.copy(50, 3, &["a", "b", "c"]).unwrap();
-    assert_eq!((info.first, info.log_start, info.log_end), (Offset(50), Offset(52), Offset(53)));
+    assert_eq!(
+        (info.first_offset, info.log_start, info.log_end),
+        (Offset(50), Offset(52), Offset(53))
+    );
     assert_eq!((bench.log.log_start(), bench.log.log_end()), (Offset(52), Offset(53)));
     assert!(matches!(bench.copy(50, 3, &["a", "b", "c"]), Err(AppendError::OutOfOrder { .. })));
 
@@ -246,12 +253,14 @@ fn a_copy_of_a_compacted_log_knows_where_each_epoch_ends() {
         let batch = leader.builder(&["replaces the previous record"]).build().unwrap();
         produce(&leader.log, &batch, LeaderEpoch(epoch)).unwrap();
     }
-    let ends = |bench: &Bench| [0, 1, 3, 4].map(|epoch| bench.log.end_of_epoch(LeaderEpoch(epoch)));
+    let ends = |bench: &Bench| {
+        [0, 1, 3, 4].map(|epoch| bench.log.end_offset_for_epoch(LeaderEpoch(epoch)))
+    };
     let expected = ends(&leader);
 
     let mut source = leader;
     for generation in 1..=2 {
-        source.log.keep_marks_from(Offset(2));
+        source.log.retain_tombstones_from(Offset(2));
         compact(&source, source.log.log_end());
         assert_eq!(source.values().len(), 1);
 
@@ -262,7 +271,7 @@ fn a_copy_of_a_compacted_log_knows_where_each_epoch_ends() {
     }
 
     // Once all replicas have passed the changes of the epoch, their headers go.
-    source.log.keep_marks_from(source.log.log_end());
+    source.log.retain_tombstones_from(source.log.log_end());
     compact(&source, source.log.log_end());
     assert_eq!(batches(&source.bytes()).count(), 1);
 }

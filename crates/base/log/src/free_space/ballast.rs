@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use env::Disk;
-use env::disk::{OpenMode, Space};
+use env::disk::{DiskSpace, OpenMode};
 
 use crate::names::BALLAST;
 
@@ -35,16 +35,14 @@ pub(super) struct Ballast {
 }
 
 impl Ballast {
-    #[deprecated = "RN:pub:5213069:of:new"]
-    pub fn of(disk: &dyn Disk, dir: &Path) -> Ballast {
+    pub fn new(disk: &dyn Disk, dir: &Path) -> Ballast {
         let path = dir.join(BALLAST);
         let exists = AtomicBool::new(disk.exists(&path));
         Ballast { path, exists }
     }
 
     /// Decides what to do with the ballast, a placeholder file that keeps a few megabytes for a full disk. It is released when almost nothing else is left, and created when twice its size is free above the `reserve`.
-    #[deprecated = "RN:pub:6368330:due:next_action"]
-    pub fn due(&self, space: Space, reserve: u64) -> Option<BallastAction> {
+    pub fn next_action(&self, space: DiskSpace, reserve: u64) -> Option<BallastAction> {
         let size = size_for_disk(space.total);
         match self.exists.load(Ordering::Acquire) {
             true if is_exhausted(space) => Some(BallastAction::Release),
@@ -56,8 +54,7 @@ impl Ballast {
     }
 
     /// Removes the placeholder file, which frees its few megabytes on a full disk. If that fails, the next call tries again.
-    #[deprecated = "RN:pub:1121683:give_up:release"]
-    pub fn give_up(&self, disk: &dyn Disk) {
+    pub fn release(&self, disk: &dyn Disk) {
         match disk.remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(file = %self.path.display(), %error, "cannot remove the ballast");
@@ -73,8 +70,7 @@ impl Ballast {
     }
 
     /// Creates the placeholder file that keeps `size` bytes for when the disk is full. Everything works without it, so after an error the next call tries again.
-    #[deprecated = "RN:pub:9277102:make:create"]
-    pub fn make(&self, disk: &dyn Disk, size: u64) {
+    pub fn create(&self, disk: &dyn Disk, size: u64) {
         let file = disk.open(&self.path, OpenMode::Create);
         let result = file.and_then(|file| file.allocate(0, size));
         if let Err(error) = &result {
@@ -86,7 +82,7 @@ impl Ballast {
 }
 
 /// Whether so little space is left that the ballast is needed.
-pub(super) fn is_exhausted(space: Space) -> bool {
+pub(super) fn is_exhausted(space: DiskSpace) -> bool {
     space.available < size_for_disk(space.total) / 4
 }
 

@@ -36,7 +36,7 @@ fn a_burst_between_two_measurements_stops_at_the_reserve() {
 
     let file = sim.env().disk.open(Path::new("/file"), env::disk::OpenMode::Create).unwrap();
     let mut written = 0;
-    while room.admit(1000).is_ok() {
+    while room.admit_client(1000).is_ok() {
         file.write_all_at(&[std::io::IoSlice::new(&[1; 1000])], written).unwrap();
         written += 1000;
     }
@@ -47,14 +47,14 @@ fn a_burst_between_two_measurements_stops_at_the_reserve() {
     for len in [written, written - 1000] {
         file.set_len(len).unwrap();
         room.measure();
-        assert!(room.admit(1).is_err(), "with {len} used");
+        assert!(room.admit_client(1).is_err(), "with {len} used");
     }
 
     file.set_len(10_000).unwrap();
-    assert!(room.admit(1).is_err(), "the space was not measured yet");
+    assert!(room.admit_client(1).is_err(), "the space was not measured yet");
     room.measure();
-    room.admit(50_000).unwrap();
-    room.admit(1000).unwrap();
+    room.admit_client(50_000).unwrap();
+    room.admit_client(1000).unwrap();
 }
 
 #[test]
@@ -66,19 +66,19 @@ fn the_brokers_own_records_leave_room_to_free_space() {
 
     let file = sim.env().disk.open(Path::new("/file"), env::disk::OpenMode::Create).unwrap();
     let mut written = 0;
-    while room.admit_own(1000).is_ok() {
+    while room.admit_internal(1000).is_ok() {
         file.write_all_at(&[std::io::IoSlice::new(&[1; 1000])], written).unwrap();
         written += 1000;
     }
 
     assert_eq!(written, 960_000);
-    assert!(room.admit_own(1).is_err() && room.admit(1).is_err());
+    assert!(room.admit_internal(1).is_err() && room.admit_client(1).is_err());
     file.set_len(950_000).unwrap();
-    room.admit_own(10_000).unwrap();
-    assert!(room.admit(1).is_err(), "the reserve is not for clients");
+    room.admit_internal(10_000).unwrap();
+    assert!(room.admit_client(1).is_err(), "the reserve is not for clients");
 
     room.set_reserve(Some(0));
-    room.admit_own(50_000).unwrap();
+    room.admit_internal(50_000).unwrap();
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn without_a_reserve_appends_fail_only_on_a_full_disk() {
         let refused = bench.produce(&batch);
         assert!(matches!(refused, Err(AppendError::Storage(LogError::Full { .. }))), "{refused:?}");
     }
-    assert!(bench.log.fenced().is_none(), "a full disk does not fence the log");
+    assert!(bench.log.fatal_error().is_none(), "a full disk does not fence the log");
     assert!(bench.dir.is_full());
     assert_eq!(bench.values(), ["before"; 3], "reads go on");
 
@@ -118,8 +118,11 @@ fn the_reserve_is_closed_to_clients_and_open_to_the_broker() {
     let refused = bench.produce(&batch);
     assert!(matches!(refused, Err(AppendError::Storage(LogError::Full { .. }))), "{refused:?}");
 
-    let own =
-        bench.log.append_as_leader(&batch, records::LeaderEpoch(0), crate::Origin::Coordinator);
+    let own = bench.log.append_as_leader(
+        &batch,
+        records::LeaderEpoch(0),
+        crate::AppendOrigin::Coordinator,
+    );
     assert!(own.is_ok(), "{own:?}");
     assert_eq!(bench.log.commit().unwrap(), Offset(2));
 
@@ -152,7 +155,8 @@ fn a_journal_without_room_continues_when_there_is_room() {
         batch.build().unwrap().to_vec()
     };
     let append = |n| {
-        log.append_as_leader(&batch(n), records::LeaderEpoch(0), crate::Origin::Client).map(|_| ())
+        log.append_as_leader(&batch(n), records::LeaderEpoch(0), crate::AppendOrigin::Client)
+            .map(|_| ())
     };
     append(0).unwrap();
     log.commit().unwrap();
@@ -169,7 +173,7 @@ fn a_journal_without_room_continues_when_there_is_room() {
                 refused += 1;
             }
         }
-        assert!(log.fenced().is_none(), "at {n}");
+        assert!(log.fatal_error().is_none(), "at {n}");
     }
 
     assert!(refused > 0, "the disk was never full");
@@ -204,7 +208,8 @@ fn a_group_that_a_full_disk_postponed_is_written_by_the_next_commit() {
         let mut batch = records::BatchBuilder::new(records::Codec::None);
         batch.push(records::Timestamp(1), None, Some(b"value"), &[]);
         let batch = batch.build().unwrap().to_vec();
-        log.append_as_leader(&batch, records::LeaderEpoch(0), crate::Origin::Coordinator).unwrap();
+        log.append_as_leader(&batch, records::LeaderEpoch(0), crate::AppendOrigin::Coordinator)
+            .unwrap();
     };
 
     append(&waits);
@@ -215,7 +220,7 @@ fn a_group_that_a_full_disk_postponed_is_written_by_the_next_commit() {
 
     waits.advance_durable_end();
     assert_eq!(waits.durable_end(), Offset(0));
-    assert!(waits.fenced().is_none());
+    assert!(waits.fatal_error().is_none());
 
     sim.disk.limit_space(1 << 20);
     append(&commits);

@@ -15,18 +15,19 @@ fn sample() -> SegmentIndex {
 fn lookups_return_a_place_at_or_before_the_target() {
     let index = sample();
     for (relative, position) in [(0, 0), (8, 0), (9, 4200), (24, 4200), (25, 8400), (1000, 13000)] {
-        let found = index.entry_at(relative).map_or(0, |entry| entry.position);
+        let found = index.floor_entry(relative).map_or(0, |entry| entry.position);
         assert_eq!(found, position, "offset {relative}");
     }
 
     for (timestamp, relative) in [(0, 0), (100, 0), (101, 9), (149, 9), (400, 25), (401, 30)] {
-        let found = index.time_before(Timestamp(timestamp)).map_or(0, |entry| entry.relative);
+        let found =
+            index.time_entry_before(Timestamp(timestamp)).map_or(0, |entry| entry.relative_offset);
         assert_eq!(found, relative, "time {timestamp}");
     }
 
-    assert_eq!(index.last_within(25, u32::MAX).map(|entry| entry.position), Some(4200));
-    assert_eq!(index.last_within(u32::MAX, 8400).map(|entry| entry.position), Some(8400));
-    assert_eq!(index.last_within(5, u32::MAX), None);
+    assert_eq!(index.last_entry_before(25, u32::MAX).map(|entry| entry.position), Some(4200));
+    assert_eq!(index.last_entry_before(u32::MAX, 8400).map(|entry| entry.position), Some(8400));
+    assert_eq!(index.last_entry_before(5, u32::MAX), None);
 }
 
 #[test]

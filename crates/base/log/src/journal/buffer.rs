@@ -24,8 +24,7 @@ pub(super) struct EntryBuffer {
 
 impl EntryBuffer {
     /// Returns the vector to which the records of a journal entry are appended. On first use, leaves space for the entry's header at a page boundary. Removes the padding of an earlier write attempt.
-    #[deprecated = "RN:pub:4020612:records:body_mut"]
-    pub fn records(&mut self) -> &mut Vec<u8> {
+    pub fn body_mut(&mut self) -> &mut Vec<u8> {
         if self.bytes.is_empty() {
             self.bytes.reserve(PAGE_BYTES);
             self.body_start = self.first_page_start() + HEADER_LEN;
@@ -37,13 +36,12 @@ impl EntryBuffer {
     }
 
     /// Returns the records added so far.
-    #[deprecated = "RN:pub:3484009:bytes:body"]
-    pub fn bytes(&self) -> &[u8] {
+    pub fn body(&self) -> &[u8] {
         self.bytes.get(self.body_start..self.bytes.len() - self.padding_len).unwrap_or_default()
     }
 
     pub fn len(&self) -> usize {
-        self.bytes().len()
+        self.body().len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -62,8 +60,7 @@ impl EntryBuffer {
     }
 
     /// Returns the `prefix` parts followed by the body, aligned and padded to whole pages, as direct I/O requires. It can be called again with another prefix.
-    #[deprecated = "RN:pub:5671708:pages:to_aligned_pages"]
-    pub fn pages(&mut self, prefix: &[&[u8]]) -> &[u8] {
+    pub fn to_aligned_pages(&mut self, prefix: &[&[u8]]) -> &[u8] {
         let prefix = prefix.concat();
         let len = prefix.len() + self.len();
         let padded_len = entry::padded_len(u64::try_from(len).unwrap_or(u64::MAX));
@@ -71,7 +68,7 @@ impl EntryBuffer {
 
         // The buffer may have been moved while it grew, and may be moved here, so that its pages
         // begin elsewhere.
-        let bytes = self.records();
+        let bytes = self.body_mut();
         bytes.reserve((PAGE_BYTES + padded_len).saturating_sub(bytes.len()));
         let page_start = self.first_page_start();
         self.move_body_to(page_start + prefix.len());
@@ -130,14 +127,14 @@ mod tests {
         for size in [1, 4047, 4048, 4049, 100_000, 3, 300_000, 50_000] {
             let body: Vec<u8> = (0..size).map(|n: u32| n.to_le_bytes()[n as usize % 3]).collect();
             for piece in body.chunks(777) {
-                buffer.records().extend_from_slice(piece);
+                buffer.body_mut().extend_from_slice(piece);
             }
 
             for definitions in [0, 500, 5000, 1, 0] {
                 let front = [&header[..], &vec![9; definitions]];
-                let pages = buffer.pages(&front);
+                let pages = buffer.to_aligned_pages(&front);
                 assert_eq!(taken(pages, &front.concat(), body.len()), body);
-                assert_eq!(buffer.bytes(), body);
+                assert_eq!(buffer.body(), body);
             }
 
             buffer.clear();
@@ -150,10 +147,10 @@ mod tests {
         let mut buffer = EntryBuffer::default();
         let mut places = Vec::new();
         for size in [20_000, 20_000, 10_000] {
-            buffer.records().extend(vec![1; size]);
-            let before = buffer.bytes().as_ptr();
-            buffer.pages(&[&[7; HEADER_LEN]]);
-            places.push((before, buffer.bytes().as_ptr()));
+            buffer.body_mut().extend(vec![1; size]);
+            let before = buffer.body().as_ptr();
+            buffer.to_aligned_pages(&[&[7; HEADER_LEN]]);
+            places.push((before, buffer.body().as_ptr()));
             buffer.clear();
         }
 
@@ -164,7 +161,11 @@ mod tests {
     #[test]
     fn an_entry_can_consist_of_its_front_alone() {
         assert_eq!(
-            taken(EntryBuffer::default().pages(&[&[7; HEADER_LEN]]), &[7; HEADER_LEN], 0),
+            taken(
+                EntryBuffer::default().to_aligned_pages(&[&[7; HEADER_LEN]]),
+                &[7; HEADER_LEN],
+                0
+            ),
             []
         );
     }

@@ -20,7 +20,7 @@ use super::rewrite::DirTopicIds;
 use super::ring;
 use crate::catalogue::TopicIdPartition;
 use crate::error::LogError;
-use crate::names::id_text;
+use crate::names::format_id;
 
 /// Entries that were durable and are now damaged or missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +42,7 @@ pub(super) type RecordLocation = (u64, usize);
 pub(super) struct IntactEntry {
     pub header: EntryHeader,
     /// Index of its file, and its position there.
-    #[deprecated = "RN:pub:3178121:file:file_index"]
-    pub file: usize,
+    pub file_index: usize,
     pub position: u64,
 }
 
@@ -53,14 +52,11 @@ pub(super) struct EntryChain {
     files: Vec<JournalFile>,
     pub entries: Vec<IntactEntry>,
     /// For each partition, its forget records: where each is, and the base offset below which it applies.
-    #[deprecated = "RN:pub:5662883:forgotten:forget_records"]
-    pub forgotten: BTreeMap<TopicIdPartition, Vec<(RecordLocation, Offset)>>,
+    pub forget_records: BTreeMap<TopicIdPartition, Vec<(RecordLocation, Offset)>>,
     /// The partition and topic name for each pair of process nonce and log id, from the last entry that defines it. Needed if the entry that should define the id for a file is damaged.
-    #[deprecated = "RN:pub:9657147:defined:definitions"]
-    pub defined: BTreeMap<(u64, u32), (TopicIdPartition, String)>,
+    pub definitions: BTreeMap<(u64, u32), (TopicIdPartition, String)>,
     /// The topic ids of partition directories, as far as they were looked up during the walk.
-    #[deprecated = "RN:pub:5834013:owners:dir_topic_ids"]
-    pub owners: DirTopicIds,
+    pub dir_topic_ids: DirTopicIds,
     /// Number of the first entry that is needed.
     first_needed: u64,
     /// The entries before this one are known to have been durable.
@@ -69,8 +65,7 @@ pub(super) struct EntryChain {
     tail: Option<(u64, u64)>,
     pub damage: Vec<JournalDamage>,
     /// Number of the next entry to be written.
-    #[deprecated = "RN:pub:1001263:next:next_sequence"]
-    pub next: u64,
+    pub next_sequence: u64,
     /// The position in the last file at which the chain ends, if intact entries follow a torn one there. These orphans are not
     /// replayed.
     orphans_from: Option<u64>,
@@ -98,8 +93,13 @@ impl JournalFile {
         let to_error = |error| LogError::io(&path, "open", error);
         let file = disk.open(&path, OpenMode::Read).map_err(to_error)?;
         let len = file.len().map_err(to_error)?;
-        let placeholder_header =
-            EntryHeader { sequence: 0, life: 0, len: 0, behind: 0, directory: directory_id };
+        let placeholder_header = EntryHeader {
+            sequence: 0,
+            process_nonce: 0,
+            len: 0,
+            in_flight_before: 0,
+            directory_id,
+        };
         Ok(JournalFile {
             path,
             file,
@@ -138,7 +138,8 @@ impl JournalFile {
             return Ok(None);
         }
         let Some(header) = EntryHeader::parse(&header_bytes) else { return Ok(None) };
-        let fits = header.directory == directory_id && position + u64::from(header.len) <= self.len;
+        let fits =
+            header.directory_id == directory_id && position + u64::from(header.len) <= self.len;
         Ok((fits && accept(&header)).then_some(header))
     }
 
@@ -166,7 +167,7 @@ impl JournalFile {
             return Ok(None);
         };
         bytes.resize(usize::try_from(header.len).unwrap_or(0), 0);
-        Ok((self.try_read_exact(bytes, position)? && header.is_whole(bytes)).then_some(header))
+        Ok((self.try_read_exact(bytes, position)? && header.is_intact(bytes)).then_some(header))
     }
 
     /// Fills `bytes` from `position`. Returns false if a commit has truncated the file since it was opened.
@@ -221,7 +222,7 @@ impl EntryChain {
             files,
             first_needed,
             durable_end_sequence,
-            next: first_needed.max(1),
+            next_sequence: first_needed.max(1),
             ..EntryChain::default()
         };
         match journal_dir.parent() {
@@ -231,16 +232,16 @@ impl EntryChain {
             _ => chain.scan_entries(directory_id, |_, _| {})?,
         }
 
-        if chain.next < durable_end_sequence {
+        if chain.next_sequence < durable_end_sequence {
             let path = chain.files.last().map_or(journal_dir, |file| &file.path).to_owned();
             let position = chain.tail.map_or(0, |(position, _)| position);
             chain.damage.push(JournalDamage {
                 path,
                 position,
-                first_sequence: chain.next,
+                first_sequence: chain.next_sequence,
                 last_sequence: durable_end_sequence - 1,
             });
-            chain.next = durable_end_sequence;
+            chain.next_sequence = durable_end_sequence;
         }
 
         chain.damage.retain(|damage| damage.last_sequence >= first_needed);
@@ -249,7 +250,7 @@ impl EntryChain {
 
     /// Whether it is certain that no journal entry from `sequence` on has truncated or deleted the partition. About entries that are not needed any more, only the catalogue knows.
     pub fn is_unchanged_since(&self, key: TopicIdPartition, sequence: u64) -> bool {
-        let mut forget_records = self.forgotten.get(&key).into_iter().flatten();
+        let mut forget_records = self.forget_records.get(&key).into_iter().flatten();
         sequence >= self.first_needed
             && !forget_records.any(|((forget_sequence, _), below)| {
                 *forget_sequence >= sequence && *below == Offset::MAX
@@ -268,7 +269,7 @@ impl EntryChain {
             let (sender, partitions) = mpsc::channel();
             let partitions =
                 partitions.into_iter().take_while(|_| !is_scan_done.load(Ordering::Relaxed));
-            let read_topic_ids = move || DirTopicIds::find(disk, dir, partitions);
+            let read_topic_ids = move || DirTopicIds::read(disk, dir, partitions);
             let reader_thread = std::thread::Builder::new()
                 .name("replay".into())
                 .spawn_scoped(scope, read_topic_ids);
@@ -281,7 +282,8 @@ impl EntryChain {
             drop(sender);
             if let Ok(reader_thread) = reader_thread {
                 let topic_ids = reader_thread.join();
-                self.owners = topic_ids.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+                self.dir_topic_ids =
+                    topic_ids.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             }
             scan_result
         })
@@ -295,8 +297,8 @@ impl EntryChain {
     ) -> Result<(), LogError> {
         let mut expected_sequence = None;
         let mut bytes = Vec::new();
-        let forget_records = &mut self.forgotten;
-        let definitions = &mut self.defined;
+        let forget_records = &mut self.forget_records;
+        let definitions = &mut self.definitions;
         let mut collect_records = |header: &EntryHeader, bytes: &[u8]| {
             let body = bytes.get(HEADER_LEN..).unwrap_or_default();
             for (record_index, record) in decode_records(body).flatten().enumerate() {
@@ -307,7 +309,8 @@ impl EntryChain {
                         .push(((header.sequence, record_index), below)),
                     JournalRecord::Define { log_id, topic_id, partition, topic } => {
                         let definition = ((topic_id, partition), topic.to_owned());
-                        if definitions.insert((header.life, log_id), definition).is_none() {
+                        if definitions.insert((header.process_nonce, log_id), definition).is_none()
+                        {
                             on_define((topic_id, partition), topic);
                         }
                     }
@@ -339,14 +342,14 @@ impl EntryChain {
 
             let mut position = 0;
             let mut next_sequence = first_sequence;
-            let mut process_nonce = file.first_header.life;
+            let mut process_nonce = file.first_header.process_nonce;
             while position < file.len {
                 file.prefetch(position);
                 // For entries that are not needed any more, the header is enough to find the next
                 // one.
                 let is_next = |header: &EntryHeader| {
                     header.sequence == next_sequence
-                        && (header.behind == 0 || header.life == process_nonce)
+                        && (header.in_flight_before == 0 || header.process_nonce == process_nonce)
                 };
                 let is_needed = next_sequence >= self.first_needed;
                 let header_if_next = if is_needed {
@@ -359,11 +362,11 @@ impl EntryChain {
                     Some(header) => {
                         if is_needed {
                             collect_records(&header, &bytes);
-                            self.entries.push(IntactEntry { header, file: file_index, position });
+                            self.entries.push(IntactEntry { header, file_index, position });
                         }
-                        position += header.footprint();
+                        position += header.padded_len();
                         next_sequence += 1;
-                        process_nonce = header.life;
+                        process_nonce = header.process_nonce;
                     }
                     // Nothing is missing: the same process or the next one continued in another
                     // file.
@@ -401,16 +404,15 @@ impl EntryChain {
             self.tail = Some((position, next_sequence));
         }
 
-        self.next = self.next.max(expected_sequence.unwrap_or(0));
+        self.next_sequence = self.next_sequence.max(expected_sequence.unwrap_or(0));
         Ok(())
     }
 
     /// Returns the sequence number of the last entry in each journal file.
-    #[deprecated = "RN:pub:4081099:last_entries:last_sequence_by_file"]
-    pub fn last_entries(&self) -> BTreeMap<PathBuf, u64> {
+    pub fn last_sequence_by_file(&self) -> BTreeMap<PathBuf, u64> {
         let mut last_sequences = BTreeMap::new();
         for entry in &self.entries {
-            if let Some(file) = self.files.get(entry.file) {
+            if let Some(file) = self.files.get(entry.file_index) {
                 last_sequences.insert(file.path.clone(), entry.header.sequence);
             }
         }
@@ -426,8 +428,8 @@ impl EntryChain {
 
         let mut ends: BTreeMap<&Path, u64> = BTreeMap::new();
         for entry in &self.entries {
-            if let Some(file) = self.files.get(entry.file) {
-                ends.insert(&file.path, entry.position + entry.header.footprint());
+            if let Some(file) = self.files.get(entry.file_index) {
+                ends.insert(&file.path, entry.position + entry.header.padded_len());
             }
         }
 
@@ -443,8 +445,7 @@ impl EntryChain {
     }
 
     /// Syncs the last journal file, because the process that wrote it may have ended before it did. First cuts off the intact entries after a torn one, because their sequence numbers will be used again.
-    #[deprecated = "RN:pub:1255393:sync:sync_last_file"]
-    pub fn sync(&self, disk: &dyn Disk) -> Result<(), LogError> {
+    pub fn sync_last_file(&self, disk: &dyn Disk) -> Result<(), LogError> {
         let Some(JournalFile { path, .. }) = self.files.last() else { return Ok(()) };
         let to_error = |error| LogError::io(path, "sync", error);
         let file = disk.open(path, OpenMode::Write).map_err(to_error)?;
@@ -456,9 +457,8 @@ impl EntryChain {
     }
 
     /// Reads a journal entry, with its header, into `bytes`, which must have its length. Its checksum was verified when it was found.
-    #[deprecated = "RN:pub:3368341:load:read_entry"]
-    pub fn load(&self, entry: &IntactEntry, bytes: &mut [u8]) -> Result<(), LogError> {
-        let Some(JournalFile { path, file, .. }) = self.files.get(entry.file) else {
+    pub fn read_entry(&self, entry: &IntactEntry, bytes: &mut [u8]) -> Result<(), LogError> {
+        let Some(JournalFile { path, file, .. }) = self.files.get(entry.file_index) else {
             return Err(LogError::Closed);
         };
         let result = file.read_exact_at(bytes, entry.position);
@@ -504,9 +504,9 @@ pub(crate) fn describe(
     let mut items = Vec::new();
     let mut position = 0;
     let mut next_sequence = first_header.sequence;
-    let mut process_nonce = first_header.life;
+    let mut process_nonce = first_header.process_nonce;
     while position < len {
-        let entry = file.read_entry(position, first_header.directory, |header| {
+        let entry = file.read_entry(position, first_header.directory_id, |header| {
             header.sequence == next_sequence
         })?;
         if let Some((header, bytes)) = entry {
@@ -516,16 +516,20 @@ pub(crate) fn describe(
                 None => "a record that is not known".to_owned(),
             });
             items.push((position, JournalItem::Entry(header.to_string(), record_lines.collect())));
-            position += header.footprint();
+            position += header.padded_len();
             next_sequence += 1;
-            process_nonce = header.life;
+            process_nonce = header.process_nonce;
         } else if let Some(NextIntactEntry {
             position: later_position,
             header,
             proves_durable: true,
-        }) =
-            find_next_intact(&file, position, next_sequence, process_nonce, first_header.directory)?
-        {
+        }) = find_next_intact(
+            &file,
+            position,
+            next_sequence,
+            process_nonce,
+            first_header.directory_id,
+        )? {
             let what = format!("entries {next_sequence} to {} are not whole", header.sequence - 1);
             items.push((position, JournalItem::Damage(what)));
             position = later_position;
@@ -551,10 +555,10 @@ fn check_directory_id(file: &JournalFile, directory_id: Uuid) -> Result<(), LogE
     }
 
     let Some(header) = EntryHeader::parse(&header_bytes) else { return Ok(()) };
-    let is_foreign = header.directory != directory_id && u64::from(header.len) <= file.len;
-    if is_foreign && header.is_whole(&file.read_unverified(&header, 0)?) {
-        let journal_id = id_text(header.directory);
-        let expected_id = id_text(directory_id);
+    let is_foreign = header.directory_id != directory_id && u64::from(header.len) <= file.len;
+    if is_foreign && header.is_intact(&file.read_unverified(&header, 0)?) {
+        let journal_id = format_id(header.directory_id);
+        let expected_id = format_id(directory_id);
         return Err(LogError::Damaged {
             path: file.path.clone(),
             position: 0,
@@ -590,7 +594,7 @@ fn find_next_intact(
     while search_position < file.len {
         file.prefetch(search_position);
         let is_later = |header: &EntryHeader| {
-            header.sequence > broken_sequence && header.life == process_nonce
+            header.sequence > broken_sequence && header.process_nonce == process_nonce
         };
         if let Some((header, _)) = file.read_entry(search_position, directory_id, is_later)? {
             let first_intact = next_intact.get_or_insert(NextIntactEntry {
@@ -598,7 +602,7 @@ fn find_next_intact(
                 header,
                 proves_durable: false,
             });
-            if header.proves(broken_sequence) {
+            if header.proves_durable(broken_sequence) {
                 first_intact.proves_durable = true;
                 break;
             }

@@ -18,7 +18,7 @@ use records::Offset;
 
 use super::buffer::EntryBuffer;
 use super::entry::{EntryHeader, HEADER_LEN};
-use super::group::{Commit, CommitGroup, PendingGroup, WrittenCommit};
+use super::group::{CommitGroup, JournalCommit, PendingGroup, WrittenCommit};
 use super::partition::JournalPartition;
 use super::ring::EntryLocation;
 use super::{COMMITS_IN_FLIGHT_MAX, Journal, JournalWriter};
@@ -81,13 +81,13 @@ impl Journal {
         &self,
         writer: &mut JournalWriter,
         last_group_id: u64,
-    ) -> Result<Option<Commit>, LogError> {
+    ) -> Result<Option<JournalCommit>, LogError> {
         let Some(group) = self.take_next_group(writer, last_group_id) else { return Ok(None) };
 
         // `len_max` counts a definition for each partition. Which of them are needed depends on the file that the entry goes into.
         let len_max = group.pending.len_max();
-        let grows_file = writer.ring.exceeds_filled(len_max);
-        let location = match writer.ring.place(&*self.env.disk, len_max) {
+        let grows_file = writer.ring.needs_file_change(len_max);
+        let location = match writer.ring.locate_next_entry(&*self.env.disk, len_max) {
             Ok(location) => location,
             Err(error) => {
                 self.handle_write_error(&error);
@@ -104,17 +104,17 @@ impl Journal {
         let len = HEADER_LEN + definitions.len() + group.pending.body.len();
         let header = EntryHeader {
             sequence: writer.next_sequence,
-            life: self.process_nonce,
+            process_nonce: self.process_nonce,
             len: u32::try_from(len).unwrap_or(u32::MAX),
-            behind: u32::try_from(writer.in_flight.len()).unwrap_or(u32::MAX),
-            directory: self.directory_id,
+            in_flight_before: u32::try_from(writer.in_flight.len()).unwrap_or(u32::MAX),
+            directory_id: self.directory_id,
         };
 
         writer.ring.advance(header);
         writer.next_sequence += 1;
         writer.in_flight.push_back(None);
         writer.is_growing_file = grows_file;
-        Ok(Some(Commit { header, definitions, group, location }))
+        Ok(Some(JournalCommit { header, definitions, group, location }))
     }
 
     /// Takes the oldest group of journal records that is not written yet: one whose write failed earlier, or else the pending one, which a new empty group replaces. Returns `None` if it comes after `last_group_id` or has to wait.
@@ -148,11 +148,13 @@ impl Journal {
     }
 
     /// Writes and syncs a commit's journal entry, and measures how long that takes. The caller holds no lock.
-    fn write_entry(&self, mut commit: Commit) -> WrittenCommit {
+    fn write_entry(&self, mut commit: JournalCommit) -> WrittenCommit {
         let (result, timing) = run_measured(&self.env, "commit", Some(&self.latency.syncs), || {
             let body = &mut commit.group.pending.body;
-            let header_bytes = commit.header.encode(&[&commit.definitions, body.bytes()]);
-            commit.location.write(body.pages(&[&header_bytes, &commit.definitions]))
+            let header_bytes = commit.header.encode(&[&commit.definitions, body.body()]);
+            commit
+                .location
+                .write_and_sync(body.to_aligned_pages(&[&header_bytes, &commit.definitions]))
         });
         WrittenCommit { commit, grown_bytes: result, timing }
     }
@@ -191,10 +193,10 @@ impl Journal {
 
     /// Publishes that a journal entry is durable, once all entries before it are: raises the committed offset of each partition in it, and updates the statistics that throttle background work. The entry's file has grown by `grown_bytes`.
     fn mark_durable(&self, writer: &mut JournalWriter, written: WrittenCommit, grown_bytes: u64) {
-        let Commit { header, group, location, .. } = written.commit;
-        writer.ring.note_written(&location, header, grown_bytes);
+        let JournalCommit { header, group, location, .. } = written.commit;
+        writer.ring.record_written(&location, header, grown_bytes);
         writer.durable_group_id = group.pending.id;
-        self.free_space.take(grown_bytes);
+        self.free_space.count_written(grown_bytes);
 
         // This comes first, because an acknowledgement may follow as soon as a partition's committed offset rises.
         let end_offsets = group.pending.partitions.iter().zip(&group.end_offsets);
@@ -205,14 +207,14 @@ impl Journal {
         for (partition, end_offset) in group.pending.partitions.iter().zip(group.end_offsets) {
             let previous_end = partition.committed_end.swap(end_offset, Ordering::AcqRel);
             if previous_end < end_offset {
-                self.proofs.add_member(partition);
+                self.proofs.add_partition(partition);
             }
         }
         if group.pending.needs_proof {
-            self.proofs.add();
+            self.proofs.record_sync();
         }
 
-        let WorkTiming { took: duration, ended_at } = written.timing;
+        let WorkTiming { duration, ended_at } = written.timing;
         let bytes = u64::try_from(group.pending.body.len()).unwrap_or(0);
         writer.bytes_written += bytes;
         writer.recent_commit_times.copy_within(1.., 0);
@@ -226,7 +228,7 @@ impl Journal {
     /// Handles a failed write to the journal. A full disk makes the log directory reject producers. Any error that is not transient fences the directory, which then takes no more writes.
     fn handle_write_error(&self, error: &LogError) {
         if error.is_full() {
-            self.free_space.note_exhausted(error);
+            self.free_space.record_disk_full(error);
         } else if !error.is_transient() {
             self.fence_dir(error);
         }
@@ -236,12 +238,12 @@ impl Journal {
 /// The single steps, so that tests can choose their order.
 #[cfg(any(test, feature = "test-support"))]
 impl Journal {
-    pub(crate) fn begin_commit(&self) -> Result<Option<Commit>, LogError> {
+    pub(crate) fn begin_commit(&self) -> Result<Option<JournalCommit>, LogError> {
         error::ensure_not_fenced(&self.fatal_error)?;
         self.start_commit(&mut self.writer.lock(), self.last_nonempty_group())
     }
 
-    pub(crate) fn finish_commit(&self, commit: Commit) -> Result<(), LogError> {
+    pub(crate) fn finish_commit(&self, commit: JournalCommit) -> Result<(), LogError> {
         let written = self.write_entry(commit);
         self.complete_commit(&mut self.writer.lock(), written)
     }
@@ -261,7 +263,7 @@ impl JournalWriter {
         if self.drain_waiters > 0 || self.is_growing_file {
             return false;
         }
-        if self.ring.exceeds_filled(pending.len_max()) {
+        if self.ring.needs_file_change(pending.len_max()) {
             // A background write of zeros to the end of the file might overwrite the entry.
             return self.in_flight.is_empty() && !self.is_zero_filling;
         }
@@ -271,8 +273,8 @@ impl JournalWriter {
 
     /// Encodes the definition records that the journal entry of `pending` needs. A definition maps a partition's short log id to its topic and index, and is written once in each journal file.
     fn encode_definitions(&mut self, pending: &PendingGroup, location: &EntryLocation) -> Vec<u8> {
-        if self.definitions_file_generation != location.turn {
-            self.definitions_file_generation = location.turn;
+        if self.definitions_file_generation != location.file_generation {
+            self.definitions_file_generation = location.file_generation;
             self.defined_log_ids = BTreeSet::new();
         }
 
@@ -282,7 +284,7 @@ impl JournalWriter {
             let needs_definition =
                 pending.is_proof || self.defined_log_ids.insert(partition.log_id);
             if needs_definition {
-                partition.definition().put(&mut definitions);
+                partition.definition().encode_into(&mut definitions);
             }
         }
         definitions

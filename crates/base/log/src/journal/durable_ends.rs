@@ -41,11 +41,9 @@ const JOURNAL_KEY: TopicIdPartition = (Uuid::nil(), -1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DurableEnd {
     pub key: TopicIdPartition,
-    #[deprecated = "RN:pub:7591848:end:end_offset"]
-    pub end: Offset,
+    pub end_offset: Offset,
     /// All journal entries before this sequence number were durable. A record in this entry or a later one that forgets the partition voids `end_offset`.
-    #[deprecated = "RN:pub:8526609:entry:sequence"]
-    pub entry: u64,
+    pub sequence: u64,
 }
 
 impl DurableEnd {
@@ -55,8 +53,8 @@ impl DurableEnd {
         let mut bytes = Vec::with_capacity(SLOT_BYTES);
         bytes.extend(topic_id.as_bytes());
         bytes.extend(partition.to_be_bytes());
-        bytes.extend(self.end.0.to_be_bytes());
-        bytes.extend(self.entry.to_be_bytes());
+        bytes.extend(self.end_offset.0.to_be_bytes());
+        bytes.extend(self.sequence.to_be_bytes());
         bytes.extend(crc32c_parts(&[directory_id.as_bytes(), &bytes]).to_be_bytes());
         bytes
     }
@@ -70,7 +68,7 @@ impl DurableEnd {
 
         let mut cursor = Cursor(checksummed_bytes);
         let key = (Uuid::from_bytes(cursor.array()?), cursor.i32()?);
-        Some(DurableEnd { key, end: Offset(cursor.i64()?), entry: cursor.u64()? })
+        Some(DurableEnd { key, end_offset: Offset(cursor.i64()?), sequence: cursor.u64()? })
     }
 }
 
@@ -120,8 +118,7 @@ impl DurableEndsFile {
     }
 
     /// The sequence number of the first journal entry that is not known to be durable.
-    #[deprecated = "RN:pub:4279148:next_entry:next_sequence"]
-    pub fn next_entry(&self) -> u64 {
+    pub fn next_sequence(&self) -> u64 {
         self.table.lock().next_sequence
     }
 
@@ -143,7 +140,8 @@ impl DurableEndsFile {
     ) {
         let mut table = self.table.lock();
         table.next_sequence = sequence + 1;
-        let journal_slot = DurableEnd { key: JOURNAL_KEY, end: Offset::ZERO, entry: sequence + 1 };
+        let journal_slot =
+            DurableEnd { key: JOURNAL_KEY, end_offset: Offset::ZERO, sequence: sequence + 1 };
         table.set_slot(0, &journal_slot.encode(self.directory_id));
 
         for (partition, end_offset) in partitions {
@@ -162,11 +160,10 @@ impl DurableEndsFile {
     }
 
     /// Frees the slots that the catalogue covers, now that it needs no journal entry before `start`.
-    #[deprecated = "RN:pub:2220884:release:release_before"]
-    pub fn release(&self, start: u64) {
+    pub fn release_before(&self, start: u64) {
         let mut table = self.table.lock();
         let SlotTable { slots, free_slots, .. } = &mut *table;
-        let covered = slots.extract_if(.., |_, (_, end)| end.entry < start);
+        let covered = slots.extract_if(.., |_, (_, end)| end.sequence < start);
         free_slots.extend(covered.map(|(_, (index, _))| index));
     }
 
@@ -189,7 +186,7 @@ impl DurableEndsFile {
             Some((index, _)) => *index,
             None => table.free_slots.pop().unwrap_or(table.bytes.len() / SLOT_BYTES),
         };
-        let durable_end = DurableEnd { key, end: end_offset, entry: sequence };
+        let durable_end = DurableEnd { key, end_offset, sequence };
         table.slots.insert(key, (index, durable_end));
         table.set_slot(index, &durable_end.encode(self.directory_id));
     }
@@ -217,7 +214,7 @@ const MISSING_FILE_RISK: &str =
 impl SlotTable {
     /// Adds the slot at `index` of the `durable-ends` file to the table. `slot` is `None` if it is invalid. Keeps the newest slot of each partition, and marks the others as free.
     fn load_slot(&mut self, index: usize, slot: Option<DurableEnd>) {
-        self.next_sequence = self.next_sequence.max(slot.map_or(0, |slot| slot.entry));
+        self.next_sequence = self.next_sequence.max(slot.map_or(0, |slot| slot.sequence));
         if index == 0 {
             // The first slot names no partition.
             return;
@@ -229,7 +226,9 @@ impl SlotTable {
         };
         // A freed slot keeps its content, so a partition may have older ones too.
         match self.slots.get(&slot.key).copied() {
-            Some((_, current)) if (current.entry, current.end) >= (slot.entry, slot.end) => {
+            Some((_, current))
+                if (current.sequence, current.end_offset) >= (slot.sequence, slot.end_offset) =>
+            {
                 self.free_slots.push(index);
             }
             outdated => {

@@ -42,16 +42,13 @@ pub(super) struct EntryHeader {
     /// Number of the entry. The entries of a log directory are numbered without gaps.
     pub sequence: u64,
     /// A random number of the process that wrote the entry (*life* in the format's description). Clients do not know it, so their records cannot imitate an entry.
-    #[deprecated = "RN:pub:4025981:life:process_nonce"]
-    pub life: u64,
+    pub process_nonce: u64,
     /// Size of the entry with this header, without the padding of its last page.
     pub len: u32,
     /// How many of the entries right before this one were not known to be durable when it was written (*behind* in the format's description). All earlier ones were.
-    #[deprecated = "RN:pub:4372751:behind:in_flight_before"]
-    pub behind: u32,
+    pub in_flight_before: u32,
     /// `directory.id` of the log directory that the entry belongs to.
-    #[deprecated = "RN:pub:6973858:directory:directory_id"]
-    pub directory: Uuid,
+    pub directory_id: Uuid,
 }
 
 /// A record of the journal. Each is about one partition.
@@ -70,8 +67,7 @@ pub(super) enum JournalRecord<'a> {
 
 impl JournalRecord<'_> {
     /// Appends the encoded record to the body of a journal entry: its kind, and then its fields in big-endian order. `log_id` is the short id that a `Define` record gives to a partition.
-    #[deprecated = "RN:pub:730003:put:encode_into"]
-    pub fn put(&self, body: &mut Vec<u8>) {
+    pub fn encode_into(&self, body: &mut Vec<u8>) {
         match *self {
             JournalRecord::Define { log_id, topic_id, partition, topic } => {
                 body.push(KIND_DEFINE);
@@ -123,7 +119,7 @@ impl fmt::Display for JournalRecord<'_> {
             JournalRecord::Define { log_id, topic_id, partition, topic } => write!(
                 f,
                 "define log: {log_id} topic: {topic} partition: {partition} topicId: {}",
-                names::id_text(*topic_id)
+                names::format_id(*topic_id)
             ),
             JournalRecord::Write { log_id, base_offset, position, batches } => write!(
                 f,
@@ -133,7 +129,7 @@ impl fmt::Display for JournalRecord<'_> {
             JournalRecord::Forget { topic_id, partition, below } => write!(
                 f,
                 "forget topicId: {} partition: {partition} below: {below}",
-                names::id_text(*topic_id)
+                names::format_id(*topic_id)
             ),
             JournalRecord::Marks {
                 log_id,
@@ -151,7 +147,7 @@ impl fmt::Display for JournalRecord<'_> {
 
 impl fmt::Display for EntryHeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let EntryHeader { sequence, life: process_nonce, len, .. } = self;
+        let EntryHeader { sequence, process_nonce, len, .. } = self;
         write!(f, "entry: {sequence} size: {len} life: {process_nonce:016x}")
     }
 }
@@ -172,10 +168,10 @@ impl EntryHeader {
         // The checksum is filled in below.
         put(&[0; 4]);
         put(&self.sequence.to_be_bytes());
-        put(&self.life.to_be_bytes());
+        put(&self.process_nonce.to_be_bytes());
         put(&self.len.to_be_bytes());
-        put(&self.behind.to_be_bytes());
-        put(self.directory.as_bytes());
+        put(&self.in_flight_before.to_be_bytes());
+        put(self.directory_id.as_bytes());
 
         let checksummed_bytes = bytes.get(CRC_COVERAGE_START..).unwrap_or_default();
         let parts: Vec<&[u8]> =
@@ -204,10 +200,10 @@ impl EntryHeader {
         let is_len_valid = (HEADER_LEN..=ENTRY_BYTES_MAX).contains(&usize::try_from(len).ok()?);
         is_len_valid.then_some(EntryHeader {
             sequence,
-            life: process_nonce,
+            process_nonce,
             len,
-            behind: in_flight_before,
-            directory: directory_id,
+            in_flight_before,
+            directory_id,
         })
     }
 
@@ -219,14 +215,12 @@ impl EntryHeader {
     }
 
     /// Whether this entry proves that the entry with number `sequence` was durable.
-    #[deprecated = "RN:pub:7222278:proves:proves_durable"]
-    pub fn proves(&self, sequence: u64) -> bool {
-        sequence < self.sequence.saturating_sub(u64::from(self.behind))
+    pub fn proves_durable(&self, sequence: u64) -> bool {
+        sequence < self.sequence.saturating_sub(u64::from(self.in_flight_before))
     }
 
     /// Whether `entry`, which begins with this header, has the right length and checksum.
-    #[deprecated = "RN:pub:4698576:is_whole:is_intact"]
-    pub fn is_whole(&self, entry: &[u8]) -> bool {
+    pub fn is_intact(&self, entry: &[u8]) -> bool {
         let stored_crc =
             entry.get(CRC_POSITION..CRC_COVERAGE_START).and_then(|crc| crc.try_into().ok());
         let checksummed_bytes = entry.get(CRC_COVERAGE_START..).unwrap_or_default();
@@ -235,8 +229,7 @@ impl EntryHeader {
     }
 
     /// Size of the entry in the file.
-    #[deprecated = "RN:pub:4751429:footprint:padded_len"]
-    pub fn footprint(&self) -> u64 {
+    pub fn padded_len(&self) -> u64 {
         padded_len(u64::from(self.len))
     }
 }
@@ -284,7 +277,12 @@ fn decode_record<'a>(cursor: &mut Cursor<'a>) -> Option<JournalRecord<'a>> {
             let log_id = cursor.u32()?;
             let base_offset = Offset(cursor.i64()?);
             let position = cursor.u32()?;
-            JournalRecord::Write { log_id, base_offset, position, batches: cursor.sized()? }
+            JournalRecord::Write {
+                log_id,
+                base_offset,
+                position,
+                batches: cursor.length_prefixed()?,
+            }
         }
         KIND_FORGET => {
             let topic_id = Uuid::from_bytes(cursor.array()?);
@@ -312,10 +310,10 @@ mod tests {
     fn header(len: usize) -> EntryHeader {
         EntryHeader {
             sequence: 7,
-            life: 0x1234_5678_9abc_def0,
+            process_nonce: 0x1234_5678_9abc_def0,
             len: u32::try_from(len).unwrap(),
-            behind: 1,
-            directory: Uuid::from_u128(9),
+            in_flight_before: 1,
+            directory_id: Uuid::from_u128(9),
         }
     }
 
@@ -341,21 +339,21 @@ mod tests {
             },
         ];
         let mut body = Vec::new();
-        all.iter().for_each(|record| record.put(&mut body));
+        all.iter().for_each(|record| record.encode_into(&mut body));
         let (one, two) = body.split_at(body.len() / 3);
         let header = header(HEADER_LEN + body.len());
         let mut entry = header.encode(&[one, two]).to_vec();
         entry.extend(&body);
 
         assert_eq!(EntryHeader::parse(&entry), Some(header));
-        assert!(header.is_whole(&entry));
+        assert!(header.is_intact(&entry));
         let read: Vec<_> = decode_records(&body).collect();
         assert_eq!(read, all.into_iter().map(Some).collect::<Vec<_>>());
         for bit in CRC_POSITION * 8..entry.len() * 8 {
             let mut flipped = entry.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             let read = EntryHeader::parse(&flipped);
-            assert!(!read.is_some_and(|header| header.is_whole(&flipped)), "bit {bit}");
+            assert!(!read.is_some_and(|header| header.is_intact(&flipped)), "bit {bit}");
         }
     }
 
@@ -368,7 +366,7 @@ mod tests {
             position: 0,
             batches: b"abc",
         };
-        write.put(&mut body);
+        write.encode_into(&mut body);
         for len in 1..body.len() {
             assert_eq!(decode_records(&body[..len]).collect::<Vec<_>>(), [None], "{len}");
         }

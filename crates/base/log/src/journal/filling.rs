@@ -5,7 +5,7 @@
 //! more waits until the filling has ended, so that zeros never overwrite an entry.
 
 use super::Journal;
-use super::ring::{Filled, Gap};
+use super::ring::{ZeroFillOutcome, ZeroFillRange};
 use crate::error::{self, LogError};
 use crate::timeline::run_traced;
 
@@ -18,7 +18,7 @@ impl Journal {
     }
 
     /// Reserves the next range of a journal file to be filled with zeros, because a commit that has to grow its file takes twice as long. `None` if nothing should be filled now. The caller fills the range and then calls [`Journal::end_zero_fill`].
-    pub(crate) fn begin_zero_fill(&self) -> Result<Option<Gap>, LogError> {
+    pub(crate) fn begin_zero_fill(&self) -> Result<Option<ZeroFillRange>, LogError> {
         let mut writer = self.writer.lock();
         error::ensure_not_fenced(&self.fatal_error)?;
         // The last free space of a full disk is kept for data, not for zeros.
@@ -30,7 +30,7 @@ impl Journal {
             return Ok(None);
         }
 
-        match writer.ring.gap(&*self.env.disk) {
+        match writer.ring.next_zero_fill_range(&*self.env.disk) {
             Ok(range) => {
                 writer.is_zero_filling = range.is_some();
                 Ok(range)
@@ -41,14 +41,14 @@ impl Journal {
     }
 
     /// Ends the preallocation of a range of a journal file with zeros, and wakes the commits that wait for it. Returns false if disk space or a file descriptor was lacking, which is harmless. Any other error fences the log directory.
-    pub(crate) fn end_zero_fill(&self, outcome: Filled) -> Result<bool, LogError> {
+    pub(crate) fn end_zero_fill(&self, outcome: ZeroFillOutcome) -> Result<bool, LogError> {
         let mut writer = self.writer.lock();
         writer.is_zero_filling = false;
         self.writer_changed.notify_all();
         match outcome.result {
             Ok(()) => {
-                writer.ring.note_filled(&outcome.range);
-                self.free_space.take(outcome.range.len);
+                writer.ring.record_zero_fill(&outcome.range);
+                self.free_space.count_written(outcome.range.len);
                 Ok(true)
             }
             Err(error) if error.is_transient() => Ok(false),

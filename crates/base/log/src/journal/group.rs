@@ -38,8 +38,7 @@ pub(super) struct CommitGroup {
 
 /// An entry that has its number and its position in the ring, and is ready to be written.
 #[derive(Debug)]
-#[deprecated = "RN:pub:9684073:Commit:JournalCommit"]
-pub struct Commit {
+pub struct JournalCommit {
     pub(super) header: EntryHeader,
     pub(super) definitions: Vec<u8>,
     pub(super) group: CommitGroup,
@@ -49,7 +48,7 @@ pub struct Commit {
 /// A commit that the disk has finished.
 #[derive(Debug)]
 pub(super) struct WrittenCommit {
-    pub(super) commit: Commit,
+    pub(super) commit: JournalCommit,
     /// By how many bytes its file grew.
     pub(super) grown_bytes: Result<u64, LogError>,
     pub(super) timing: WorkTiming,

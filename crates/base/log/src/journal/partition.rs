@@ -46,8 +46,7 @@ impl JournalPartition {
     }
 
     /// Everything before this offset that was added to the journal is durable.
-    #[deprecated = "RN:pub:6190044:committed:committed_end"]
-    pub fn committed(&self) -> Offset {
+    pub fn committed_end(&self) -> Offset {
         Offset(self.committed_end.load(Ordering::Acquire))
     }
 

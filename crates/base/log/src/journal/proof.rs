@@ -39,20 +39,17 @@ pub(super) struct ProofSchedule {
     last_sync_count: u64,
     checks_since_proof: u32,
     /// The log directory is being closed.
-    #[deprecated = "RN:pub:9831351:ended:is_stopped"]
-    pub ended: bool,
+    pub is_stopped: bool,
 }
 
 impl ProofTracker {
     /// Records that something became durable.
-    #[deprecated = "RN:pub:1401455:add:record_sync"]
-    pub fn add(&self) {
+    pub fn record_sync(&self) {
         self.sync_count.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Records that a partition is durable further than before, so that the next proof entry has its offsets.
-    #[deprecated = "RN:pub:6094100:add_member:add_partition"]
-    pub fn add_member(&self, partition: &Arc<JournalPartition>) {
+    pub fn add_partition(&self, partition: &Arc<JournalPartition>) {
         // The plain load saves an atomic write if the flag is already set.
         let was_listed = partition.awaits_proof.load(Ordering::Relaxed)
             || partition.awaits_proof.swap(true, Ordering::AcqRel);
@@ -66,8 +63,7 @@ impl ProofTracker {
     }
 
     /// Decides whether the journal should write a *proof entry*, which shows that the entries before it were durable. Called periodically. One is due if some sync is unproven, and the journal is idle, the proof is urgent, or it has been put off too often. Then returns the count of syncs that an entry written from now on covers.
-    #[deprecated = "RN:pub:4865409:due:check_due"]
-    pub fn due(&self, state: &mut ProofSchedule) -> Option<u64> {
+    pub fn check_due(&self, state: &mut ProofSchedule) -> Option<u64> {
         let sync_count = self.sync_count.load(Ordering::Acquire);
         let previous_count = std::mem::replace(&mut state.last_sync_count, sync_count);
         let is_idle = previous_count == sync_count;
@@ -82,8 +78,7 @@ impl ProofTracker {
     }
 
     /// Takes the partitions that have become durable further since the journal last stored their offsets.
-    #[deprecated = "RN:pub:8480351:take_unmarked:take_unproven_partitions"]
-    pub fn take_unmarked(&self) -> Vec<Arc<JournalPartition>> {
+    pub fn take_unproven_partitions(&self) -> Vec<Arc<JournalPartition>> {
         let partitions = std::mem::take(&mut *self.unproven_partitions.lock());
         // If a partition becomes durable further after this, it is listed again.
         for partition in &partitions {
@@ -93,8 +88,7 @@ impl ProofTracker {
     }
 
     /// Records that a proof entry was written which covers the first `sync_count` syncs.
-    #[deprecated = "RN:pub:5083785:is_done:record_proof"]
-    pub fn is_done(&self, state: &mut ProofSchedule, sync_count: u64) {
+    pub fn record_proof(&self, state: &mut ProofSchedule, sync_count: u64) {
         self.proven_sync_count.store(sync_count, Ordering::Release);
         state.checks_since_proof = 0;
     }

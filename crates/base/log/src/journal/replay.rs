@@ -39,24 +39,19 @@ pub(crate) struct ReplayReport {
     /// Partitions with records that are still only in the journal, because the disk has no space for them.
     pub unwritten: BTreeSet<TopicIdPartition>,
     /// Number of entries.
-    #[deprecated = "RN:pub:5521480:entries:entry_count"]
-    pub entries: usize,
+    pub entry_count: usize,
     /// The segments are not synced yet, and the journal is needed until they are.
-    #[deprecated = "RN:pub:795005:unsynced:needs_sync"]
-    pub unsynced: bool,
+    pub needs_sync: bool,
     /// Bytes written into segments.
-    #[deprecated = "RN:pub:878835:bytes:bytes_written"]
-    pub bytes: u64,
+    pub bytes_written: u64,
     /// Writes were skipped because the partition directory belongs to another topic.
-    #[deprecated = "RN:pub:1546707:skipped:has_skipped_writes"]
-    pub skipped: bool,
+    pub has_skipped_writes: bool,
     /// Entries that are damaged or missing.
     pub damage: Vec<JournalDamage>,
     /// How far partitions were durable according to [`super::durable_ends`]. The catalogue does not
     /// have these ends yet.
     pub durable_ends: BTreeMap<TopicIdPartition, Offset>,
-    #[deprecated = "RN:pub:641604:took:times"]
-    pub took: ReplayTimes,
+    pub times: ReplayTimes,
 }
 
 /// How long the steps of opening the journal took.
@@ -81,11 +76,11 @@ impl ReplayReport {
                  lost, and quarantined in each partition that is known to have had them"
             );
         }
-        if self.entries > 0 {
+        if self.entry_count > 0 {
             let [read_ms, sync_ms, write_ms] =
-                [self.took.read, self.took.sync, self.took.write].map(|time| time.as_millis());
+                [self.times.read, self.times.sync, self.times.write].map(|time| time.as_millis());
             tracing::info!(
-                dir = %dir.display(), entries = self.entries, bytes = self.bytes,
+                dir = %dir.display(), entries = self.entry_count, bytes = self.bytes_written,
                 partitions = self.partitions.len(), look_ms = read_ms, sync_ms, write_ms,
                 "journal replayed into the segments"
             );
@@ -110,10 +105,10 @@ pub(super) fn replay(
     let mut replay = JournalReplay::new(disk, dir, chain, catalogue);
     replay.report.damage.clone_from(&chain.damage);
     replay.run()?;
-    let is_journal_intact = replay.report.damage.is_empty() && !replay.report.skipped;
+    let is_journal_intact = replay.report.damage.is_empty() && !replay.report.has_skipped_writes;
     if is_journal_intact || !replay.report.unwritten.is_empty() {
         // A start does not wait for a sync. The next checkpoint does it.
-        replay.report.unsynced = replay.report.entries > 0;
+        replay.report.needs_sync = replay.report.entry_count > 0;
     } else {
         // The rest of a damaged journal is not relied on for another replay.
         rewrite::sync_replayed_files(disk, dir, &replay.partitions)?;
@@ -203,14 +198,14 @@ impl<'a> JournalReplay<'a> {
         let chain = self.chain;
         let mut previous_scope = None;
         for entry in &chain.entries {
-            let scope = (entry.file, entry.header.life);
+            let scope = (entry.file_index, entry.header.process_nonce);
             // The short ids that stand for partitions are valid only within one file of one process.
             if previous_scope != Some(scope) {
                 self.index_by_log_id.clear();
             }
             previous_scope = Some(scope);
             self.replay_entry(entry)?;
-            self.report.entries += 1;
+            self.report.entry_count += 1;
         }
         self.flush_writes()
     }
@@ -226,7 +221,7 @@ impl<'a> JournalReplay<'a> {
         // Taken out of `self`, which applying a record changes.
         let mut bytes = std::mem::take(&mut self.window.bytes);
         let entry_bytes = bytes.get_mut(range.clone()).unwrap_or_default();
-        self.chain.load(entry, entry_bytes)?;
+        self.chain.read_entry(entry, entry_bytes)?;
 
         let body = entry_bytes.get(HEADER_LEN..).unwrap_or_default();
         for (record_index, (record, end)) in decode_records_with_ends(body).enumerate() {
@@ -235,7 +230,7 @@ impl<'a> JournalReplay<'a> {
             self.apply_record(
                 &record,
                 end,
-                entry.header.life,
+                entry.header.process_nonce,
                 (entry.header.sequence, record_index),
             );
         }
@@ -256,7 +251,7 @@ impl<'a> JournalReplay<'a> {
         match *record {
             // The catalogue was written after this record, and already reflects it.
             JournalRecord::Marks { .. } | JournalRecord::Forget { .. }
-                if sequence < self.catalogue.marks_from => {}
+                if sequence < self.catalogue.offsets_replay_start => {}
             JournalRecord::Define { log_id, topic_id, partition, topic } => {
                 self.bind_log_id(log_id, (topic_id, partition), topic);
             }
@@ -270,7 +265,7 @@ impl<'a> JournalReplay<'a> {
                 let is_selected =
                     self.partition_filter.is_none_or(|keys| keys.contains(&partition.key));
                 if is_selected && !is_forgotten(self.chain, partition.key, base_offset, location) {
-                    partition.add(SegmentWrite { base: base_offset, position, batches });
+                    partition.add(SegmentWrite { base_offset, position, batch_range: batches });
                 }
             }
             JournalRecord::Marks { log_id, offsets } => {
@@ -280,14 +275,14 @@ impl<'a> JournalReplay<'a> {
                 {
                     // Offsets only rise, unless the log is truncated. Then the partition was forgotten first.
                     let entry = self.catalogue.entry(partition_replay.key, &partition_replay.topic);
-                    entry.marks = entry.marks.highest(offsets);
-                    entry.rest = None;
+                    entry.offsets = entry.offsets.max_per_field(offsets);
+                    entry.clean_close = None;
                     if let Some((_, _, old_entry)) =
                         self.last_forgotten.take_if(|(forgotten_in, key, _)| {
                             (*forgotten_in, *key) == (sequence, partition_replay.key)
                         })
                     {
-                        entry.keep_epochs(&old_entry);
+                        entry.inherit_epochs(&old_entry);
                         entry.is_damaged = old_entry.is_damaged;
                     }
                 }
@@ -310,7 +305,12 @@ impl<'a> JournalReplay<'a> {
             self.partitions.get(*index).is_some_and(|partition| partition.topic == topic)
         };
         let index = existing_index.filter(has_same_topic).unwrap_or_else(|| {
-            self.partitions.push(PartitionReplay::new(self.dir, key, topic, &self.chain.owners));
+            self.partitions.push(PartitionReplay::new(
+                self.dir,
+                key,
+                topic,
+                &self.chain.dir_topic_ids,
+            ));
             self.partitions.len() - 1
         });
         self.index_by_key.insert(key, index);
@@ -321,7 +321,7 @@ impl<'a> JournalReplay<'a> {
     fn recover_definition(&mut self, process_nonce: u64, log_id: u32) {
         let chain = self.chain;
         if !self.index_by_log_id.contains_key(&log_id)
-            && let Some((key, topic)) = chain.defined.get(&(process_nonce, log_id))
+            && let Some((key, topic)) = chain.definitions.get(&(process_nonce, log_id))
         {
             self.bind_log_id(log_id, *key, topic);
         }
@@ -333,17 +333,17 @@ impl<'a> JournalReplay<'a> {
         let threads = self.disk.threads_max();
         let stats = rewrite::write_pending(self.disk, threads, &mut self.partitions, bytes)?;
         self.window.used_len = 0;
-        self.report.bytes += stats.bytes;
-        self.report.skipped |= stats.skipped;
+        self.report.bytes_written += stats.bytes;
+        self.report.has_skipped_writes |= stats.has_skipped_writes;
 
         for partition in &mut self.partitions {
-            if let Some(end_offset) = partition.take_end() {
+            if let Some(end_offset) = partition.take_end_offset() {
                 let entry = self.catalogue.entry(partition.key, &partition.topic);
-                entry.marks.durable_end = entry.marks.durable_end.max(end_offset);
-                if partition.lacks_room || end_offset > entry.marks.recovery_point {
-                    entry.rest = None;
+                entry.offsets.durable_end = entry.offsets.durable_end.max(end_offset);
+                if partition.lacks_space || end_offset > entry.offsets.recovery_point {
+                    entry.clean_close = None;
                 }
-                if partition.lacks_room {
+                if partition.lacks_space {
                     self.report.unwritten.insert(partition.key);
                 }
                 self.report.partitions.insert(partition.key);
@@ -360,7 +360,7 @@ fn is_forgotten(
     base_offset: Offset,
     location: RecordLocation,
 ) -> bool {
-    let mut forget_records = chain.forgotten.get(&key).into_iter().flatten();
+    let mut forget_records = chain.forget_records.get(&key).into_iter().flatten();
     forget_records
         .any(|(forget_location, below)| location < *forget_location && base_offset < *below)
 }

@@ -56,22 +56,19 @@ pub(super) struct PartitionReplay {
     /// Base offsets of the segments that were written to. One that was written to again after
     /// another is listed again.
     written_segments: Vec<Offset>,
-    /// The offset after the last replayed batch, until [`PartitionReplay::take_end`] is called.
+    /// The offset after the last replayed batch, until [`PartitionReplay::take_end_offset`] is called.
     end_offset: Option<Offset>,
     /// The disk had no space for some of the writes.
-    #[deprecated = "RN:pub:6483429:lacks_room:lacks_space"]
-    pub lacks_room: bool,
+    pub lacks_space: bool,
 }
 
 /// Batches that belong at a position of a segment.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentWrite {
-    #[deprecated = "RN:pub:2094860:base:base_offset"]
-    pub base: Offset,
+    pub base_offset: Offset,
     pub position: u32,
     /// Where the batches are in the window of the journal.
-    #[deprecated = "RN:pub:8266251:batches:batch_range"]
-    pub batches: Range<usize>,
+    pub batch_range: Range<usize>,
 }
 
 /// A segment that is open for writing.
@@ -108,8 +105,7 @@ pub(super) struct DirTopicIds(BTreeMap<String, Uuid>);
 
 impl DirTopicIds {
     /// Reads the topic id from the `partition.metadata` in the directory of each of these partitions, without changing anything. Leaves out directories that are missing, have no valid id, or would lie outside of the log directory `dir`.
-    #[deprecated = "RN:pub:6730640:find:read"]
-    pub fn find(
+    pub fn read(
         disk: &dyn Disk,
         dir: &Path,
         partitions: impl Iterator<Item = (TopicIdPartition, String)>,
@@ -145,14 +141,13 @@ fn read_topic_id(disk: &dyn Disk, path: &Path) -> Option<Uuid> {
 pub(super) struct WriteStats {
     pub bytes: u64,
     /// Writes were skipped because the partition directory belongs to another topic.
-    #[deprecated = "RN:pub:1280859:skipped:has_skipped_writes"]
-    pub skipped: bool,
+    pub has_skipped_writes: bool,
 }
 
 impl WriteStats {
     fn add(&mut self, other: WriteStats) {
         self.bytes += other.bytes;
-        self.skipped |= other.skipped;
+        self.has_skipped_writes |= other.has_skipped_writes;
     }
 }
 
@@ -174,8 +169,9 @@ pub(super) fn write_pending(
     let mut pending_partitions: Vec<_> =
         partitions.iter_mut().filter(|partition| !partition.pending_writes.is_empty()).collect();
     // If two topics claim the same directory, the first one to write gets it.
-    pending_partitions
-        .sort_by_key(|partition| partition.pending_writes.first().map(|write| write.batches.start));
+    pending_partitions.sort_by_key(|partition| {
+        partition.pending_writes.first().map(|write| write.batch_range.start)
+    });
 
     let threads = threads.min(pending_partitions.len() / PARTITIONS_PER_THREAD_MIN).max(1);
     if threads == 1 {
@@ -229,7 +225,7 @@ impl ReplayWriter<'_> {
         for partition in partitions {
             let writes = std::mem::take(&mut partition.pending_writes);
             match self.write_partition(partition, &writes, &mut stats) {
-                Err(error) if error.is_full() => partition.lacks_room = true,
+                Err(error) if error.is_full() => partition.lacks_space = true,
                 result => result?,
             }
         }
@@ -243,26 +239,26 @@ impl ReplayWriter<'_> {
         writes: &[SegmentWrite],
         stats: &mut WriteStats,
     ) -> Result<(), LogError> {
-        if partition.dir_state == DirState::Unknown && !partition.lacks_room {
+        if partition.dir_state == DirState::Unknown && !partition.lacks_space {
             let created = partition.ensure_dir(self.disk);
-            partition.lacks_room = created.as_ref().is_err_and(LogError::is_full);
-            if !partition.lacks_room {
+            partition.lacks_space = created.as_ref().is_err_and(LogError::is_full);
+            if !partition.lacks_space {
                 created?;
             }
         }
 
         if partition.dir_state == DirState::OtherTopic {
-            stats.skipped = true;
+            stats.has_skipped_writes = true;
             return Ok(());
         }
 
         let batches = |write: &SegmentWrite| {
-            self.journal_bytes.get(write.batches.clone()).unwrap_or_default()
+            self.journal_bytes.get(write.batch_range.clone()).unwrap_or_default()
         };
         // Even if they cannot be written now, the records are durable in the journal.
         let end_offset = writes.iter().filter_map(|write| end_offset_of(batches(write))).max();
         partition.end_offset = partition.end_offset.max(end_offset);
-        if partition.lacks_room {
+        if partition.lacks_space {
             return Ok(());
         }
 
@@ -280,8 +276,8 @@ impl ReplayWriter<'_> {
 /// Counts how many of these writes, from the first one on, are adjacent in the same segment, so that one system call can do them.
 fn count_adjacent_writes(writes: &[SegmentWrite]) -> usize {
     let is_adjacent = |(previous, next): (&SegmentWrite, &SegmentWrite)| {
-        let end = u64::from(previous.position) + previous.batches.len() as u64;
-        previous.base == next.base && end == u64::from(next.position)
+        let end = u64::from(previous.position) + previous.batch_range.len() as u64;
+        previous.base_offset == next.base_offset && end == u64::from(next.position)
     };
     let pairs = writes.iter().zip(writes.iter().skip(1)).take(COALESCED_WRITES_MAX - 1);
     1 + pairs.take_while(|pair| is_adjacent(*pair)).count()
@@ -313,7 +309,7 @@ impl PartitionReplay {
             pending_writes: Vec::new(),
             written_segments: Vec::new(),
             end_offset: None,
-            lacks_room: false,
+            lacks_space: false,
         }
     }
 
@@ -323,8 +319,7 @@ impl PartitionReplay {
     }
 
     /// Returns the end of what was written since the last call.
-    #[deprecated = "RN:pub:3655123:take_end:take_end_offset"]
-    pub fn take_end(&mut self) -> Option<Offset> {
+    pub fn take_end_offset(&mut self) -> Option<Offset> {
         self.end_offset.take()
     }
 
@@ -337,13 +332,13 @@ impl PartitionReplay {
     ) -> Result<u64, LogError> {
         let Some(first_write) = writes.first() else { return Ok(0) };
         let batches = |write: &SegmentWrite| {
-            writer.journal_bytes.get(write.batches.clone()).unwrap_or_default()
+            writer.journal_bytes.get(write.batch_range.clone()).unwrap_or_default()
         };
         let position = u64::from(first_write.position);
         let open_segment =
-            match segment.take().filter(|cached| cached.base_offset == first_write.base) {
+            match segment.take().filter(|cached| cached.base_offset == first_write.base_offset) {
                 Some(cached) => cached,
-                None => self.open_segment(writer.disk, first_write.base)?,
+                None => self.open_segment(writer.disk, first_write.base_offset)?,
             };
         let OpenSegment { path, file, len, modified_ms, .. } = segment.insert(open_segment);
 

@@ -83,8 +83,7 @@ pub(super) struct FileRing {
 #[derive(Clone, Debug)]
 pub(super) struct EntryLocation {
     /// Changes whenever another file is begun.
-    #[deprecated = "RN:pub:2146796:turn:file_generation"]
-    pub turn: u64,
+    pub file_generation: u64,
     file_index: usize,
     file: Arc<dyn File>,
     path: Arc<Path>,
@@ -105,8 +104,7 @@ struct FillProgress {
 
 /// A range after the filled part of a file, which is to be filled with zeros.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1466451:Gap:ZeroFillRange"]
-pub struct Gap {
+pub struct ZeroFillRange {
     file_index: usize,
     file: Arc<dyn File>,
     path: Arc<Path>,
@@ -116,9 +114,8 @@ pub struct Gap {
 
 /// The result of filling a range with zeros.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1078275:Filled:ZeroFillOutcome"]
-pub struct Filled {
-    pub(super) range: Gap,
+pub struct ZeroFillOutcome {
+    pub(super) range: ZeroFillRange,
     pub(super) result: Result<(), LogError>,
 }
 
@@ -157,14 +154,12 @@ impl FileRing {
     }
 
     /// Sets the first entry that is needed, so that files with only earlier ones can be reused.
-    #[deprecated = "RN:pub:5568764:release:release_before"]
-    pub fn release(&mut self, first_needed: u64) {
+    pub fn release_before(&mut self, first_needed: u64) {
         self.first_needed = first_needed;
     }
 
     /// The size of the journal files that have entries which a restart would replay. The current file counts up to its last entry.
-    #[deprecated = "RN:pub:5951990:held_bytes:retained_bytes"]
-    pub fn held_bytes(&self) -> u64 {
+    pub fn retained_bytes(&self) -> u64 {
         let mut bytes = 0;
         for (index, ring_file) in self.files.iter().enumerate() {
             if Some(index) == self.current_index {
@@ -177,8 +172,7 @@ impl FileRing {
     }
 
     /// Whether writing a journal entry of `len` bytes would begin, truncate or grow a file, and not just overwrite preallocated space.
-    #[deprecated = "RN:pub:3734677:exceeds_filled:needs_file_change"]
-    pub fn exceeds_filled(&self, len: u64) -> bool {
+    pub fn needs_file_change(&self, len: u64) -> bool {
         let end_position = self.position + entry::padded_len(len);
         let current_file = self.current_index.and_then(|index| self.files.get(index));
         self.position == 0
@@ -188,8 +182,11 @@ impl FileRing {
     }
 
     /// Returns where a journal entry of `len` bytes goes: after the last entry, or at the beginning of another file if it does not fit. That is a file whose entries are no longer needed, or a new one.
-    #[deprecated = "RN:pub:8612096:place:locate_next_entry"]
-    pub fn place(&mut self, disk: &dyn Disk, len: u64) -> Result<EntryLocation, LogError> {
+    pub fn locate_next_entry(
+        &mut self,
+        disk: &dyn Disk,
+        len: u64,
+    ) -> Result<EntryLocation, LogError> {
         self.remove_orphaned_entries(disk)?;
 
         let end_position = self.position + entry::padded_len(len);
@@ -212,7 +209,7 @@ impl FileRing {
         };
         let Some(ring_file) = self.files.get_mut(file_index) else { return Err(LogError::Closed) };
         Ok(EntryLocation {
-            turn: self.file_generation,
+            file_generation: self.file_generation,
             file_index,
             file: ring_file.exclusive_descriptor(disk)?,
             path: ring_file.path.clone(),
@@ -224,7 +221,7 @@ impl FileRing {
 
     /// Moves the write position past the entry with this `header`, which goes where [`FileRing::locate_next_entry`] last said.
     pub fn advance(&mut self, header: EntryHeader) {
-        self.position += header.footprint();
+        self.position += header.padded_len();
     }
 
     /// Moves the write position back to `location` after a failed write. `later_commits` were in flight after it, and may have left intact entries.
@@ -249,8 +246,7 @@ impl FileRing {
     }
 
     /// Records that an entry is durable, and that its file has grown by `grown_bytes`.
-    #[deprecated = "RN:pub:8967382:note_written:record_written"]
-    pub fn note_written(
+    pub fn record_written(
         &mut self,
         location: &EntryLocation,
         header: EntryHeader,
@@ -264,8 +260,7 @@ impl FileRing {
 
     /// Whether the zeros ahead of the entries run short, so that the next step of filling is due. Each step is taken as soon as the
     /// entries have used up as much, because commits would have to wait for a burst of steps.
-    #[deprecated = "RN:pub:6160626:is_short:needs_zero_fill"]
-    pub fn is_short(&self) -> bool {
+    pub fn needs_zero_fill(&self) -> bool {
         self.fill_progress().is_some_and(|progress| {
             progress.available_bytes
                 < progress.target_bytes - FILL_STEP_BYTES.min(progress.target_bytes / 2)
@@ -273,8 +268,10 @@ impl FileRing {
     }
 
     /// Returns the next range of a journal file to preallocate with zeros, so that commits need not grow the file. `None` if enough is filled ahead of the entries. If the current file will soon be full, prepares the next one, and creates it if necessary.
-    #[deprecated = "RN:pub:3296028:gap:next_zero_fill_range"]
-    pub fn gap(&mut self, disk: &dyn Disk) -> Result<Option<Gap>, LogError> {
+    pub fn next_zero_fill_range(
+        &mut self,
+        disk: &dyn Disk,
+    ) -> Result<Option<ZeroFillRange>, LogError> {
         let Some(FillProgress { file_index: existing_index, available_bytes, target_bytes }) = self
             .fill_progress()
             .filter(|progress| progress.available_bytes < progress.target_bytes)
@@ -293,12 +290,11 @@ impl FileRing {
         let len = len / ALIGNMENT * ALIGNMENT;
         let file = ring_file.exclusive_descriptor(disk)?;
         let path = ring_file.path.clone();
-        let range = Gap { file_index, file, path, position: ring_file.filled_len, len };
+        let range = ZeroFillRange { file_index, file, path, position: ring_file.filled_len, len };
         Ok((len > 0).then_some(range))
     }
 
-    #[deprecated = "RN:pub:1201988:note_filled:record_zero_fill"]
-    pub fn note_filled(&mut self, range: &Gap) {
+    pub fn record_zero_fill(&mut self, range: &ZeroFillRange) {
         if let Some(ring_file) = self.files.get_mut(range.file_index) {
             ring_file.filled_len += range.len;
         }
@@ -360,8 +356,7 @@ impl FileRing {
 
 impl EntryLocation {
     /// Writes a journal entry, which consists of whole pages, and syncs it. If it extends the file, also writes some zeros after it, so that the next commits need not. Returns by how many bytes the file grew.
-    #[deprecated = "RN:pub:4342184:write:write_and_sync"]
-    pub fn write(&self, entry: &[u8]) -> Result<u64, LogError> {
+    pub fn write_and_sync(&self, entry: &[u8]) -> Result<u64, LogError> {
         let end_position = self.position + u64::try_from(entry.len()).unwrap_or(u64::MAX);
         let to_error = |operation| move |error| LogError::io(&self.path, operation, error);
         self.file
@@ -387,15 +382,15 @@ impl EntryLocation {
     }
 }
 
-impl Gap {
+impl ZeroFillRange {
     /// Writes zeros to this range of a journal file and syncs them, so that later commits need not grow the file.
-    pub fn fill(self) -> Filled {
+    pub fn fill(self) -> ZeroFillOutcome {
         let result = write_zeros(&*self.file, self.position, self.len)
             .map_err(|error| LogError::from_write(&self.path, "write", error))
             .and_then(|()| {
                 self.file.sync_data().map_err(|error| LogError::io(&self.path, "sync", error))
             });
-        Filled { range: self, result }
+        ZeroFillOutcome { range: self, result }
     }
 }
 

@@ -21,12 +21,12 @@ use uuid::Uuid;
 use super::*;
 use crate::catalogue::Catalogue;
 use crate::names::CATALOGUE;
-use crate::{AppendInfo, Durability, Log, LogConfig, LogDir, Origin};
+use crate::{AppendInfo, AppendOrigin, Durability, Log, LogConfig, LogDir};
 
 const DATA: &str = "/data";
 
 fn sizes() -> JournalConfig {
-    JournalConfig { file_bytes: 32 << 10, partition_bytes_max: 2000, unmarked_bytes_max: 5000 }
+    JournalConfig { file_bytes: 32 << 10, partition_bytes_max: 2000, unrecorded_bytes_max: 5000 }
 }
 
 fn open(sim: &Sim) -> LogDir {
@@ -65,7 +65,7 @@ fn topic_with(dir: &LogDir, number: u128, config: LogConfig) -> Arc<Log> {
 }
 
 fn append(log: &Log, value: &str) -> Offset {
-    append_info(log, value).last
+    append_info(log, value).last_offset
 }
 
 fn append_info(log: &Log, value: &str) -> AppendInfo {
@@ -73,7 +73,7 @@ fn append_info(log: &Log, value: &str) -> AppendInfo {
     batch.push(Timestamp(0), None, Some(value.as_bytes()), &[]);
     let config = LogConfig { timestamp_before_max_ms: u64::MAX, ..(*log.config()).clone() };
     log.set_config(config);
-    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(0), Origin::Client).unwrap()
+    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(0), AppendOrigin::Client).unwrap()
 }
 
 fn commit(log: &Log, value: &str) {
@@ -90,7 +90,7 @@ fn commit_each(log: &Log, numbers: Range<usize>) {
 
 /// The offset ranges that are damaged.
 fn damaged(log: &Log) -> Vec<(i64, i64)> {
-    log.damages().iter().map(|range| (range.first.0, range.end.0)).collect()
+    log.damaged_ranges().iter().map(|range| (range.start_offset.0, range.end_offset.0)).collect()
 }
 
 fn records(log: &Log) -> Vec<String> {

@@ -25,8 +25,8 @@ use crate::index::to_relative_offset;
 use crate::log::Log;
 use crate::names;
 use crate::segment::Segment;
-use crate::slice::Wait;
-use crate::throttle::Pace;
+use crate::slice::DiskWait;
+use crate::throttle::IoThrottle;
 use crate::walk::to_usize;
 
 /// How much is read between two calls of the throttle.
@@ -43,7 +43,7 @@ struct DraftRun {
 
 impl Log {
     /// Does one step of maintaining the index from record keys to offsets. Indexes the end of the log and at most one older range, or removes the index if the log should have none. Backs off after a failure. Returns whether another call may find more to do at once.
-    pub fn index_keys(&self, throttle: &dyn Pace) -> Result<bool, LogError> {
+    pub fn index_keys(&self, throttle: &dyn IoThrottle) -> Result<bool, LogError> {
         let indexed_headers = self.config.load().key_index;
         let had_files =
             self.key_index.has_files.fetch_or(indexed_headers.is_some(), Ordering::AcqRel);
@@ -90,10 +90,10 @@ impl Log {
         &self,
         headers: IndexedHeaders,
         progress: &mut IndexingProgress,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
     ) -> Result<bool, LogError> {
         let log_end = self.log_end();
-        let damaged_ranges = self.damages();
+        let damaged_ranges = self.damaged_ranges();
         let (runs, segments) = self.validate_runs(headers);
 
         // A new run may get the file name of an invalid one, so those are removed first.
@@ -105,12 +105,12 @@ impl Log {
 
         progress.idle_state = None;
         let mut covered: Vec<_> = runs.iter().map(|run| run.header.offsets.clone()).collect();
-        covered.extend(damaged_ranges.iter().map(|damage| damage.first..damage.end));
+        covered.extend(damaged_ranges.iter().map(|damage| damage.start_offset..damage.end_offset));
         covered.sort_by_key(|offsets| offsets.start);
 
         // Start with the newest segment, because people mostly look for recent records.
         for (segments_from_end, segment) in segments.iter().rev().enumerate() {
-            let segment_offsets = segment.base..segment.extent().next;
+            let segment_offsets = segment.base_offset..segment.end().next_offset;
             let first_covered_index =
                 covered.partition_point(|offsets| offsets.start < segment_offsets.start);
             let covered = covered.iter().skip(first_covered_index.saturating_sub(1)).cloned();
@@ -149,11 +149,12 @@ impl Log {
         segment: &Segment,
         gap: &Range<Offset>,
         bytes_min: u32,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
     ) -> Result<Option<DraftRun>, LogError> {
         let file = segment.file(&*self.env.disk, &self.segment_cache)?;
-        let segment_end = segment.extent();
-        let search_result = self.find_batch(segment, &*file, segment_end, gap.start, Wait::ForDisk);
+        let segment_end = segment.end();
+        let search_result =
+            self.find_batch(segment, &*file, segment_end, gap.start, DiskWait::Allowed);
         let search_result = self.queue_scrub_on_damage(search_result)?;
         let Some((start_position, _)) = search_result
             .filter(|(start_position, _)| segment_end.size - start_position >= bytes_min)
@@ -164,8 +165,13 @@ impl Log {
         let offsets = gap.start..gap.start;
         // An inverted range, which the first record replaces.
         let timestamps = std::ops::RangeInclusive::new(i64::MAX, i64::MIN);
-        let run_header =
-            RunHeader { offsets, times: timestamps, last_position: 0, fingerprint: 0, entries: 0 };
+        let run_header = RunHeader {
+            offsets,
+            timestamps,
+            last_batch_position: 0,
+            fingerprint: 0,
+            entry_count: 0,
+        };
         let mut draft = DraftRun { header: run_header, entries: Vec::new() };
         let mut last_batch_header = [0; HEADER_LEN];
         let mut walk = segment.batches(&*file, start_position, segment_end.size);
@@ -177,7 +183,8 @@ impl Log {
                     (position, batch)
                 }
                 Err(error) if indexed_end == gap.start => {
-                    return self.queue_scrub_on_damage(Err(segment.fault(error, indexed_end)));
+                    return self
+                        .queue_scrub_on_damage(Err(segment.to_log_error(error, indexed_end)));
                 }
                 // The next call reports damage after these batches.
                 Ok(_) | Err(_) => break,
@@ -190,10 +197,10 @@ impl Log {
             let uncompressed_len = self.add_batch_keys(headers, &batch, &mut draft);
             unreported_bytes += batch.bytes.len().max(uncompressed_len);
             draft.header.offsets.end = batch.header.next_offset();
-            draft.header.last_position = position;
+            draft.header.last_batch_position = position;
             last_batch_header = batch.bytes.first_chunk().copied().unwrap_or(last_batch_header);
             if unreported_bytes >= STEP_BYTES
-                && !throttle.spent(std::mem::take(&mut unreported_bytes) as u64)
+                && !throttle.continue_after(std::mem::take(&mut unreported_bytes) as u64)
             {
                 return Ok(None);
             }
@@ -221,8 +228,8 @@ impl Log {
             let offset = header.base_offset.plus(record.offset_delta.into());
             let relative_offset = to_relative_offset(run_header.offsets.start, offset);
             let timestamp = record.timestamp(header).0;
-            run_header.times =
-                timestamp.min(*run_header.times.start())..=timestamp.max(*run_header.times.end());
+            run_header.timestamps = timestamp.min(*run_header.timestamps.start())
+                ..=timestamp.max(*run_header.timestamps.end());
             let is_indexed =
                 |name: &[u8]| indexed_headers.iter().any(|indexed| indexed.as_bytes() == name);
             let values =
@@ -245,9 +252,9 @@ impl Log {
         let headers_newest_first = runs.iter().rev().map(|run| &run.header);
         let draft_start = header.offsets.start;
         for older in headers_newest_first.skip_while(|older| older.offsets.start >= draft_start) {
-            let older_count = to_usize(older.entries);
+            let older_count = to_usize(older.entry_count);
             if older.offsets.end != header.offsets.start
-                || older.offsets.start < segment.base
+                || older.offsets.start < segment.base_offset
                 || older_count > 2 * entries.len()
                 || older_count + entries.len() > RUN_ENTRIES_MAX
             {
@@ -255,7 +262,7 @@ impl Log {
             }
 
             let opened = self.open_run(&older.offsets);
-            let mut merged = match opened.and_then(|(file, table)| table.entries(&*file)) {
+            let mut merged = match opened.and_then(|(file, table)| table.read_all_entries(&*file)) {
                 Ok(merged) => merged,
                 Err(error) => {
                     self.key_index.discard_run(&self.dir, older, &error);
@@ -270,15 +277,15 @@ impl Log {
             merged.extend(entries.iter().map(|entry| entry + offset_shift));
             entries = merged;
             header.offsets.start = older.offsets.start;
-            let new_times = &header.times;
-            let older_times = &older.times;
-            header.times = *new_times.start().min(older_times.start())
+            let new_times = &header.timestamps;
+            let older_times = &older.timestamps;
+            header.timestamps = *new_times.start().min(older_times.start())
                 ..=*new_times.end().max(older_times.end());
         }
 
         entries.sort_unstable();
         entries.dedup();
-        header.entries = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        header.entry_count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
 
         // The directory of a deleted log may belong to a new topic by now.
         self.ensure_writable()?;

@@ -38,21 +38,17 @@ pub(crate) struct RunHeader {
     /// The offsets that the run covers. The range ends at the end of a batch.
     pub offsets: Range<Offset>,
     /// The lowest and the highest timestamp of the records.
-    #[deprecated = "RN:pub:1175580:times:timestamps"]
-    pub times: RangeInclusive<i64>,
+    pub timestamps: RangeInclusive<i64>,
     /// Where the last batch begins in the segment.
-    #[deprecated = "RN:pub:2489790:last_position:last_batch_position"]
-    pub last_position: u32,
+    pub last_batch_position: u32,
     pub fingerprint: u32,
-    #[deprecated = "RN:pub:2271471:entries:entry_count"]
-    pub entries: u32,
+    pub entry_count: u32,
 }
 
 /// The beginning of a file.
 #[derive(Debug)]
 pub(crate) struct RunTable {
-    #[deprecated = "RN:pub:4011690:head:header"]
-    pub head: RunHeader,
+    pub header: RunHeader,
     /// The first entry and the checksum of each block.
     block_rows: Vec<(KeyEntry, u32)>,
 }
@@ -73,17 +69,17 @@ impl RunHeader {
         let mut read_u32 = || cursor.u32();
         let header = RunHeader {
             offsets,
-            times: timestamps,
-            last_position: read_u32()?,
+            timestamps,
+            last_batch_position: read_u32()?,
             fingerprint: read_u32()?,
-            entries: read_u32()?,
+            entry_count: read_u32()?,
         };
         let has_valid_offsets = Offset::ZERO <= header.offsets.start && !header.offsets.is_empty();
-        (has_valid_offsets && header.entries <= ENTRIES_MAX).then_some((header, checksum))
+        (has_valid_offsets && header.entry_count <= ENTRIES_MAX).then_some((header, checksum))
     }
 
     fn table_len(&self) -> usize {
-        RUN_HEADER_LEN + to_usize(self.entries).div_ceil(BLOCK_ENTRIES) * TABLE_ROW_LEN
+        RUN_HEADER_LEN + to_usize(self.entry_count).div_ceil(BLOCK_ENTRIES) * TABLE_ROW_LEN
     }
 
     /// The position in the file of the entry with this index.
@@ -95,11 +91,11 @@ impl RunHeader {
     pub fn write(&self, file: &dyn File, entries: &[KeyEntry]) -> io::Result<()> {
         let mut table = MAGIC.to_vec();
         let offsets = &self.offsets;
-        let timestamps = &self.times;
+        let timestamps = &self.timestamps;
         let longs = [offsets.start.0, offsets.end.0, *timestamps.start(), *timestamps.end()];
         table.extend(longs.into_iter().flat_map(i64::to_be_bytes));
 
-        let ints = [self.last_position, self.fingerprint, self.entries];
+        let ints = [self.last_batch_position, self.fingerprint, self.entry_count];
         table.extend(ints.into_iter().flat_map(u32::to_be_bytes));
         for (block_index, block) in entries.chunks(BLOCK_ENTRIES).enumerate() {
             let bytes: Vec<_> = block.iter().map(|entry| entry.to_be_bytes()).collect();
@@ -122,7 +118,7 @@ impl RunTable {
         file.read_exact_at(&mut bytes, 0)?;
         let (header, checksum) =
             RunHeader::decode(&bytes).ok_or_else(|| invalid_data("its head is invalid"))?;
-        if file.len()? != header.position_of(to_usize(header.entries)) {
+        if file.len()? != header.position_of(to_usize(header.entry_count)) {
             return Err(invalid_data("its length is wrong"));
         }
 
@@ -134,7 +130,7 @@ impl RunTable {
 
         let mut cursor = Cursor(bytes.get(RUN_HEADER_LEN..).unwrap_or_default());
         let read_row = || Some((cursor.u64()?, cursor.u32()?));
-        Ok(RunTable { head: header, block_rows: std::iter::from_fn(read_row).collect() })
+        Ok(RunTable { header, block_rows: std::iter::from_fn(read_row).collect() })
     }
 
     /// The indexes of the blocks that may have some of these entries.
@@ -145,14 +141,13 @@ impl RunTable {
     }
 
     /// Reads one block of sorted entries from a key index file, and verifies its checksum.
-    #[deprecated = "RN:pub:9871530:block:read_block"]
-    pub fn block(&self, file: &dyn File, block_index: usize) -> io::Result<Vec<KeyEntry>> {
+    pub fn read_block(&self, file: &dyn File, block_index: usize) -> io::Result<Vec<KeyEntry>> {
         let (_, checksum) =
             self.block_rows.get(block_index).ok_or_else(|| invalid_data("it lacks a block"))?;
         let first_entry_index = block_index * BLOCK_ENTRIES;
-        let count = BLOCK_ENTRIES.min(to_usize(self.head.entries) - first_entry_index);
+        let count = BLOCK_ENTRIES.min(to_usize(self.header.entry_count) - first_entry_index);
         let mut bytes = vec![[0; ENTRY_LEN]; count];
-        file.read_exact_at(bytes.as_flattened_mut(), self.head.position_of(first_entry_index))?;
+        file.read_exact_at(bytes.as_flattened_mut(), self.header.position_of(first_entry_index))?;
         if crc::crc32c(bytes.as_flattened()) != *checksum {
             return Err(invalid_data("the checksum of a block is wrong"));
         }
@@ -160,11 +155,10 @@ impl RunTable {
     }
 
     /// Reads and checks all entries.
-    #[deprecated = "RN:pub:226984:entries:read_all_entries"]
-    pub fn entries(&self, file: &dyn File) -> io::Result<Vec<KeyEntry>> {
-        let mut entries = Vec::with_capacity(to_usize(self.head.entries));
+    pub fn read_all_entries(&self, file: &dyn File) -> io::Result<Vec<KeyEntry>> {
+        let mut entries = Vec::with_capacity(to_usize(self.header.entry_count));
         for block_index in 0..self.block_rows.len() {
-            entries.extend(self.block(file, block_index)?);
+            entries.extend(self.read_block(file, block_index)?);
         }
         Ok(entries)
     }

@@ -37,8 +37,7 @@ impl Direction {
 /// Yields ranges that together have every record with the term: single offsets from the index, and
 /// whatever the index does not cover. It waits for the disk.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1718677:Lookup:KeyLookup"]
-pub struct Lookup<'a> {
+pub struct KeyLookup<'a> {
     log: &'a Log,
     segments: Arc<Vec<Arc<Segment>>>,
     hash: u32,
@@ -64,14 +63,13 @@ struct RunCursor {
 impl Log {
     /// Starts a search of the key index for the records in `offsets` that have `term` as their key or in an indexed header. The result yields candidate offsets, and whole ranges to scan where no run (index file) covers the log. It may leave out records whose timestamps are not in `timestamps`.
     #[must_use]
-    #[deprecated = "RN:pub:9213035:look_up:look_up_key"]
-    pub fn look_up(
+    pub fn look_up_key(
         &self,
         term: &[u8],
         offsets: &Range<Offset>,
         timestamps: RangeInclusive<i64>,
         direction: Direction,
-    ) -> Lookup<'_> {
+    ) -> KeyLookup<'_> {
         let (runs, segments) = match self.config.load().key_index {
             Some(headers) => self.validate_runs(headers),
             None => (Vec::new(), self.segments.load_full()),
@@ -81,9 +79,12 @@ impl Log {
             uncovered_ranges(offsets.clone(), runs.iter().map(|run| run.header.offsets.clone()))
         {
             // Split the gap at the segment boundaries, so that each range can be skipped by its segment's age.
-            let next_segment_index = segments.partition_point(|segment| segment.base <= gap.start);
-            let segment_boundaries =
-                segments.iter().skip(next_segment_index).map(|segment| segment.base..segment.base);
+            let next_segment_index =
+                segments.partition_point(|segment| segment.base_offset <= gap.start);
+            let segment_boundaries = segments
+                .iter()
+                .skip(next_segment_index)
+                .map(|segment| segment.base_offset..segment.base_offset);
             ranges.extend(
                 uncovered_ranges(gap, segment_boundaries).into_iter().map(|range| (range, None)),
             );
@@ -91,7 +92,7 @@ impl Log {
 
         ranges.extend(runs.into_iter().filter_map(|run| {
             let run_offsets = &run.header.offsets;
-            let run_times = &run.header.times;
+            let run_times = &run.header.timestamps;
             let range = run_offsets.start.max(offsets.start)..run_offsets.end.min(offsets.end);
             let overlaps_timestamps =
                 run_times.start() <= timestamps.end() && timestamps.start() <= run_times.end();
@@ -100,15 +101,15 @@ impl Log {
         ranges.sort_by_key(|(range, _)| range.start);
         let hash = self.hash_search_term(term);
         let ranges = ranges.into_iter();
-        Lookup { log: self, segments, hash, timestamps, direction, ranges, cursor: None }
+        KeyLookup { log: self, segments, hash, timestamps, direction, ranges, cursor: None }
     }
 }
 
-impl Lookup<'_> {
+impl KeyLookup<'_> {
     /// Opens the key index file with this `header`, to look up the search term's hash among `offsets`. Fails if the file was replaced meanwhile.
     fn open_cursor(&self, offsets: Range<Offset>, header: &RunHeader) -> io::Result<RunCursor> {
         let (file, table) = self.log.open_run(&header.offsets)?;
-        if table.head != *header {
+        if table.header != *header {
             return Err(invalid_data("it was replaced"));
         }
         let entry_for =
@@ -137,7 +138,7 @@ impl RunCursor {
     fn next_hit(&mut self, direction: Direction) -> io::Result<Option<Offset>> {
         loop {
             if let Some(hit) = direction.next_of(&mut self.hits) {
-                let offset = self.table.head.offsets.start.plus(relative_offset_of(hit).into());
+                let offset = self.table.header.offsets.start.plus(relative_offset_of(hit).into());
                 match direction {
                     Direction::Forward => self.remaining_offsets.start = offset.next(),
                     Direction::Backward => self.remaining_offsets.end = offset,
@@ -146,14 +147,14 @@ impl RunCursor {
             }
 
             let Some(block_index) = direction.next_of(&mut self.blocks) else { return Ok(None) };
-            let mut block = self.table.block(&*self.file, block_index)?;
+            let mut block = self.table.read_block(&*self.file, block_index)?;
             block.retain(|entry| self.matching_entries.contains(entry));
             self.hits = block.into_iter();
         }
     }
 }
 
-impl Iterator for Lookup<'_> {
+impl Iterator for KeyLookup<'_> {
     type Item = Range<Offset>;
 
     /// Returns the next offsets that may have the search term: a single one from the key index, or a range that the caller has to scan. If an index file cannot be read, it is discarded, and its remaining offsets are returned for a scan.
@@ -166,7 +167,7 @@ impl Iterator for Lookup<'_> {
                         return Some(offset..offset.next());
                     }
                     Ok(None) => {}
-                    Err(error) => break (cursor.remaining_offsets, cursor.table.head, error),
+                    Err(error) => break (cursor.remaining_offsets, cursor.table.header, error),
                 }
             }
             match self.direction.next_of(&mut self.ranges)? {

@@ -55,8 +55,7 @@ pub(super) struct IndexRun {
 
 impl KeyIndex {
     /// The key index of a log that is being opened, from the names in its directory. Each of its files is a *run*, which covers a range of offsets. It reads no file yet.
-    #[deprecated = "RN:pub:3845939:found:from_dir_entries"]
-    pub fn found(entries: &[DirEntry], log_end: Offset) -> KeyIndex {
+    pub fn from_dir_entries(entries: &[DirEntry], log_end: Offset) -> KeyIndex {
         // A run beyond the log end is invalid: a crash has taken its records, and other records will get their offsets.
         let (unchecked, obsolete) =
             run_ranges_in(entries).partition(|offsets| offsets.end <= log_end);

@@ -11,7 +11,10 @@ use records::{BatchBuilder, Codec, Offset, batches};
 use super::lookup::Direction;
 use super::runs::run_ranges_in;
 use crate::testing::{Bench, TOPIC};
-use crate::{Cleanup, CompactionConfig, FullSpeed, LogConfig, Repair, RepairOutcome, dump, names};
+use crate::{
+    CleanupPolicy, CompactionConfig, LogConfig, RangeRepair, RepairOutcome, Unthrottled, dump,
+    names,
+};
 
 const ALL: Range<Offset> = Offset::ZERO..Offset::MAX;
 
@@ -40,7 +43,7 @@ fn filled() -> Bench {
 }
 
 fn index(bench: &Bench) {
-    while bench.log.index_keys(&FullSpeed).unwrap() {}
+    while bench.log.index_keys(&Unthrottled).unwrap() {}
 }
 
 fn runs(bench: &Bench) -> Vec<Range<Offset>> {
@@ -53,7 +56,7 @@ fn path(bench: &Bench, run: &Range<Offset>) -> PathBuf {
 
 fn candidates(bench: &Bench, term: &str, direction: Direction) -> Vec<Range<Offset>> {
     let all = bench.log.log_start()..bench.log.log_end();
-    bench.log.look_up(term.as_bytes(), &all, i64::MIN..=i64::MAX, direction).collect()
+    bench.log.look_up_key(term.as_bytes(), &all, i64::MIN..=i64::MAX, direction).collect()
 }
 
 /// The offsets that a search has to read.
@@ -116,11 +119,11 @@ fn a_lookup_reads_one_record_and_the_tail() {
 
     let later = bench.now().0 + 1..=i64::MAX;
     let all = Offset::ZERO..bench.log.log_end();
-    assert_eq!(bench.log.look_up(b"k7", &all, later, Direction::Forward).count(), 0);
+    assert_eq!(bench.log.look_up_key(b"k7", &all, later, Direction::Forward).count(), 0);
 
-    let before = bench.sim.disk.changes();
+    let before = bench.sim.disk.change_count();
     index(&bench);
-    assert_eq!(bench.sim.disk.changes(), before, "nothing is written twice");
+    assert_eq!(bench.sim.disk.change_count(), before, "nothing is written twice");
 }
 
 #[test]
@@ -147,7 +150,7 @@ fn no_flipped_bit_hides_a_record_and_the_run_is_built_again() {
     for position in 0..intact.len() as u64 {
         assert!(bench.sim.disk.flip_bit(&file, position, 3));
         let mut dumped = dump::open(disk, &file).unwrap();
-        assert!(matches!(dumped.next(), Some(dump::Entry::Damage { .. })), "{position}");
+        assert!(matches!(dumped.next(), Some(dump::DumpEntry::Damage { .. })), "{position}");
 
         for number in 0..before[0].end.0 {
             for term in [format!("k{number}"), format!("i{}", number + 1)] {
@@ -184,13 +187,16 @@ fn repaired_records_are_indexed() {
     let segment = bench.log.dir().join(names::segment_file(Offset::ZERO, names::LOG));
     assert!(bench.sim.disk.flip_bit(&segment, 1000, 0));
 
-    bench.log.scrub(&FullSpeed).unwrap();
+    bench.log.scrub(&Unthrottled).unwrap();
     index(&bench);
-    let damage = bench.log.damages().remove(0);
-    let number = damage.first.0;
+    let damage = bench.log.damaged_ranges().remove(0);
+    let number = damage.start_offset.0;
     let tail = cost(&bench, "absent") - 1;
     let bytes = &intact[damage.position as usize..damage.end_position as usize];
-    assert_eq!(bench.log.repair(&mut Repair::of(damage), bytes).unwrap(), RepairOutcome::Wholly);
+    assert_eq!(
+        bench.log.repair(&mut RangeRepair::new(damage), bytes).unwrap(),
+        RepairOutcome::Complete
+    );
 
     check(&bench);
     index(&bench);
@@ -202,8 +208,8 @@ fn repaired_records_are_indexed() {
 fn a_log_at_rest_is_opened_only_to_build_or_remove_its_index() {
     let mut bench = filled();
     let due = |bench: &Bench| {
-        bench.dir.rest_again(&bench.log);
-        [true, false].map(|is_indexed| bench.dir.are_keys_due("t", TOPIC, 0, is_indexed))
+        bench.dir.close_log(&bench.log);
+        [true, false].map(|is_indexed| bench.dir.needs_key_indexing("t", TOPIC, 0, is_indexed))
     };
     assert_eq!(due(&bench), [true, false]);
 
@@ -220,7 +226,7 @@ fn a_log_at_rest_is_opened_only_to_build_or_remove_its_index() {
 fn an_idle_log_stays_open_until_its_index_has_caught_up() {
     let bench = filled();
     let rests = || {
-        (0..2).for_each(|_| bench.dir.rest_unused());
+        (0..2).for_each(|_| bench.dir.close_idle_logs());
         bench.log.is_closed()
     };
     assert!(!rests(), "it has no index yet");
@@ -271,7 +277,7 @@ fn apply(bench: Bench, event: Event) -> Bench {
     let end = bench.log.log_end();
     match event {
         Event::Put(numbers) => put(&bench, &numbers),
-        Event::IndexOnce => drop(log.index_keys(&FullSpeed).unwrap()),
+        Event::IndexOnce => drop(log.index_keys(&Unthrottled).unwrap()),
         Event::Truncate(back) => log.truncate_to(end.plus(-back).max(start)).unwrap(),
         Event::Trim(count) => {
             log.advance_log_start(start.plus(count).min(end)).unwrap();
@@ -280,9 +286,9 @@ fn apply(bench: Bench, event: Event) -> Bench {
         Event::Compact => {
             log.sync().unwrap();
             let config = CompactionConfig { map_bytes_max: 1 << 16, load_factor: 0.9 };
-            log.compact(end, &config, &FullSpeed).unwrap();
+            log.compact(end, &config, &Unthrottled).unwrap();
         }
-        Event::Restart => log.restart_at(start).unwrap(),
+        Event::Restart => log.truncate_fully_and_start_at(start).unwrap(),
         Event::Crash(loss) => return reopen(bench, loss),
         Event::Switch => {
             let key_index = config().key_index.filter(|_| log.config().key_index.is_none());
@@ -307,7 +313,7 @@ proptest! {
     fn no_record_is_missed_and_the_index_catches_up(
         events in prop::collection::vec((event(), prop::bool::weighted(0.15)), 1..150),
     ) {
-        let cleanup = Cleanup { delete: true, compact: true };
+        let cleanup = CleanupPolicy { delete: true, compact: true };
         let config = LogConfig { cleanup, segment_bytes: 1500, ..config() };
         let mut bench = Bench::new(config.clone());
         for (event, is_checked) in events {
@@ -322,9 +328,9 @@ proptest! {
             check(&bench);
             index(&bench);
         }
-        let (runs, active) = (runs(&bench), bench.log.active_segment());
+        let (runs, active) = (runs(&bench), bench.log.active_base_offset());
         prop_assert!(runs.is_sorted_by(|a, b| a.end <= b.start), "void files are left: {runs:?}");
-        let first = bench.log.segments.load()[0].base;
+        let first = bench.log.segments.load()[0].base_offset;
         prop_assert!(runs.iter().all(|it| first <= it.start && it.end <= bench.log.log_end()));
         for gap in super::uncovered_ranges(ALL, runs.into_iter()) {
             let sealed = gap.start.max(bench.log.log_start())..gap.end.min(active);

@@ -13,13 +13,13 @@ use records::Offset;
 use thiserror::Error;
 
 use super::Log;
-use crate::damage::{Damage, DamagedRegion};
-use crate::epochs::Epochs;
+use crate::damage::{DamagedRange, DamagedRegion};
+use crate::epochs::LeaderEpochCache;
 use crate::error::{LogError, ReadError};
 use crate::examine::{DamagedPart, ExamineError, SegmentToCheck, find_damaged_parts};
 use crate::quarantine::Quarantine;
 use crate::segment::{Segment, SegmentEnd};
-use crate::throttle::Pace;
+use crate::throttle::IoThrottle;
 
 /// The result of a scrub, which verifies every batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,14 +29,13 @@ pub struct ScrubReport {
     /// Their size in bytes.
     pub bytes: u64,
     /// The number of newly found damaged ranges.
-    #[deprecated = "RN:pub:3165460:found:new_damaged_ranges"]
-    pub found: u64,
+    pub new_damaged_ranges: u64,
 }
 
 /// Why an examination ended early.
 #[derive(Clone, Debug, Error)]
 pub enum ScrubError {
-    /// [`Pace::spent`] returned false.
+    /// [`IoThrottle::continue_after`] returned false.
     #[error("the examination was stopped")]
     Stopped,
     /// The log cannot be read.
@@ -47,8 +46,7 @@ pub enum ScrubError {
 impl Log {
     /// The damaged ranges, in offset order.
     #[must_use]
-    #[deprecated = "RN:pub:1923957:damages:damaged_ranges"]
-    pub fn damages(&self) -> Vec<Damage> {
+    pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
         self.quarantine
             .load()
             .as_ref()
@@ -56,7 +54,7 @@ impl Log {
     }
 
     /// Checks every batch in all segments, and quarantines damaged ranges.
-    pub fn scrub(&self, throttle: &dyn Pace) -> Result<ScrubReport, ScrubError> {
+    pub fn scrub(&self, throttle: &dyn IoThrottle) -> Result<ScrubReport, ScrubError> {
         self.scrub_where(|_| true, throttle)
     }
 
@@ -64,16 +62,16 @@ impl Log {
     pub fn scrub_segment(
         &self,
         base_offset: Offset,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
     ) -> Result<ScrubReport, ScrubError> {
-        self.scrub_where(|segment| segment.base == base_offset, throttle)
+        self.scrub_where(|segment| segment.base_offset == base_offset, throttle)
     }
 
     /// Verifies every batch of the segment whose file is `path`, and quarantines damaged ranges, so that they are no longer served.
     pub(crate) fn scrub_file(
         &self,
         path: &Path,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
     ) -> Result<ScrubReport, ScrubError> {
         self.scrub_where(|segment| segment.path() == path, throttle)
     }
@@ -82,7 +80,7 @@ impl Log {
     fn scrub_where(
         &self,
         is_selected: impl Fn(&Segment) -> bool,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
     ) -> Result<ScrubReport, ScrubError> {
         let mut report = ScrubReport::default();
         for segment in self.segments.load_full().iter().filter(|segment| is_selected(segment)) {
@@ -95,16 +93,16 @@ impl Log {
     fn scrub_one(
         &self,
         segment: &Arc<Segment>,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
         report: &mut ScrubReport,
     ) -> Result<(), ScrubError> {
         let (segment_end, epochs) = {
             // An append makes a batch visible before it adds the epoch to the list.
             let _writer = self.writer.lock();
-            (segment.extent(), self.epochs.read().clone())
+            (segment.end(), self.epochs.read().clone())
         };
 
-        if segment_end.next <= self.log_start() {
+        if segment_end.next_offset <= self.log_start() {
             // Nobody can read this segment, and it will be deleted. After a crash, it may be there
             // although the next one is already deleted.
             return Ok(());
@@ -122,7 +120,7 @@ impl Log {
         report.segments += 1;
         report.bytes += u64::from(segment_end.size);
         if !damaged_parts.is_empty() {
-            report.found += self.quarantine_parts(segment, damaged_parts)?;
+            report.new_damaged_ranges += self.quarantine_parts(segment, damaged_parts)?;
         }
         Ok(())
     }
@@ -132,8 +130,8 @@ impl Log {
         &self,
         segment: &Segment,
         segment_end: SegmentEnd,
-        epochs: &Epochs,
-        throttle: &dyn Pace,
+        epochs: &LeaderEpochCache,
+        throttle: &dyn IoThrottle,
     ) -> Result<Option<Vec<DamagedPart>>, LogError> {
         let path = segment.path();
         let to_error = |error| LogError::io(&path, "read", error);
@@ -143,8 +141,8 @@ impl Log {
                 return Ok(Some(vec![DamagedPart {
                     position: 0,
                     end_position: segment_end.size,
-                    first: segment.base,
-                    end: segment_end.next,
+                    start_offset: segment.base_offset,
+                    end_offset: segment_end.next_offset,
                     what: "the file is missing".to_owned(),
                 }]));
             }
@@ -155,18 +153,18 @@ impl Log {
         let size = u32::try_from(len).unwrap_or(u32::MAX).min(segment_end.size);
         let to_check = SegmentToCheck {
             file: &*file,
-            base: segment.base,
+            base_offset: segment.base_offset,
             size,
-            end: segment_end.next,
-            is_exact: true,
+            end_offset: segment_end.next_offset,
+            is_end_exact: true,
             contiguous_from: Offset::MAX,
-            epoch_of: &|offset| epochs.of(offset),
+            epoch_for_offset: &|offset| epochs.epoch_for_offset(offset),
         };
 
         let continue_after = &mut |bytes: usize| {
             // Do not let the log be closed as idle in the meantime.
             self.touch();
-            throttle.spent(u64::try_from(bytes).unwrap_or(u64::MAX))
+            throttle.continue_after(u64::try_from(bytes).unwrap_or(u64::MAX))
         };
 
         match find_damaged_parts(&to_check, continue_after) {
@@ -207,10 +205,12 @@ impl Log {
 
         // Ignore records that are not durable: recovery would truncate them.
         for damaged_part in
-            damaged_parts.into_iter().filter(|damaged_part| damaged_part.end <= durable_end)
+            damaged_parts.into_iter().filter(|damaged_part| damaged_part.end_offset <= durable_end)
         {
             new_ranges.extend(
-                quarantine.add(&Damage::from_part(damaged_part, segment.base, now_ms)).cloned(),
+                quarantine
+                    .add(&DamagedRange::from_part(damaged_part, segment.base_offset, now_ms))
+                    .cloned(),
             );
         }
 
@@ -218,7 +218,7 @@ impl Log {
             return Ok(0);
         }
 
-        segment.set_holes(quarantine.holes(segment.base));
+        segment.set_damaged_regions(quarantine.damaged_regions(segment.base_offset));
         let quarantine = Arc::new(quarantine);
         self.quarantine.store(Some(quarantine.clone()));
 
@@ -233,13 +233,16 @@ impl Log {
 
     /// The damaged parts of a segment's file.
     pub(crate) fn damaged_regions(&self, base_offset: Offset) -> Option<Vec<DamagedRegion>> {
-        self.quarantine.load().as_ref().and_then(|quarantine| quarantine.holes(base_offset))
+        self.quarantine
+            .load()
+            .as_ref()
+            .and_then(|quarantine| quarantine.damaged_regions(base_offset))
     }
 
     /// Removes from the log's quarantine (its durable list of damaged ranges) those for which `should_retain` returns false. The caller holds `sync_lock`.
     pub(crate) fn retain_damaged_ranges(
         &self,
-        should_retain: impl Fn(&Damage) -> bool,
+        should_retain: impl Fn(&DamagedRange) -> bool,
     ) -> Result<(), LogError> {
         let Some(current) = self.quarantine.load_full() else { return Ok(()) };
         let mut quarantine = (*current).clone();
@@ -256,13 +259,15 @@ impl Log {
     pub(crate) fn undamaged_end(&self, from: Offset, end: Offset) -> Result<Offset, ReadError> {
         let quarantine = self.quarantine.load();
         let Some(ranges) = &*quarantine else { return Ok(end) };
-        match ranges.of(from) {
+        match ranges.range_at(from) {
             Some(damage) => Err(ReadError::Quarantined {
                 from,
                 path: self.dir.clone(),
                 damage: Box::new(damage.clone()),
             }),
-            None => Ok(ranges.next_after(from).map_or(end, |damage_start| end.min(damage_start))),
+            None => {
+                Ok(ranges.next_range_start(from).map_or(end, |damage_start| end.min(damage_start)))
+            }
         }
     }
 
@@ -276,7 +281,7 @@ impl Log {
         {
             let segments = self.segments.load();
             if let Some(segment) = segments.iter().find(|segment| segment.path() == *path) {
-                suspect_segments.0.lock().insert((self.dir.clone(), segment.base));
+                suspect_segments.0.lock().insert((self.dir.clone(), segment.base_offset));
             }
         }
         result

@@ -47,13 +47,7 @@ pub(crate) struct PreparedSync {
 impl PreparedSync {
     /// Whether there is nothing to sync.
     pub fn is_empty(&self) -> bool {
-        let SyncBatch {
-            files,
-            unheld: has_closed_files,
-            names: has_new_names,
-            directory: is_new_dir,
-            ..
-        } = &self.batch;
+        let SyncBatch { files, has_closed_files, has_new_names, is_new_dir, .. } = &self.batch;
         files.is_empty() && !has_closed_files && !has_new_names && !is_new_dir
     }
 
@@ -61,21 +55,21 @@ impl PreparedSync {
     /// have more files than a process may hold open.
     pub fn close_files(&mut self) {
         let files = std::mem::take(&mut self.batch.files);
-        self.batch.unheld |= !files.is_empty();
+        self.batch.has_closed_files |= !files.is_empty();
     }
 }
 
 impl LogWriter {
     /// Schedules the index files of the active segment, and a producer snapshot at the log end, for the next sync to write.
     fn schedule_index_and_snapshot(&mut self, log_end: Offset) {
-        let active_segment = self.active.clone();
-        let index = Arc::new(self.active.finished_index());
-        let pending = &mut self.unsynced.pending;
-        let aborted = active_segment.aborted.complete();
+        let active_segment = self.active_segment.clone();
+        let index = Arc::new(self.active_segment.index_snapshot());
+        let pending = &mut self.unsynced.pending_files;
+        let aborted = active_segment.txn_index.complete_list();
         pending.extend(aborted.map(|list| PendingFile::TxnIndex(active_segment.clone(), list)));
         pending.push(PendingFile::Indexes(active_segment, index));
         pending.push(PendingFile::Snapshot(log_end, self.producers.encode()));
-        self.settled = Some(log_end);
+        self.indexed_log_end = Some(log_end);
     }
 }
 
@@ -98,17 +92,17 @@ impl Log {
     pub(crate) fn sync_unjournaled(&self) -> Result<Offset, LogError> {
         let bytes = self.writer.lock().unsynced.unjournaled.bytes;
         // Nobody waits for the large syncs of a relaxed topic.
-        let journal_if_awaited = self.journal.as_ref().filter(|_| self.acknowledges_synced());
+        let journal_if_awaited = self.journal.as_ref().filter(|_| self.requires_sync_before_ack());
         let latency =
             journal_if_awaited.map(|journal_handle| &journal_handle.journal.latency.syncs);
-        let (durable_end, WorkTiming { took: duration, ended_at }) =
+        let (durable_end, WorkTiming { duration, ended_at }) =
             run_measured(&self.env, "segment", latency, || {
                 let _guard = self.sync_lock.lock();
                 self.ensure_writable()?;
                 self.try_resume_journaling();
                 let durable_end = self.sync_if_needed()?;
                 let unjournaled = &mut self.writer.lock().unsynced.unjournaled;
-                unjournaled.is_steady = unjournaled.end > durable_end;
+                unjournaled.is_under_steady_load = unjournaled.end_offset > durable_end;
                 Ok::<_, LogError>(durable_end)
             });
 
@@ -117,11 +111,11 @@ impl Log {
             journal_handle.journal.budget.record_sync(bytes, duration, ended_at);
             let mut writer = self.writer.lock();
             let unjournaled = &mut writer.unsynced.unjournaled;
-            if journal_handle.is_mark_due(unjournaled.unmarked_bytes) {
-                unjournaled.unmarked_bytes = 0;
-                journal_handle.mark_later(self.checkpoint_offsets());
+            if journal_handle.should_record_offsets(unjournaled.unrecorded_bytes) {
+                unjournaled.unrecorded_bytes = 0;
+                journal_handle.queue_offsets(self.checkpoint_offsets());
             }
-            journal_handle.note_synced();
+            journal_handle.request_proof();
         }
         Ok(durable_end)
     }
@@ -130,19 +124,20 @@ impl Log {
     fn try_resume_journaling(&self) {
         let Some(journal_handle) = &self.journal else { return };
         let mut writer = self.writer.lock();
-        let UnjournaledAppends { bytes, end: end_offset, is_steady, .. } =
+        let UnjournaledAppends { bytes, end_offset, is_under_steady_load: is_steady, .. } =
             writer.unsynced.unjournaled;
-        let may_resume = is_steady && self.acknowledges_synced() && self.config.load().uses_journal;
+        let may_resume =
+            is_steady && self.requires_sync_before_ack() && self.config.load().uses_journal;
         if !may_resume
             || bytes == 0
-            || journal_handle.is_much(bytes)
+            || journal_handle.exceeds_commit_limit(bytes)
             || end_offset != self.log_end()
         {
             return;
         }
 
         let Ok(len) = u32::try_from(bytes) else { return };
-        let Some(position) = writer.active.extent().size.checked_sub(len) else { return };
+        let Some(position) = writer.active_segment.end().size.checked_sub(len) else { return };
         let mut batches = vec![0; to_usize(len)];
         let read_result = writer.file.read_in_memory_at(&mut batches, position.into());
         let follows_durable = BatchHeader::parse(&batches)
@@ -155,14 +150,14 @@ impl Log {
 
         let buffers = [IoSlice::new(&batches)];
         let is_journaled = journal_handle.journal.try_append(
-            &journal_handle.member,
-            writer.active.base,
+            &journal_handle.partition,
+            writer.active_segment.base_offset,
             position,
             &buffers,
             end_offset,
         );
         if is_journaled {
-            writer.unsynced.unjournaled.end = self.durable_end();
+            writer.unsynced.unjournaled.end_offset = self.durable_end();
             writer.unsynced.unjournaled.bytes = 0;
         }
     }
@@ -173,11 +168,11 @@ impl Log {
         // A truncation lowers the log's ends under this lock, and records that in the journal.
         let _writer = self.writer.lock();
         if !self.is_closed() {
-            let committed_end = journal_handle.member.committed();
+            let committed_end = journal_handle.partition.committed_end();
             let previous_durable_end =
                 self.durable_end.fetch_max(committed_end.0, Ordering::AcqRel);
             let durable_end = committed_end.max(Offset(previous_durable_end));
-            journal_handle.mark_to_prove(self.synced_end().min(durable_end), durable_end);
+            journal_handle.queue_offsets_for_proof(self.synced_end().min(durable_end), durable_end);
         }
     }
 
@@ -204,9 +199,9 @@ impl Log {
             return self.log_end() > self.durable_end();
         };
         // The journal may be behind if the log was closed during a restart at a lower offset.
-        let committed_end = journal_handle.member.committed().min(self.log_end());
+        let committed_end = journal_handle.partition.committed_end().min(self.log_end());
         self.durable_end.fetch_max(committed_end.0, Ordering::AcqRel);
-        writer.unsynced.unjournaled.end > self.durable_end()
+        writer.unsynced.unjournaled.end_offset > self.durable_end()
     }
 
     /// Syncs the log. If the active segment has grown a lot, also writes its index files and a
@@ -224,14 +219,15 @@ impl Log {
     pub(crate) fn schedule_index_if_grown(&self) -> Result<Option<Offset>, LogError> {
         let mut writer = self.writer.lock();
         self.ensure_writable()?;
-        let size = writer.active.extent().size;
-        if size.saturating_sub(writer.indexed) < self.config.load().checkpoint_index_bytes {
+        let size = writer.active_segment.end().size;
+        if size.saturating_sub(writer.indexed_position) < self.config.load().checkpoint_index_bytes
+        {
             return Ok(None);
         }
         let log_end = self.log_end();
         writer.schedule_index_and_snapshot(log_end);
-        writer.indexed = size;
-        Ok(writer.extra_snapshot.replace(log_end))
+        writer.indexed_position = size;
+        Ok(writer.extra_snapshot_offset.replace(log_end))
     }
 
     /// Removes the producer snapshot at the offset `old_snapshot`, which a newer one has superseded. Keeps it if a segment begins at that offset.
@@ -240,7 +236,7 @@ impl Log {
         old_snapshot: Option<Offset>,
     ) -> Result<(), LogError> {
         let is_segment_base =
-            |offset| self.segments.load().iter().any(|segment| segment.base == offset);
+            |offset| self.segments.load().iter().any(|segment| segment.base_offset == offset);
         if let Some(offset) = old_snapshot.filter(|offset| !is_segment_base(*offset)) {
             let path = self.dir.join(names::segment_file(offset, names::SNAPSHOT));
             files::remove(&*self.env.disk, &path)?;
@@ -266,8 +262,8 @@ impl Log {
         let disk = &*self.env.disk;
         let to_error = |error| LogError::io(&self.dir, "sync", error);
         let batch = &prepared.batch;
-        if batch.unheld {
-            // Pass the log directory: `Disk::watch` was called for it, so this reports every
+        if batch.has_closed_files {
+            // Pass the log directory: `Disk::watch_write_errors` was called for it, so this reports every
             // failed write.
             return disk.sync_all(self.dir.parent().unwrap_or(&self.dir)).map_err(to_error);
         }
@@ -276,12 +272,12 @@ impl Log {
             file.sync_data().map_err(to_error)?;
         }
 
-        if batch.names {
+        if batch.has_new_names {
             files::sync_dir(disk, &self.dir)?;
         }
 
         match self.dir.parent() {
-            Some(parent) if batch.directory => files::sync_dir(disk, parent),
+            Some(parent) if batch.is_new_dir => files::sync_dir(disk, parent),
             _ => Ok(()),
         }
     }
@@ -297,28 +293,28 @@ impl Log {
         let (mut batch, active_base_offset, end_offset) = {
             let mut writer = self.writer.lock();
             self.ensure_not_fenced()?;
-            let LogWriter { active: active_segment, file, unsynced, .. } = &mut *writer;
+            let LogWriter { active_segment, file, unsynced, .. } = &mut *writer;
             if method == SyncMethod::FileSystem {
-                unsynced.unheld |= std::mem::take(&mut unsynced.metadata);
-            } else if unsynced.metadata {
+                unsynced.has_closed_files |= std::mem::take(&mut unsynced.is_metadata_dirty);
+            } else if unsynced.is_metadata_dirty {
                 let path = self.dir.join(names::PARTITION_METADATA);
                 let file = self.env.disk.open(&path, OpenMode::Write);
                 let file = file.map_err(|error| LogError::io(&path, "open", error));
-                unsynced.small.push(self.fence_dir_unless_transient(file)?);
-                unsynced.metadata = false;
+                unsynced.small_files.push(self.fence_dir_unless_transient(file)?);
+                unsynced.is_metadata_dirty = false;
             }
 
             let unjournaled_bytes = std::mem::take(&mut unsynced.unjournaled.bytes);
             // After this much, the next appends bypass the write-ahead journal, because writing them twice costs more than a sync.
-            unsynced.unjournaled.is_busy = self
-                .journal
-                .as_ref()
-                .is_some_and(|journal_handle| journal_handle.is_much(unjournaled_bytes));
-            (unsynced.take_for_sync(file), active_segment.base, self.log_end())
+            unsynced.unjournaled.is_high_volume =
+                self.journal.as_ref().is_some_and(|journal_handle| {
+                    journal_handle.exceeds_commit_limit(unjournaled_bytes)
+                });
+            (unsynced.take_for_sync(file), active_segment.base_offset, self.log_end())
         };
 
         let mut index_checksum = None;
-        while let Some(pending) = batch.pending.first() {
+        while let Some(pending) = batch.pending_files.first() {
             match self
                 .fence_dir_unless_transient(self.write_pending_file(pending, &mut batch.files))
             {
@@ -332,7 +328,7 @@ impl Log {
                     return Err(error);
                 }
             }
-            batch.pending.remove(0);
+            batch.pending_files.remove(0);
         }
         Ok(PreparedSync { batch, index_checksum, end_offset })
     }
@@ -348,7 +344,7 @@ impl Log {
             && end_offset > self.durable_end()
         {
             // Recorded on disk first, because an acknowledgement may follow as soon as the durable end rises.
-            journal_handle.record_sync(end_offset);
+            journal_handle.record_durable_end(end_offset);
         }
         self.synced_end.fetch_max(end_offset.0, Ordering::AcqRel);
         self.durable_end.fetch_max(end_offset.0, Ordering::AcqRel);
@@ -376,19 +372,26 @@ impl Log {
         match file {
             PendingFile::Indexes(segment, index) => {
                 let (offsets, times) = index.encode();
-                files_to_sync.push(files::write(disk, &segment.sibling(names::INDEX), &offsets)?);
                 files_to_sync.push(files::write(
                     disk,
-                    &segment.sibling(names::TIME_INDEX),
+                    &segment.path_with_extension(names::INDEX),
+                    &offsets,
+                )?);
+                files_to_sync.push(files::write(
+                    disk,
+                    &segment.path_with_extension(names::TIME_INDEX),
                     &times,
                 )?);
-                return Ok(Some((segment.base, index::checksum(segment.base, &offsets, &times))));
+                return Ok(Some((
+                    segment.base_offset,
+                    index::checksum(segment.base_offset, &offsets, &times),
+                )));
             }
             // A reader has rebuilt the list of a segment that was deleted or replaced meanwhile.
             PendingFile::TxnIndex(segment, _) if !self.has_segment(segment) => {}
             PendingFile::TxnIndex(segment, aborted) => {
-                let path = segment.sibling(names::TXN_INDEX);
-                let content = TxnIndexFile::encode(aborted, segment.extent().size);
+                let path = segment.path_with_extension(names::TXN_INDEX);
+                let content = TxnIndexFile::encode(aborted, segment.end().size);
                 // Recovery takes the list as complete up to the next snapshot, which may survive a crash
                 // before this sync ends. So an older list must be gone before that is written. An empty
                 // list replaces only an empty one, or a file that does not count.
@@ -434,13 +437,13 @@ impl Log {
         }
 
         self.schedule_closing_files(&mut writer)?;
-        let preallocated_end = std::mem::take(&mut writer.reserved);
+        let preallocated_end = std::mem::take(&mut writer.preallocated_end);
         if preallocated_end > 0 {
             // Frees preallocated blocks that were not used.
-            let size = u64::from(writer.active.extent().size);
+            let size = u64::from(writer.active_segment.end().size);
             let trimmed = writer.file.set_len(size);
             self.fence_dir_on_error(
-                trimmed.map_err(|error| LogError::io(&writer.active.path(), "trim", error)),
+                trimmed.map_err(|error| LogError::io(&writer.active_segment.path(), "trim", error)),
             )?;
         }
 
@@ -471,7 +474,7 @@ impl Log {
     fn schedule_closing_files(&self, writer: &mut LogWriter) -> Result<(), LogError> {
         self.ensure_not_fenced()?;
         if self.log_end() > Offset::ZERO
-            && writer.settled != Some(self.log_end())
+            && writer.indexed_log_end != Some(self.log_end())
             && !self.is_cheap_to_scan(writer)
         {
             writer.schedule_index_and_snapshot(self.log_end());
@@ -482,7 +485,7 @@ impl Log {
     /// Whether the part of the active segment without index files is so short that the next open
     /// can scan it quickly. Writing and reading the files would then take longer.
     fn is_cheap_to_scan(&self, writer: &LogWriter) -> bool {
-        let unindexed = writer.active.extent().size.saturating_sub(writer.indexed);
+        let unindexed = writer.active_segment.end().size.saturating_sub(writer.indexed_position);
         // A scan cannot recover everything from a damaged segment.
         unindexed < self.config.load().close_index_bytes && self.quarantine.load().is_none()
     }
@@ -498,10 +501,14 @@ impl Log {
         let retention_timestamp =
             self.retention_timestamp(first_segment, &self.config.load(), &self.segment_cache).ok();
         is_cleanly_closed.then(|| CleanClose {
-            last_base: last_segment.base,
-            last_size: last_segment.extent().size,
-            bytes: self.size_bytes(),
-            oldest: if first_segment.extent().size > 0 { retention_timestamp } else { None },
+            last_base_offset: last_segment.base_offset,
+            last_segment_size: last_segment.end().size,
+            total_bytes: self.size_bytes(),
+            retention_timestamp: if first_segment.end().size > 0 {
+                retention_timestamp
+            } else {
+                None
+            },
             has_open_transaction: self.first_open_transaction().is_some(),
         })
     }

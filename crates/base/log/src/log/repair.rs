@@ -12,14 +12,13 @@ use env::disk::OpenMode;
 use records::{Offset, batches};
 
 use super::Log;
-use crate::damage::Damage;
+use crate::damage::DamagedRange;
 use crate::error::LogError;
 
 /// The progress of the repair of one damaged range, which is overwritten from its beginning on.
 #[derive(Debug)]
-#[deprecated = "RN:pub:3299164:Repair:RangeRepair"]
-pub struct Repair {
-    damage: Damage,
+pub struct RangeRepair {
+    damage: DamagedRange,
     position: u32,
     next_offset: Offset,
 }
@@ -28,44 +27,42 @@ pub struct Repair {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairOutcome {
     /// More batches are needed.
-    #[deprecated = "RN:pub:394231:Partly:Incomplete"]
-    Partly,
+    Incomplete,
     /// The range can be read again.
-    #[deprecated = "RN:pub:2535381:Wholly:Complete"]
-    Wholly,
+    Complete,
     /// The batches are rejected. They differ from those that were there, or they are transactional and the log's transaction state was rebuilt without them.
-    #[deprecated = "RN:pub:7375431:Misfit:Rejected"]
-    Misfit,
+    Rejected,
     /// The log no longer has this range.
-    #[deprecated = "RN:pub:3677503:Gone:RangeGone"]
-    Gone,
+    RangeGone,
 }
 
-impl Repair {
+impl RangeRepair {
     /// Begins the repair of `damage`. Nothing is written yet.
     #[must_use]
-    #[deprecated = "RN:pub:7930785:of:new"]
-    pub fn of(damage: Damage) -> Repair {
-        Repair { position: damage.position, next_offset: damage.first, damage }
+    pub fn new(damage: DamagedRange) -> RangeRepair {
+        RangeRepair { position: damage.position, next_offset: damage.start_offset, damage }
     }
 
     /// The offsets that are still missing.
     #[must_use]
-    #[deprecated = "RN:pub:8990572:missing:missing_offsets"]
-    pub fn missing(&self) -> std::ops::Range<Offset> {
-        self.next_offset..self.damage.end
+    pub fn missing_offsets(&self) -> std::ops::Range<Offset> {
+        self.next_offset..self.damage.end_offset
     }
 }
 
 impl Log {
     /// Overwrites the next part of a quarantined (damaged) range with `bytes`, batches from another replica, and syncs them. They must match the range in offsets, leader epochs and size. Once the whole range is written, it is served again.
-    pub fn repair(&self, repair: &mut Repair, bytes: &[u8]) -> Result<RepairOutcome, LogError> {
+    pub fn repair(
+        &self,
+        repair: &mut RangeRepair,
+        bytes: &[u8],
+    ) -> Result<RepairOutcome, LogError> {
         let _guard = self.sync_lock.lock();
         self.ensure_writable()?;
         let damage = &repair.damage;
         let segments = self.segments.load_full();
-        if !self.damages().contains(damage) {
-            return Ok(RepairOutcome::Gone);
+        if !self.damaged_ranges().contains(damage) {
+            return Ok(RepairOutcome::RangeGone);
         }
 
         let mut next_offset = repair.next_offset;
@@ -73,15 +70,15 @@ impl Log {
         for batch in batches(bytes) {
             let Ok(header) = batch.and_then(|batch| batch.check_crc().map(|()| batch.header))
             else {
-                return Ok(RepairOutcome::Misfit);
+                return Ok(RepairOutcome::Rejected);
             };
 
             // The transaction state was rebuilt without this range, so it would not know of transactional batches there.
             if header.base_offset < next_offset
-                || self.epoch_of(header.base_offset) != Some(header.leader_epoch)
+                || self.epoch_for_offset(header.base_offset) != Some(header.leader_epoch)
                 || (self.was_skipped_by_replay(damage) && header.attributes.is_transactional())
             {
-                return Ok(RepairOutcome::Misfit);
+                return Ok(RepairOutcome::Rejected);
             }
 
             has_gap |= header.base_offset > next_offset;
@@ -92,16 +89,19 @@ impl Log {
         let completes_range = end_position == u64::from(damage.end_position);
         // A gap in the offsets is accepted only if `bytes` span the whole range. Otherwise an old batch could replace a later one of the same size.
         let fits = if completes_range {
-            next_offset == damage.end && (!has_gap || repair.position == damage.position)
+            next_offset == damage.end_offset && (!has_gap || repair.position == damage.position)
         } else {
-            end_position < u64::from(damage.end_position) && next_offset < damage.end && !has_gap
+            end_position < u64::from(damage.end_position)
+                && next_offset < damage.end_offset
+                && !has_gap
         };
-        let segment = segments.iter().find(|segment| segment.base == damage.segment);
+        let segment =
+            segments.iter().find(|segment| segment.base_offset == damage.segment_base_offset);
 
         let Some(segment) = segment
             .filter(|segment| fits && !bytes.is_empty() && self.env.disk.exists(&segment.path()))
         else {
-            return Ok(RepairOutcome::Misfit);
+            return Ok(RepairOutcome::Rejected);
         };
 
         let path = segment.path();
@@ -120,36 +120,40 @@ impl Log {
         if !completes_range {
             repair.position = u32::try_from(end_position).unwrap_or(u32::MAX);
             repair.next_offset = next_offset;
-            return Ok(RepairOutcome::Partly);
+            return Ok(RepairOutcome::Incomplete);
         }
 
         // Update the segment before the quarantine: a reader that is let into the range must not skip it.
         let other_regions = self
-            .damaged_regions(segment.base)
+            .damaged_regions(segment.base_offset)
             .into_iter()
             .flatten()
             .filter(|region| region.position != damage.position);
-        segment.set_holes(
+        segment.set_damaged_regions(
             Some(Vec::from_iter(other_regions))
                 .filter(|damaged_regions| !damaged_regions.is_empty()),
         );
         self.retain_damaged_ranges(|range| range != damage)?;
-        Ok(RepairOutcome::Wholly)
+        Ok(RepairOutcome::Complete)
     }
 
     /// Whether the log may have missed the end of a transaction, because its state was rebuilt despite damage that is still there.
     #[must_use]
-    #[deprecated = "RN:pub:7530227:doubts_transactions:may_have_missed_markers"]
-    pub fn doubts_transactions(&self) -> bool {
+    pub fn may_have_missed_markers(&self) -> bool {
         self.quarantine_at_replay.load().is_some()
-            && self.damages().iter().any(|damage| damage.end > damage.first.max(self.log_start()))
+            && self
+                .damaged_ranges()
+                .iter()
+                .any(|damage| damage.end_offset > damage.start_offset.max(self.log_start()))
     }
 
     /// Whether a part of the range was already damaged when the log last rebuilt its producer and transaction state.
-    fn was_skipped_by_replay(&self, damage: &Damage) -> bool {
+    fn was_skipped_by_replay(&self, damage: &DamagedRange) -> bool {
         let quarantine_at_replay = self.quarantine_at_replay.load();
         let mut skipped_ranges =
             quarantine_at_replay.iter().flat_map(|quarantine| quarantine.ranges());
-        skipped_ranges.any(|range| range.first < damage.end && damage.first < range.end)
+        skipped_ranges.any(|range| {
+            range.start_offset < damage.end_offset && damage.start_offset < range.end_offset
+        })
     }
 }

@@ -7,7 +7,7 @@ use env::sim::{CrashLoss, Sim};
 use records::{BatchBuilder, Codec, Timestamp, batches};
 
 use super::*;
-use crate::{Durability, LogDir, Origin};
+use crate::{AppendOrigin, Durability, LogDir};
 
 /// A temporary directory on the real disk, removed afterwards.
 struct TempDir(Env, PathBuf);
@@ -58,11 +58,15 @@ fn records_are_readable_and_survive_restarts() {
         let log = dir.open_log("t", 0, id, LogConfig::default()).unwrap();
         assert_eq!(log.log_end(), Offset(round * 3), "round {round}");
 
-        let info =
-            log.append_as_leader(&batch(&["a", "b"]), LeaderEpoch(0), Origin::Client).unwrap();
-        assert_eq!((info.first, info.last), (Offset(round * 3), Offset(round * 3 + 1)));
+        let info = log
+            .append_as_leader(&batch(&["a", "b"]), LeaderEpoch(0), AppendOrigin::Client)
+            .unwrap();
+        assert_eq!(
+            (info.first_offset, info.last_offset),
+            (Offset(round * 3), Offset(round * 3 + 1))
+        );
 
-        log.append_as_leader(&batch(&["c"]), LeaderEpoch(0), Origin::Client).unwrap();
+        log.append_as_leader(&batch(&["c"]), LeaderEpoch(0), AppendOrigin::Client).unwrap();
         assert_eq!(log.sync().unwrap(), Offset(round * 3 + 3));
         let expected: Vec<&str> = (0..=round).flat_map(|_| ["a", "b", "c"]).collect();
         assert_eq!(values(&log, Offset(0)).unwrap(), expected);
@@ -99,7 +103,7 @@ mod faults {
             let appended = bench.produce(&bench.builder(&["b"]).build().unwrap());
             let synced = bench.log.sync();
             assert!(appended.is_err() || synced.is_err(), "{name} did not fail");
-            assert!(bench.log.fenced().is_some(), "{name} did not fence");
+            assert!(bench.log.fatal_error().is_some(), "{name} did not fence");
             let again = bench.produce(&bench.builder(&["c"]).build().unwrap());
             assert!(
                 matches!(again, Err(AppendError::Storage(LogError::Fenced { .. }))),
@@ -264,7 +268,7 @@ mod rolling {
         let report = bench.log.apply_retention().unwrap();
         assert_eq!(report.log_start, Offset(20), "all records are too old: {report:?}");
         assert_eq!(bench.log.size_bytes(), 0);
-        assert_eq!(bench.append(&["next"]).first, Offset(20), "offsets continue");
+        assert_eq!(bench.append(&["next"]).first_offset, Offset(20), "offsets continue");
     }
 
     #[test]
@@ -318,10 +322,10 @@ mod at_once {
     struct Listener(AtomicI64);
 
     impl DurableListener for Listener {
-        fn durable(&self, end: Offset) {
+        fn on_durable(&self, end: Offset) {
             self.0.fetch_max(end.0, Ordering::AcqRel);
         }
-        fn failed(&self, error: &LogError) {
+        fn on_sync_failed(&self, error: &LogError) {
             panic!("{error}");
         }
     }
@@ -347,8 +351,8 @@ mod at_once {
                 scope.spawn(move || {
                     for n in 0..EACH {
                         let bytes = batch(&[&format!("{writer}-{n}")]);
-                        log.append_as_leader(&bytes, LeaderEpoch(0), Origin::Client).unwrap();
-                        syncer.request(log);
+                        log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Client).unwrap();
+                        syncer.request_sync(log);
                     }
                 });
             }
@@ -364,7 +368,7 @@ mod at_once {
                             assert_eq!(batch.header.base_offset, at);
                             at = batch.header.next_offset();
                         }
-                        assert_eq!(at, slice.next);
+                        assert_eq!(at, slice.next_offset);
                     }
                 });
             }
@@ -407,8 +411,8 @@ mod at_once {
         #[derive(Debug, Default)]
         struct Failed(AtomicBool);
         impl DurableListener for Failed {
-            fn durable(&self, _end: Offset) {}
-            fn failed(&self, _error: &LogError) {
+            fn on_durable(&self, _end: Offset) {}
+            fn on_sync_failed(&self, _error: &LogError) {
                 self.0.store(true, Ordering::Release);
             }
         }
@@ -421,7 +425,7 @@ mod at_once {
         bench.sim.disk.fail_sync(1);
 
         let syncer = Syncer::start(bench.dir.clone(), AtOnce).unwrap();
-        syncer.request(&bench.log);
+        syncer.request_sync(&bench.log);
         syncer.stop();
         assert!(failed.0.load(Ordering::Acquire));
     }
@@ -439,23 +443,23 @@ fn a_durable_snapshot_survives_the_next_close() {
             Log::open(&sim.env(), Path::new("/t-0"), id, config, true, Offset::ZERO).unwrap()
         };
         let log = open();
-        log.append_as_leader(&batch(&["a"]), LeaderEpoch(0), Origin::Client).unwrap();
+        log.append_as_leader(&batch(&["a"]), LeaderEpoch(0), AppendOrigin::Client).unwrap();
         log.close().unwrap();
 
         let log = open();
-        let before = sim.disk.changes();
+        let before = sim.disk.change_count();
         if let Some(stop) = stop {
             sim.disk.stop_at(stop);
         }
 
         let closed = log.close();
         assert_eq!(closed.is_ok(), stop.is_none());
-        let changes = sim.disk.changes() - before;
+        let changes = sim.disk.change_count() - before;
         sim.disk.crash(CrashLoss::Random(stop.unwrap_or(0)));
 
         let path = Path::new("/t-0").join(names::segment_file(Offset(1), names::SNAPSHOT));
         let snapshot = (&*sim.disk as &dyn env::Disk).read(&path, 1000).unwrap();
-        assert!(Producers::decode(&snapshot, 0).is_ok(), "stopped at {stop:?}: {snapshot:?}");
+        assert!(ProducerStates::decode(&snapshot, 0).is_ok(), "stopped at {stop:?}: {snapshot:?}");
         changes
     };
     for stop in 1..=lives(None) {
@@ -475,7 +479,7 @@ fn a_read_does_not_skip_the_lost_end_of_a_segment() {
     let log = open(true);
     for n in 0..4 {
         let batch = batch(&[&n.to_string()]);
-        log.append_as_leader(&batch, LeaderEpoch(0), Origin::Client).unwrap();
+        log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client).unwrap();
     }
 
     assert_eq!(log.segment_count(), 2);
@@ -489,7 +493,7 @@ fn a_read_does_not_skip_the_lost_end_of_a_segment() {
         let log = open(true);
         for from in 0..2 {
             let read = log.read(Offset(from), log.log_end(), 1, true);
-            let read = read.map(|slice| slice.next);
+            let read = read.map(|slice| slice.next_offset);
             if from < readable {
                 assert_eq!(read.unwrap(), Offset(from + 1));
             } else {
@@ -499,6 +503,6 @@ fn a_read_does_not_skip_the_lost_end_of_a_segment() {
                 );
             }
         }
-        assert_eq!(log.read(Offset(2), log.log_end(), 1, true).unwrap().next, Offset(3));
+        assert_eq!(log.read(Offset(2), log.log_end(), 1, true).unwrap().next_offset, Offset(3));
     }
 }

@@ -27,7 +27,7 @@ impl LogDir {
     ) -> Result<Arc<Log>, LogError> {
         let offsets =
             CheckpointOffsets { log_start, recovery_point: log_end, durable_end: log_end };
-        self.logs.lock().catalogue.entry((topic_id, partition), topic).marks = offsets;
+        self.logs.lock().catalogue.entry((topic_id, partition), topic).offsets = offsets;
         self.open_log(topic, partition, topic_id, config)
     }
 }

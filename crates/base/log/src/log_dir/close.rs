@@ -115,8 +115,7 @@ impl LogDir {
     /// Closes the logs that nobody has used since the last call. Works in batches, because anyone
     /// who needs a log that is being closed has to wait for its whole batch. A batch is synced while
     /// it is still open, so that this wait does not include a sync, which a hung disk never ends.
-    #[deprecated = "RN:pub:8575871:rest_unused:close_idle_logs"]
-    pub fn rest_unused(&self) {
+    pub fn close_idle_logs(&self) {
         let open_logs = self.open_logs_with_keys();
         let batch_size = IDLE_CLOSE_BATCH_MIN.max(open_logs.len() / IDLE_CLOSE_DIVISOR);
         // The check may read from the disk, so make it without holding a lock. Make it just before each batch, because a log may be used again while others are being closed.
@@ -148,8 +147,7 @@ impl LogDir {
     }
 
     /// Closes one log until it is needed again, such as one that was opened only to be examined.
-    #[deprecated = "RN:pub:9061300:rest_again:close_log"]
-    pub fn rest_again(&self, log: &Arc<Log>) {
+    pub fn close_log(&self, log: &Arc<Log>) {
         self.close_and_unload(
             self.open_logs_with_keys()
                 .into_iter()
@@ -164,8 +162,8 @@ impl LogDir {
         let mut victims = self.open_logs_with_keys();
         victims.retain(|(key, _)| *key != just_opened);
         victims.sort_by_cached_key(|(_, log)| log.last_used.load(Ordering::Relaxed));
-        let count_max =
-            EVICTION_BATCH_MIN.max(self.handle_budget.open_max(&*self.env.disk) / EVICTION_DIVISOR);
+        let count_max = EVICTION_BATCH_MIN
+            .max(self.handle_budget.open_logs_max(&*self.env.disk) / EVICTION_DIVISOR);
         victims.truncate(count_max.min(victims.len().div_ceil(2)));
         self.close_and_unload(victims);
     }

@@ -15,12 +15,10 @@ pub struct ClosedLogState {
     /// The offset after the last record.
     pub log_end: Offset,
     /// The size of all segments in bytes.
-    #[deprecated = "RN:pub:1930412:bytes:size_bytes"]
-    pub bytes: u64,
+    pub size_bytes: u64,
     /// The time from which the age of the first segment counts. Unknown if an older version closed
     /// the log.
-    #[deprecated = "RN:pub:6785352:oldest:retention_timestamp"]
-    pub oldest: Option<Timestamp>,
+    pub retention_timestamp: Option<Timestamp>,
     /// Whether a transaction is open. The last stable offset is then below the log end, and only the
     /// log knows it.
     pub has_open_transaction: bool,
@@ -29,31 +27,31 @@ pub struct ClosedLogState {
 impl ClosedLogState {
     /// Whether retention might delete a segment at the wall-clock time `now_ms`.
     #[must_use]
-    #[deprecated = "RN:pub:1878504:may_be_deleted:may_exceed_retention"]
-    pub fn may_be_deleted(&self, config: &LogConfig, now_ms: i64) -> bool {
+    pub fn may_exceed_retention(&self, config: &LogConfig, now_ms: i64) -> bool {
         let age_ms =
             |timestamp: Timestamp| u64::try_from(now_ms.saturating_sub(timestamp.0)).unwrap_or(0);
         let (retention_ms, retention_bytes) = config.local_retention();
-        let is_too_old = retention_ms
-            .is_some_and(|limit| self.oldest.is_none_or(|timestamp| age_ms(timestamp) > limit));
-        self.bytes > 0 && (is_too_old || retention_bytes.is_some_and(|limit| self.bytes > limit))
+        let is_too_old = retention_ms.is_some_and(|limit| {
+            self.retention_timestamp.is_none_or(|timestamp| age_ms(timestamp) > limit)
+        });
+        self.size_bytes > 0
+            && (is_too_old || retention_bytes.is_some_and(|limit| self.size_bytes > limit))
     }
 }
 
 impl LogDir {
     /// The stored state of a partition whose log was closed cleanly, without opening it. `None` if the log is open, needs recovery or does not exist.
     #[must_use]
-    #[deprecated = "RN:pub:5384815:resting:closed_log_state"]
-    pub fn resting(&self, topic_id: Uuid, partition: i32) -> Option<ClosedLogState> {
+    pub fn closed_log_state(&self, topic_id: Uuid, partition: i32) -> Option<ClosedLogState> {
         let logs = self.logs.lock();
         let entry = logs.catalogue.get((topic_id, partition))?;
-        let clean_close = entry.rest?;
+        let clean_close = entry.clean_close?;
         Some(ClosedLogState {
-            log_start: entry.marks.log_start,
+            log_start: entry.offsets.log_start,
             // A clean close syncs everything, so the recovery point is the log end.
-            log_end: entry.marks.recovery_point,
-            bytes: clean_close.bytes,
-            oldest: clean_close.oldest,
+            log_end: entry.offsets.recovery_point,
+            size_bytes: clean_close.total_bytes,
+            retention_timestamp: clean_close.retention_timestamp,
             has_open_transaction: clean_close.has_open_transaction,
         })
     }
@@ -61,10 +59,9 @@ impl LogDir {
     /// Whether the partition was in use when a process ended uncleanly, and has not been opened
     /// since.
     #[must_use]
-    #[deprecated = "RN:pub:9670208:is_unrecovered:needs_recovery"]
-    pub fn is_unrecovered(&self, topic_id: Uuid, partition: i32) -> bool {
+    pub fn needs_recovery(&self, topic_id: Uuid, partition: i32) -> bool {
         let logs = self.logs.lock();
-        logs.catalogue.get((topic_id, partition)).is_some_and(|entry| entry.rest.is_none())
+        logs.catalogue.get((topic_id, partition)).is_some_and(|entry| entry.clean_close.is_none())
     }
 
     /// Whether the partition was never written to. Such a partition has no directory.

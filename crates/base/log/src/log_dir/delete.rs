@@ -2,7 +2,7 @@
 //! their directories, and finally by removing their files.
 //!
 //! Removing files takes time, because large files are truncated step by step first, unless somebody
-//! reads them ([`files::shrink_while`]). [`LogDir::remove_deleted`] does that separately, and stops
+//! reads them ([`files::shrink_while`]). [`LogDir::remove_deleted_files`] does that separately, and stops
 //! early if the log directory is closed or fenced.
 //!
 //! If a crash or a stop interrupts a deletion, the next start finishes it: the directory's new name
@@ -44,8 +44,8 @@ impl LogDir {
         });
         match open_entry {
             Some((topic, (topic_id, partition))) => {
-                self.delete_all(&topic, topic_id, &[partition])?;
-                self.remove_deleted()
+                self.delete_partitions(&topic, topic_id, &[partition])?;
+                self.remove_deleted_files()
             }
             None => log.delete(),
         }
@@ -67,17 +67,16 @@ impl LogDir {
         // The first call removes the directory. The other topic ids had the same directory name
         // before.
         for topic_id in topic_ids {
-            self.delete_all(topic, topic_id, &[partition])?;
+            self.delete_partitions(topic, topic_id, &[partition])?;
         }
 
         // Removes the directory even if no topic id is known for it.
-        self.delete_all(topic, Uuid::nil(), &[partition])?;
-        self.remove_deleted()
+        self.delete_partitions(topic, Uuid::nil(), &[partition])?;
+        self.remove_deleted_files()
     }
 
     /// Returns the directories of partitions whose topic ids fail `is_known`, and leaves them alone. If such a partition is in the catalogue (the stored list of partitions) but has no directory, the deletion of its topic was interrupted, and its entry is dropped. The result includes directories that the catalogue no longer lists, because a deletion is recorded before the directory is renamed.
-    #[deprecated = "RN:pub:7845009:forget_missing:find_orphaned_dirs"]
-    pub fn forget_missing(&self, is_known: impl Fn(Uuid) -> bool) -> Vec<PathBuf> {
+    pub fn find_orphaned_dirs(&self, is_known: impl Fn(Uuid) -> bool) -> Vec<PathBuf> {
         let unknown_partitions: Vec<(TopicIdPartition, PathBuf)> = {
             let logs = self.logs.lock();
             let unknown_partitions =
@@ -137,7 +136,7 @@ impl LogDir {
             }
         }
         topics.iter().try_for_each(|((topic, topic_id), partitions)| {
-            self.delete_all(topic, *topic_id, partitions)
+            self.delete_partitions(topic, *topic_id, partitions)
         })
     }
 
@@ -172,7 +171,7 @@ impl LogDir {
             dump::open(&*self.env.disk, &dir.join(names::segment_file(base_offset, names::LOG)))
                 .ok()?;
         batches.try_fold(base_offset, |_, entry| match entry {
-            dump::Entry::Batch(batch) => Some(batch.header.next_offset()),
+            dump::DumpEntry::Batch(batch) => Some(batch.header.next_offset()),
             _ => None,
         })
     }
@@ -198,10 +197,9 @@ impl LogDir {
         })
     }
 
-    /// Deletes partitions durably by renaming their directories. [`LogDir::remove_deleted`] removes
+    /// Deletes partitions durably by renaming their directories. [`LogDir::remove_deleted_files`] removes
     /// the files.
-    #[deprecated = "RN:pub:6313093:delete_all:delete_partitions"]
-    pub fn delete_all(
+    pub fn delete_partitions(
         &self,
         topic: &str,
         topic_id: Uuid,
@@ -280,8 +278,7 @@ impl LogDir {
 
     /// Removes the files of deleted partitions, including those deleted before the last start. The
     /// next start removes whatever is left. This can take long, so nobody should wait for it.
-    #[deprecated = "RN:pub:3167824:remove_deleted:remove_deleted_files"]
-    pub fn remove_deleted(&self) -> Result<(), LogError> {
+    pub fn remove_deleted_files(&self) -> Result<(), LogError> {
         let next_dir = || self.deleted.pending_removal.lock().pop_front();
         let is_done = || self.deleted.pending_removal.lock().is_empty() || !self.may_remove_files();
         let mut failure = None;
@@ -357,7 +354,7 @@ fn files_in_use(log: Arc<Log>) -> BTreeSet<OsString> {
 
     let name_if_in_use = |segment: Arc<Segment>| {
         let name = segment.path().file_name()?.to_owned();
-        let file = segment.open_file().map(|file| Arc::downgrade(&file))?;
+        let file = segment.raw_file_if_open().map(|file| Arc::downgrade(&file))?;
         // Dropping the segment also closes the file that it holds open itself.
         drop(segment);
         (file.strong_count() > 0).then_some(name)

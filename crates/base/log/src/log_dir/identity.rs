@@ -85,8 +85,7 @@ pub enum LogDirError {
 
 /// Identifies a log directory and the node it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:1570667:Identity:LogDirIdentity"]
-pub struct Identity {
+pub struct LogDirIdentity {
     /// The cluster id.
     pub cluster_id: String,
     /// The node id.
@@ -96,31 +95,29 @@ pub struct Identity {
 }
 
 /// A log directory that belongs to this node. It stays locked until the claim is dropped.
-#[deprecated = "RN:pub:2647109:Claim:LogDirClaim"]
-pub struct Claim {
+pub struct LogDirClaim {
     /// The directory's identity.
-    pub identity: Identity,
+    pub identity: LogDirIdentity,
     /// Whether the directory was only now initialized.
     pub is_new: bool,
     pub(super) lock: Lock,
 }
 
-impl std::fmt::Debug for Claim {
+impl std::fmt::Debug for LogDirClaim {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Claim").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 
-impl Claim {
+impl LogDirClaim {
     /// Locks a log directory for this node, and checks that its `meta.properties` matches the node and cluster. A directory that is missing or empty is initialized first, with the given cluster id and directory id. Those that are not given are drawn at random.
-    #[deprecated = "RN:pub:3112109:take:acquire"]
-    pub fn take(
+    pub fn acquire(
         env: &Env,
         path: &Path,
         node_id: i32,
         cluster_id: Option<&str>,
         directory_id: Option<Uuid>,
-    ) -> Result<Claim, LogDirError> {
+    ) -> Result<LogDirClaim, LogDirError> {
         let disk = &*env.disk;
         // This comes before the lock file is created, so that a foreign directory is never changed.
         let is_initialized = is_initialized_dir(disk, path)?;
@@ -133,29 +130,31 @@ impl Claim {
         if is_initialized {
             let identity = read_identity(disk, path)?;
             identity.check(path, node_id, cluster_id)?;
-            return Ok(Claim { identity, is_new: false, lock });
+            return Ok(LogDirClaim { identity, is_new: false, lock });
         }
 
         let random_id = || Uuid::from_bytes(env.random.id());
-        let identity = Identity {
-            cluster_id: cluster_id.map_or_else(|| names::id_text(random_id()), str::to_owned),
+        let identity = LogDirIdentity {
+            cluster_id: cluster_id.map_or_else(|| names::format_id(random_id()), str::to_owned),
             node_id,
             directory_id: directory_id.unwrap_or_else(random_id),
         };
         disk.replace(&path.join(META), format_meta_properties(&identity).as_bytes())
             .map_err(|source| unwritable_error(path, source))?;
-        Ok(Claim { identity, is_new: true, lock })
+        Ok(LogDirClaim { identity, is_new: true, lock })
     }
 
     /// Reads the identity without locking or changing the directory. Returns `None` if it is
     /// missing or empty.
-    #[deprecated = "RN:pub:260216:look:peek_identity"]
-    pub fn look(disk: &dyn Disk, path: &Path) -> Result<Option<Identity>, LogDirError> {
+    pub fn peek_identity(
+        disk: &dyn Disk,
+        path: &Path,
+    ) -> Result<Option<LogDirIdentity>, LogDirError> {
         is_initialized_dir(disk, path)?.then(|| read_identity(disk, path)).transpose()
     }
 }
 
-impl Identity {
+impl LogDirIdentity {
     /// Checks that the log directory at `path`, which has this identity, belongs to the node and, if one is given, to the cluster.
     pub fn check(
         &self,
@@ -244,17 +243,17 @@ fn is_initialized_dir(disk: &dyn Disk, path: &Path) -> Result<bool, LogDirError>
 }
 
 /// The content of a log directory's `meta.properties`: Kafka's version 1, with one more line that marks it as Walser's.
-fn format_meta_properties(identity: &Identity) -> String {
+fn format_meta_properties(identity: &LogDirIdentity) -> String {
     format!(
         "version=1\ncluster.id={}\nnode.id={}\ndirectory.id={}\n{WALSER_VERSION_LINE}\n",
         identity.cluster_id,
         identity.node_id,
-        names::id_text(identity.directory_id)
+        names::format_id(identity.directory_id)
     )
 }
 
 /// Reads the ids of the cluster, the node and the directory from the [`META`] file of the log directory `path`.
-fn read_identity(disk: &dyn Disk, path: &Path) -> Result<Identity, LogDirError> {
+fn read_identity(disk: &dyn Disk, path: &Path) -> Result<LogDirIdentity, LogDirError> {
     let meta_path = path.join(META);
     let bytes = disk
         .read(&meta_path, META_BYTES_MAX)
@@ -270,7 +269,7 @@ fn read_identity(disk: &dyn Disk, path: &Path) -> Result<Identity, LogDirError> 
 
     let malformed =
         |what: &str| LogDirError::Damaged { path: meta_path.clone(), what: what.to_owned() };
-    Ok(Identity {
+    Ok(LogDirIdentity {
         cluster_id: property("cluster.id")?.to_owned(),
         node_id: property("node.id")?.parse().map_err(|_| malformed("node.id is not a number"))?,
         directory_id: names::parse_id(property("directory.id")?)

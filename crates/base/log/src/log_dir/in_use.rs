@@ -38,8 +38,8 @@ pub(super) fn invalidate_stale_closes(disk: &dyn Disk, dir: &Path, catalogue: &m
     for topic in catalogue.topics.values_mut() {
         for (partition, entry) in &mut topic.partitions {
             let dir = dir.join(names::partition_dir(&topic.name, *partition));
-            let log_end = entry.marks.recovery_point;
-            entry.rest.take_if(|clean_close| has_changed(disk, &dir, clean_close, log_end));
+            let log_end = entry.offsets.recovery_point;
+            entry.clean_close.take_if(|clean_close| has_changed(disk, &dir, clean_close, log_end));
         }
     }
 }
@@ -47,8 +47,9 @@ pub(super) fn invalidate_stale_closes(disk: &dyn Disk, dir: &Path, catalogue: &m
 /// Whether a log's files differ from its state at a clean close with the end offset `log_end`: the last segment has another size, or a new segment follows it.
 fn has_changed(disk: &dyn Disk, dir: &Path, clean_close: &CleanClose, log_end: Offset) -> bool {
     let segment_path = |base_offset| dir.join(names::segment_file(base_offset, names::LOG));
-    let size =
-        disk.open(&segment_path(clean_close.last_base), OpenMode::Read).and_then(|file| file.len());
-    let has_rolled = log_end > clean_close.last_base && disk.exists(&segment_path(log_end));
-    has_rolled || size.ok() != Some(clean_close.last_size.into())
+    let size = disk
+        .open(&segment_path(clean_close.last_base_offset), OpenMode::Read)
+        .and_then(|file| file.len());
+    let has_rolled = log_end > clean_close.last_base_offset && disk.exists(&segment_path(log_end));
+    has_rolled || size.ok() != Some(clean_close.last_segment_size.into())
 }

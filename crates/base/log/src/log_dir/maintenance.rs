@@ -6,25 +6,24 @@
 use std::io;
 use std::sync::Arc;
 
-use env::disk::Space;
+use env::disk::DiskSpace;
 
 use super::LogDir;
 use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
 use crate::journal::JournalUsage;
 use crate::log::damage::ScrubError;
-use crate::throttle::Pace;
+use crate::throttle::IoThrottle;
 
 impl LogDir {
     /// The space on the disk that holds the log directory.
-    pub fn space(&self) -> io::Result<Space> {
+    pub fn space(&self) -> io::Result<DiskSpace> {
         self.env.disk.space(&self.path)
     }
 
     /// Sets the number of log directories in this process. They share the limit on open files.
-    #[deprecated = "RN:pub:9618387:share_handles:set_log_dir_count"]
-    pub fn share_handles(&self, log_dirs: usize) {
-        self.handle_budget.share(log_dirs);
+    pub fn set_log_dir_count(&self, log_dirs: usize) {
+        self.handle_budget.set_log_dir_count(log_dirs);
     }
 
     /// Sets how many bytes of the disk are reserved, so that producers cannot use them. `None`
@@ -38,22 +37,21 @@ impl LogDir {
         self.free_space.measure();
     }
 
-    /// Whether [`LogDir::keep_ballast`] has something to do. Call this about once a second.
+    /// Whether [`LogDir::maintain_ballast`] has something to do. Call this about once a second.
     #[must_use]
     pub fn is_ballast_due(&self) -> bool {
         self.fatal_error.get().is_none() && self.free_space.is_ballast_due()
     }
 
     /// Creates the ballast file, which reserves a few megabytes, or removes it when another program has filled the disk.
-    #[deprecated = "RN:pub:4440159:keep_ballast:maintain_ballast"]
-    pub fn keep_ballast(&self) {
-        self.free_space.keep_ballast();
+    pub fn maintain_ballast(&self) {
+        self.free_space.maintain_ballast();
     }
 
     /// The bytes that producers may not use. `None` if the disk does not tell its size.
     #[must_use]
     pub fn reserve_bytes(&self) -> Option<u64> {
-        self.space().ok().map(|space| self.free_space.reserve_on(space.total))
+        self.space().ok().map(|space| self.free_space.reserve_for_disk(space.total))
     }
 
     /// Whether producers are rejected because only the reserve is left.
@@ -62,15 +60,14 @@ impl LogDir {
         self.free_space.is_full()
     }
 
-    /// Whether [`LogDir::prove`] may have something to do, now or on a later call.
+    /// Whether [`LogDir::write_proof_if_due`] may have something to do, now or on a later call.
     #[must_use]
     pub fn is_proof_missing(&self) -> bool {
         self.journal.is_proof_missing()
     }
 
     /// Makes sure that damage to the last entry of the write-ahead journal can be told from a torn write, by writing another entry after it with the offsets of the recently written logs. Acts mainly once nothing was committed since the last call. Call this about once a second.
-    #[deprecated = "RN:pub:7585685:prove:write_proof_if_due"]
-    pub fn prove(&self) -> Result<(), LogError> {
+    pub fn write_proof_if_due(&self) -> Result<(), LogError> {
         self.journal.write_proof_if_due(|keys| {
             for key in keys {
                 let open_log = self.logs.lock().open.get(key).map(|(_, log)| log.clone());
@@ -83,8 +80,7 @@ impl LogDir {
 
     /// The throttle for background work on this disk.
     #[must_use]
-    #[deprecated = "RN:pub:1649241:budget:disk_budget"]
-    pub fn budget(&self) -> &Arc<DiskBudget> {
+    pub fn disk_budget(&self) -> &Arc<DiskBudget> {
         &self.journal.budget
     }
 
@@ -104,13 +100,12 @@ impl LogDir {
     }
 
     /// Verifies the segments in which reads found damage, if their logs are open, and quarantines the damaged ranges. Returns how many of those are new.
-    #[deprecated = "RN:pub:3135439:examine_suspects:scrub_suspect_segments"]
-    pub fn examine_suspects(&self, throttle: &dyn Pace) -> u64 {
+    pub fn scrub_suspect_segments(&self, throttle: &dyn IoThrottle) -> u64 {
         let mut new_ranges = 0;
         while let Some((dir, base_offset)) = self.suspect_segments.pop() {
             let log = self.open_logs().into_iter().find(|log| log.dir() == dir);
             match log.map(|log| log.scrub_segment(base_offset, throttle)) {
-                Some(Ok(report)) => new_ranges += report.found,
+                Some(Ok(report)) => new_ranges += report.new_damaged_ranges,
                 // The next read that finds the damage reports the segment again.
                 Some(Err(ScrubError::Stopped)) => break,
                 Some(Err(error)) => {

@@ -14,8 +14,8 @@ use parking_lot::{Condvar, Mutex};
 use records::Offset;
 
 use super::deleted::DeletedPartitions;
-use super::identity::{Claim, LogDirError};
-use super::watermarks::Watermarks;
+use super::identity::{LogDirClaim, LogDirError};
+use super::watermarks::HighWatermarks;
 use super::{
     JournalEntries, LogDir, LogTable, UnwrittenPartitions, catalogue_checksum_of, in_use,
     permissions, rebuild,
@@ -63,7 +63,7 @@ impl LogDir {
         cluster_id: Option<&str>,
         journal_config: JournalConfig,
     ) -> Result<LogDir, LogDirError> {
-        let claim = Claim::take(env, path, node_id, cluster_id, None)?;
+        let claim = LogDirClaim::acquire(env, path, node_id, cluster_id, None)?;
         LogDir::open_claimed(env, path, claim, journal_config)
     }
 
@@ -71,16 +71,16 @@ impl LogDir {
     pub fn open_claimed(
         env: &Env,
         path: &Path,
-        claim: Claim,
+        claim: LogDirClaim,
         journal_config: JournalConfig,
     ) -> Result<LogDir, LogDirError> {
         let disk = &*env.disk;
-        disk.watch(path).map_err(|error| LogError::io(path, "open", error))?;
-        let Claim { identity, is_new, lock } = claim;
+        disk.watch_write_errors(path).map_err(|error| LogError::io(path, "open", error))?;
+        let LogDirClaim { identity, is_new, lock } = claim;
         let (mut catalogue, stored_checksum) = read_catalogue(disk, path)?;
         let free_space = Arc::new(FreeSpace::new(env, path.to_owned()));
         // On a full disk, this frees the few megabytes that the replay needs.
-        free_space.give_up_ballast();
+        free_space.release_ballast_if_full();
 
         let has_crashed = in_use::create_marker(disk, path)?;
         // The catalogue may have been replaced just before a crash. Make that durable before
@@ -118,15 +118,15 @@ impl LogDir {
 
         let was_clean = !is_new
             && !has_crashed
-            && replay_report.entries == 0
-            && catalogue.iter().all(|(_, _, entry)| entry.rest.is_some());
+            && replay_report.entry_count == 0
+            && catalogue.iter().all(|(_, _, entry)| entry.clean_close.is_some());
         let journal_start = catalogue.journal_start;
-        let has_replayed = replay_report.entries > 0 || !replay_report.damage.is_empty();
-        let is_replay_synced = has_replayed && !replay_report.unsynced;
+        let has_replayed = replay_report.entry_count > 0 || !replay_report.damage.is_empty();
+        let is_replay_synced = has_replayed && !replay_report.needs_sync;
 
         // The sequence numbers of lost journal entries will be used again, and the checkpoint offsets in the new entries must count.
-        let is_catalogue_ahead = catalogue.marks_from > journal.begin_replay_point();
-        catalogue.marks_from = journal_start;
+        let is_catalogue_ahead = catalogue.offsets_replay_start > journal.begin_replay_point();
+        catalogue.offsets_replay_start = journal_start;
         // A rebuilt catalogue is newer than all checkpoint offsets in the journal.
         let next_sequence =
             if is_catalogue_missing { journal.begin_replay_point() } else { journal_start };
@@ -139,11 +139,11 @@ impl LogDir {
             fatal_error,
             free_space,
             suspect_segments: Arc::default(),
-            has_unsynced_replay: AtomicBool::new(replay_report.unsynced),
-            unwritten: Mutex::new(UnwrittenPartitions::of(replay_report.unwritten)),
+            has_unsynced_replay: AtomicBool::new(replay_report.needs_sync),
+            unwritten: Mutex::new(UnwrittenPartitions::new(replay_report.unwritten)),
             catalogue_checksum: Mutex::new(stored_checksum),
             catalogue_len: AtomicUsize::new(0),
-            watermarks: Mutex::new(Watermarks::read(disk, path)),
+            watermarks: Mutex::new(HighWatermarks::read(disk, path)),
             watermarks_write_lock: Mutex::default(),
             logs: Mutex::new(LogTable { catalogue, ..LogTable::default() }),
             transition_ended: Condvar::new(),
@@ -162,7 +162,7 @@ impl LogDir {
             match dir.write_catalogue(next_sequence, journal_entries) {
                 // The next checkpoint will do it. If there is a restart first, it reads the same
                 // journal again.
-                Err(error) if error.is_full() => dir.free_space.note_exhausted(&error),
+                Err(error) if error.is_full() => dir.free_space.record_disk_full(&error),
                 result => result?,
             }
         }
@@ -187,10 +187,10 @@ impl LogDir {
         let mut logs = self.logs.lock();
         for (key, end) in ends {
             if let Some(entry) = logs.catalogue.get_mut(key)
-                && end > entry.marks.durable_end
+                && end > entry.offsets.durable_end
             {
-                entry.marks.durable_end = end;
-                entry.rest = None;
+                entry.offsets.durable_end = end;
+                entry.clean_close = None;
             }
         }
     }

@@ -46,8 +46,8 @@ pub(super) fn rebuild_catalogue(
             continue;
         };
 
-        let offsets = &mut catalogue.entry((topic_id, partition), topic).marks;
-        *offsets = offsets.highest(file_offsets);
+        let offsets = &mut catalogue.entry((topic_id, partition), topic).offsets;
+        *offsets = offsets.max_per_field(file_offsets);
         partition_count += 1;
     }
 
@@ -88,12 +88,12 @@ fn find_valid_end(file: &dyn File, path: &Path, base_offset: Offset) -> Result<O
     let contiguous_from = Offset::MAX;
     let to_check = SegmentToCheck {
         file,
-        base: base_offset,
+        base_offset,
         size,
-        end: end_offset,
-        is_exact: false,
+        end_offset,
+        is_end_exact: false,
         contiguous_from,
-        epoch_of: &|_| None,
+        epoch_for_offset: &|_| None,
     };
     let damaged_parts = match find_damaged_parts(&to_check, &mut |_| true) {
         Ok(damaged_parts) => damaged_parts,
@@ -102,12 +102,14 @@ fn find_valid_end(file: &dyn File, path: &Path, base_offset: Offset) -> Result<O
         Err(ExamineError::Stopped) => return Err(LogError::Closed),
     };
     let (start_position, mut end_offset) = match damaged_parts.last() {
-        Some(torn_tail) if torn_tail.end_position >= size => return Ok(torn_tail.first),
-        Some(damaged_part) => (damaged_part.end_position, damaged_part.end),
+        Some(torn_tail) if torn_tail.end_position >= size => return Ok(torn_tail.start_offset),
+        Some(damaged_part) => (damaged_part.end_position, damaged_part.end_offset),
         None => (0, base_offset),
     };
     let mut walk = HeaderWalk::new(file, start_position, size);
-    while let Some((_, header)) = walk.next().map_err(|error| error.in_file(path, end_offset))? {
+    while let Some((_, header)) =
+        walk.next().map_err(|error| error.into_log_error(path, end_offset))?
+    {
         end_offset = header.next_offset();
     }
     Ok(end_offset)

@@ -15,8 +15,12 @@ use crate::names;
 
 impl LogDir {
     /// Takes a partition out of the log directory, so that the replica can be copied anew from its leader. The old files stay under another name until [`LogDir::delete_replaced`] lets them go.
-    #[deprecated = "RN:pub:8392460:replace:replace_partition"]
-    pub fn replace(&self, topic: &str, topic_id: Uuid, partition: i32) -> Result<(), LogError> {
+    pub fn replace_partition(
+        &self,
+        topic: &str,
+        topic_id: Uuid,
+        partition: i32,
+    ) -> Result<(), LogError> {
         if let Some(log) = self.log(topic_id, partition) {
             // The write-ahead journal is about to void the records that only it has made durable. If the sync fails, the older records are still worth keeping.
             let _ = log.sync();
@@ -31,10 +35,10 @@ impl LogDir {
         key: TopicIdPartition,
     ) -> Result<PathBuf, LogError> {
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
-        let random = names::id_text(Uuid::from_bytes(self.env.random.id()));
+        let random = names::format_id(Uuid::from_bytes(self.env.random.id()));
         let (topic_id, partition) = key;
-        let unique = format!("{}.{partition}.{random}", names::id_text(topic_id));
-        let new_dir = self.path.join(names::moved_dir(&name, &unique, names::REPLACED_DIR));
+        let unique = format!("{}.{partition}.{random}", names::format_id(topic_id));
+        let new_dir = self.path.join(names::renamed_dir(&name, &unique, names::REPLACED_DIR));
         self.env.disk.rename(dir, &new_dir).map_err(|error| LogError::io(dir, "rename", error))?;
 
         tracing::warn!(
@@ -45,7 +49,7 @@ impl LogDir {
         Ok(new_dir)
     }
 
-    /// Queues for removal the old files of replicas that were copied anew, if `is_obsolete` returns true for their topic id and partition. Returns whether there were any. [`LogDir::remove_deleted`] has to follow.
+    /// Queues for removal the old files of replicas that were copied anew, if `is_obsolete` returns true for their topic id and partition. Returns whether there were any. [`LogDir::remove_deleted_files`] has to follow.
     pub fn delete_replaced(&self, is_obsolete: impl Fn(Uuid, i32) -> bool) -> bool {
         let mut replaced = self.deleted.replaced.lock();
         let count_before = replaced.len();
@@ -73,8 +77,8 @@ mod tests {
         bench.append(&["intact"]);
         bench.log.commit().unwrap();
         let records = bench.bytes();
-        bench.dir.replace("t", TOPIC, 0).unwrap();
-        bench.dir.remove_deleted().unwrap();
+        bench.dir.replace_partition("t", TOPIC, 0).unwrap();
+        bench.dir.remove_deleted_files().unwrap();
 
         let Bench { sim, dir, log } = bench;
         drop((dir, log));
@@ -89,7 +93,7 @@ mod tests {
         assert_eq!(disk.read(&segment, 1000).unwrap(), records);
 
         assert!(bench.dir.delete_replaced(|id, partition| (id, partition) == (TOPIC, 0)));
-        bench.dir.remove_deleted().unwrap();
+        bench.dir.remove_deleted_files().unwrap();
         assert!(!disk.exists(old));
     }
 }

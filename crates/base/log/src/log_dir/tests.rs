@@ -52,7 +52,7 @@ fn a_foreign_directory_is_refused_and_not_changed() {
         let written = sim.disk.open(&path, OpenMode::Create).unwrap();
         written.write_all_at(&[IoSlice::new(content.as_bytes())], 0).unwrap();
 
-        let before = sim.disk.changes();
+        let before = sim.disk.change_count();
         let error = open(&sim).unwrap_err();
         match file {
             "letters.txt" => {
@@ -61,7 +61,7 @@ fn a_foreign_directory_is_refused_and_not_changed() {
             _ => assert!(matches!(error, LogDirError::ForeignKafka { .. }), "{error}"),
         }
 
-        assert_eq!(sim.disk.changes(), before, "{file}");
+        assert_eq!(sim.disk.change_count(), before, "{file}");
         assert_eq!(sim.disk.read_dir(Path::new(DATA)).unwrap().len(), 1, "{file}");
     }
 }
@@ -81,7 +81,8 @@ fn value(sim: &Sim) -> Vec<u8> {
 }
 
 fn append(sim: &Sim, log: &Log) {
-    log.append_as_leader(&value(sim), records::LeaderEpoch(0), crate::Origin::Client).unwrap();
+    log.append_as_leader(&value(sim), records::LeaderEpoch(0), crate::AppendOrigin::Client)
+        .unwrap();
 }
 
 #[test]
@@ -103,12 +104,12 @@ fn a_deleted_partition_leaves_nothing_behind() {
     // One partition at rest, and one that never existed.
     append(&sim, &again);
     drop(again);
-    dir.rest_unused();
-    dir.rest_unused();
-    assert!(dir.resting(Uuid::from_u128(10), 2).is_some());
+    dir.close_idle_logs();
+    dir.close_idle_logs();
+    assert!(dir.closed_log_state(Uuid::from_u128(10), 2).is_some());
 
-    dir.delete_all("a-b", Uuid::from_u128(10), &[2, 3]).unwrap();
-    assert!(dir.resting(Uuid::from_u128(10), 2).is_none());
+    dir.delete_partitions("a-b", Uuid::from_u128(10), &[2, 3]).unwrap();
+    assert!(dir.closed_log_state(Uuid::from_u128(10), 2).is_none());
     assert!(!sim.disk.exists(&Path::new(DATA).join("a-b-2")));
 }
 
@@ -119,34 +120,34 @@ fn an_idle_log_is_closed_and_reopened_unchanged() {
     let id = Uuid::from_u128(9);
     let log = dir.open_log("t", 0, id, LogConfig::default()).unwrap();
     append(&sim, &log);
-    dir.rest_unused();
+    dir.close_idle_logs();
     assert!(!log.is_closed(), "it was used since the last call");
-    dir.rest_unused();
+    dir.close_idle_logs();
     assert!(log.is_closed());
     assert!(dir.log(id, 0).is_none());
-    let resting = dir.resting(id, 0).unwrap();
+    let resting = dir.closed_log_state(id, 0).unwrap();
     assert_eq!((resting.log_start, resting.log_end), (Offset(0), Offset(1)));
-    assert_eq!(resting.bytes, value(&sim).len() as u64);
-    assert!(resting.oldest.is_some());
+    assert_eq!(resting.size_bytes, value(&sim).len() as u64);
+    assert!(resting.retention_timestamp.is_some());
     // Anyone who still holds the log can read, but must open it again before writing.
     assert!(log.read(Offset(0), Offset(1), 100, true).is_ok());
     let refused =
-        log.append_as_leader(&value(&sim), records::LeaderEpoch(0), crate::Origin::Client);
+        log.append_as_leader(&value(&sim), records::LeaderEpoch(0), crate::AppendOrigin::Client);
     assert!(matches!(refused, Err(crate::AppendError::Storage(LogError::Closed))));
 
     let again = dir.open_log("t", 0, id, LogConfig::default()).unwrap();
     append(&sim, &again);
     assert_eq!(again.log_end(), Offset(2));
     drop((log, again));
-    dir.rest_unused();
-    dir.rest_unused();
+    dir.close_idle_logs();
+    dir.close_idle_logs();
     dir.checkpoint().unwrap();
     drop(dir);
     // The process ends uncleanly. A partition at rest needs no recovery.
     sim.disk.crash(CrashLoss::Everything);
     let dir = open(&sim).unwrap();
-    assert!(!dir.is_unrecovered(id, 0));
-    assert_eq!(dir.resting(id, 0).unwrap().log_end, Offset(2));
+    assert!(!dir.needs_recovery(id, 0));
+    assert_eq!(dir.closed_log_state(id, 0).unwrap().log_end, Offset(2));
     let indexes = || sim.disk.exists(&Path::new(DATA).join("t-0/00000000000000000000.index"));
     assert!(indexes());
     let log = dir.open_log("t", 0, id, LogConfig::default()).unwrap();
@@ -165,8 +166,8 @@ fn a_log_that_was_used_after_it_was_at_rest_is_recovered() {
             if relaxed { crate::Durability::Relaxed } else { crate::Durability::Fsync };
         let config = LogConfig { durability, ..LogConfig::default() };
         append(&sim, &dir.open_log("t", 0, id, config.clone()).unwrap());
-        dir.rest_unused();
-        dir.rest_unused();
+        dir.close_idle_logs();
+        dir.close_idle_logs();
         dir.checkpoint().unwrap();
 
         let log = dir.open_log("t", 0, id, config.clone()).unwrap();
@@ -185,9 +186,9 @@ fn a_log_that_was_used_after_it_was_at_rest_is_recovered() {
 #[test]
 fn the_number_of_open_logs_is_limited() {
     let sim = Sim::new(1);
-    sim.disk.limit_handles(200);
+    sim.disk.limit_open_files(200);
     let dir = open(&sim).unwrap();
-    dir.share_handles(2);
+    dir.set_log_dir_count(2);
 
     let id = Uuid::from_u128(9);
     for round in 1..=3 {
@@ -204,7 +205,7 @@ fn the_number_of_open_logs_is_limited() {
 #[test]
 fn a_log_is_open_when_open_log_returns_it() {
     let sim = Sim::new(1);
-    sim.disk.limit_handles(30);
+    sim.disk.limit_open_files(30);
     let dir = open(&sim).unwrap();
     for partition in 0..100 {
         let log = dir.open_log("t", partition, Uuid::from_u128(9), LogConfig::default()).unwrap();
@@ -217,7 +218,7 @@ fn a_log_is_open_when_open_log_returns_it() {
 #[test]
 fn a_busy_log_stays_open_when_too_many_are() {
     let sim = Sim::new(1);
-    sim.disk.limit_handles(100);
+    sim.disk.limit_open_files(100);
     let dir = open(&sim).unwrap();
     let log = |n| dir.open_log("t", n, Uuid::from_u128(9), LogConfig::default()).unwrap();
     let busy = [log(0), log(1000)];
@@ -232,7 +233,7 @@ fn a_busy_log_stays_open_when_too_many_are() {
 #[test]
 fn logs_that_roll_faster_than_they_are_synced_do_not_run_out_of_handles() {
     let sim = Sim::new(1);
-    sim.disk.limit_handles(100);
+    sim.disk.limit_open_files(100);
     let dir = open(&sim).unwrap();
     let config = LogConfig { segment_bytes: 100, ..LogConfig::default() };
     let log = |n| dir.open_log("t", n, Uuid::from_u128(9), config.clone()).unwrap();
@@ -259,14 +260,14 @@ fn logs_that_roll_faster_than_they_are_synced_do_not_run_out_of_handles() {
 #[test]
 fn retention_does_not_keep_old_segments_open() {
     let sim = Sim::new(1);
-    sim.disk.limit_handles(100);
+    sim.disk.limit_open_files(100);
     let dir = open(&sim).unwrap();
     let config = LogConfig {
         segment_bytes: 100,
         retention_ms: Some(1 << 40),
         max_compaction_lag_ms: 1 << 40,
         min_compaction_lag_ms: 1,
-        cleanup: crate::Cleanup { delete: true, compact: true },
+        cleanup: crate::CleanupPolicy { delete: true, compact: true },
         ..LogConfig::default()
     };
 
@@ -277,18 +278,19 @@ fn retention_does_not_keep_old_segments_open() {
             let mut batch = records::BatchBuilder::new(records::Codec::None);
             batch.push(records::Timestamp(sim.env().clock.wall_ms()), Some(b"k"), Some(b"v"), &[]);
             let bytes = batch.build().unwrap();
-            log.append_as_leader(&bytes, records::LeaderEpoch(0), crate::Origin::Client).unwrap();
+            log.append_as_leader(&bytes, records::LeaderEpoch(0), crate::AppendOrigin::Client)
+                .unwrap();
         }
     }
 
     // After they were closed and opened again, the logs know nothing about their segments.
-    dir.rest_unused();
-    dir.rest_unused();
+    dir.close_idle_logs();
+    dir.close_idle_logs();
     sim.clock.advance(std::time::Duration::from_secs(1));
     for log in (0..100).map(open) {
         assert!(log.segment_count() > 2);
         assert_eq!(log.apply_retention().unwrap().segments_deleted, 0);
-        assert!(log.cleanable(log.durable_end()).unwrap().dirty_bytes > 0);
+        assert!(log.cleanable_range(log.durable_end()).unwrap().dirty_bytes > 0);
     }
     assert_eq!(dir.open_logs().len(), 100);
 }
@@ -306,12 +308,12 @@ fn the_directory_of_an_interrupted_deletion_is_reported() {
         dir.commit_journal().unwrap();
         sim.disk.stop_at(changes);
 
-        let done = dir.delete_all("gone", id, &[0]).is_ok();
+        let done = dir.delete_partitions("gone", id, &[0]).is_ok();
         drop(dir);
         sim.disk.crash(CrashLoss::Nothing);
         let dir = open(&sim).unwrap();
         let partition = Path::new(DATA).join("gone-0");
-        let left = dir.forget_missing(|id| id == Uuid::from_u128(7));
+        let left = dir.find_orphaned_dirs(|id| id == Uuid::from_u128(7));
         let expected: &[PathBuf] =
             if sim.disk.exists(&partition) { std::slice::from_ref(&partition) } else { &[] };
         assert_eq!(left, expected, "stopped at {changes}");
@@ -336,16 +338,16 @@ fn a_closed_log_directory_opens_no_logs() {
     dir.close().unwrap();
     let again = dir.open_log("t", 0, id, LogConfig::default());
     assert!(matches!(again, Err(LogError::Closed)), "{again:?}");
-    let before = sim.disk.changes();
+    let before = sim.disk.change_count();
     dir.checkpoint().unwrap();
-    assert_eq!(sim.disk.changes(), before);
+    assert_eq!(sim.disk.change_count(), before);
 }
 
 /// The small files of all logs together are more than may be held open.
 #[test]
 fn the_maximum_number_of_open_logs_can_be_synced_and_closed() {
     let sim = Sim::new(1);
-    sim.disk.limit_handles(100);
+    sim.disk.limit_open_files(100);
     let dir = open(&sim).unwrap();
     for close in [false, true] {
         for partition in 0..100 {
@@ -386,7 +388,8 @@ fn damaged_files_do_not_cause_panics() {
         );
         builder.push(records::Timestamp(sim.env().clock.wall_ms()), None, Some(b"value"), &[]);
         let bytes = builder.build().unwrap();
-        log.append_as_leader(&bytes, records::LeaderEpoch(n / 7), crate::Origin::Client).unwrap();
+        log.append_as_leader(&bytes, records::LeaderEpoch(n / 7), crate::AppendOrigin::Client)
+            .unwrap();
     }
 
     dir.checkpoint().unwrap();
@@ -443,7 +446,8 @@ fn closing_writes_indexes_only_for_logs_with_records() {
             let mut builder = records::BatchBuilder::new(records::Codec::None);
             builder.push(records::Timestamp(1), None, Some(b"v"), &[]);
             let bytes = builder.build().unwrap();
-            log.append_as_leader(&bytes, records::LeaderEpoch(0), crate::Origin::Client).unwrap();
+            log.append_as_leader(&bytes, records::LeaderEpoch(0), crate::AppendOrigin::Client)
+                .unwrap();
         }
     }
 
@@ -474,7 +478,7 @@ fn a_failed_write_behind_fences_the_log_directory() {
     dir.flush_page_cache().unwrap_err();
 
     // The kernel reports lost writes only once, so nothing may be acknowledged from here on.
-    assert!(dir.fenced().is_some());
+    assert!(dir.fatal_error().is_some());
     log.commit().unwrap_err();
 }
 
@@ -496,9 +500,9 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
 
     // After the kill, one partition is not opened. The other one is opened and closed again.
     drop(log(&dir, 1).unwrap());
-    dir.rest_unused();
-    dir.rest_unused();
-    assert!(dir.is_unrecovered(id, 0) && dir.resting(id, 1).is_some());
+    dir.close_idle_logs();
+    dir.close_idle_logs();
+    assert!(dir.needs_recovery(id, 0) && dir.closed_log_state(id, 1).is_some());
 
     let segment = "00000000000000000000";
     let left: Vec<PathBuf> = [0, 1]
@@ -514,7 +518,7 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
     }
 
     dir.fatal_error.set(LogError::NotInMemory).unwrap();
-    let before = sim.disk.changes();
+    let before = sim.disk.change_count();
     for partition in [0, 2] {
         let refused = log(&dir, partition);
         assert!(matches!(refused, Err(LogError::Fenced { .. })), "{partition}: {refused:?}");
@@ -525,7 +529,7 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
     read.read(Offset(0), Offset(1), 100, true).unwrap().load().unwrap();
     assert!(matches!(dir.checkpoint(), Err(LogError::Fenced { .. })));
     assert!(dir.close().is_err());
-    assert_eq!(sim.disk.changes(), before);
+    assert_eq!(sim.disk.change_count(), before);
     assert!(left.iter().all(|path| sim.disk.exists(path)));
 
     drop((read, dir));

@@ -4,7 +4,7 @@
 //! leaves of it. A [`Segment`] only ever grows: truncation and compaction make a new one. So what was copied
 //! stays valid as long as the log has the same segment. At the end the log is closed, and the rest is copied.
 //!
-//! The source is never deleted here. After [`Transfer::finish`] both directories have the whole partition, and
+//! The source is never deleted here. After [`PartitionTransfer::finish`] both directories have the whole partition, and
 //! the metadata says which one counts.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::files;
 use crate::log::Log;
 use crate::names;
 use crate::segment::Segment;
-use crate::throttle::Pace;
+use crate::throttle::IoThrottle;
 
 /// The bytes that are copied in one step.
 const STEP_BYTES: u64 = 256 << 10;
@@ -37,17 +37,14 @@ const STEPS_PER_SYNC: u64 = 32;
 #[derive(Debug, Default)]
 pub struct TransferProgress {
     /// The size of the copied records.
-    #[deprecated = "RN:pub:316442:bytes:bytes_copied"]
-    pub bytes: AtomicU64,
+    pub bytes_copied: AtomicU64,
     /// All records before this offset are copied. It moves a segment at a time.
-    #[deprecated = "RN:pub:6610230:end:copied_end"]
-    pub end: AtomicI64,
+    pub copied_end: AtomicI64,
 }
 
-/// An unfinished copy of a partition. If it is dropped, [`LogDir::remove_deleted`] removes its files.
+/// An unfinished copy of a partition. If it is dropped, [`LogDir::remove_deleted_files`] removes its files.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7885779:Transfer:PartitionTransfer"]
-pub struct Transfer<'a> {
+pub struct PartitionTransfer<'a> {
     target: &'a LogDir,
     topic: &'a str,
     key: TopicIdPartition,
@@ -56,22 +53,25 @@ pub struct Transfer<'a> {
     copied_files: BTreeMap<String, (Weak<Segment>, u64)>,
 }
 
-impl<'a> Transfer<'a> {
+impl<'a> PartitionTransfer<'a> {
     /// Begins moving a partition to the log directory `target`, by creating an empty staging directory there. It is named like a deleted partition, so that the next start removes what a crash leaves of it.
     pub fn begin(
         target: &'a LogDir,
         topic: &'a str,
         topic_id: Uuid,
         partition: i32,
-    ) -> Result<Transfer<'a>, LogError> {
+    ) -> Result<PartitionTransfer<'a>, LogError> {
         target.ensure_not_fenced()?;
-        let unique = names::id_text(Uuid::from_bytes(target.env.random.id()));
-        let name =
-            names::moved_dir(&names::partition_dir(topic, partition), &unique, names::DELETED_DIR);
+        let unique = names::format_id(Uuid::from_bytes(target.env.random.id()));
+        let name = names::renamed_dir(
+            &names::partition_dir(topic, partition),
+            &unique,
+            names::DELETED_DIR,
+        );
         let staging_dir = target.path.join(name);
         let created = target.env.disk.create_private_dir(&staging_dir);
         created.map_err(|error| LogError::from_write(&staging_dir, "create", error))?;
-        Ok(Transfer {
+        Ok(PartitionTransfer {
             target,
             topic,
             key: (topic_id, partition),
@@ -84,11 +84,11 @@ impl<'a> Transfer<'a> {
     pub fn catch_up(
         &mut self,
         log: &Log,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
         progress: &TransferProgress,
     ) -> Result<u64, LogError> {
         self.remove_outdated_copies(log)?;
-        progress.bytes.store(0, Ordering::Relaxed);
+        progress.bytes_copied.store(0, Ordering::Relaxed);
         // Weak, so that a long copy does not keep deleted segments.
         let segments: Vec<_> = log.segments.load().iter().map(Arc::downgrade).collect();
         for segment in segments.iter().filter_map(Weak::upgrade) {
@@ -101,8 +101,9 @@ impl<'a> Transfer<'a> {
 
         self.remove_outdated_copies(log)?;
         let missing_bytes = |segment: &Arc<Segment>| {
-            let copied_len = self.copied_len_of(&names::segment_file(segment.base, names::LOG));
-            u64::from(segment.extent().size).saturating_sub(copied_len)
+            let copied_len =
+                self.copied_len_of(&names::segment_file(segment.base_offset, names::LOG));
+            u64::from(segment.end().size).saturating_sub(copied_len)
         };
         Ok(log.segments.load().iter().map(missing_bytes).sum())
     }
@@ -112,16 +113,16 @@ impl<'a> Transfer<'a> {
         &mut self,
         log: &Log,
         segment: &Arc<Segment>,
-        throttle: &dyn Pace,
+        throttle: &dyn IoThrottle,
         progress: &TransferProgress,
     ) -> Result<(), LogError> {
         let disk = &*log.env.disk;
         let synced_end = log.synced_end();
-        let segment_end = segment.extent();
-        let name = names::segment_file(segment.base, names::LOG);
+        let segment_end = segment.end();
+        let name = names::segment_file(segment.base_offset, names::LOG);
         let copied_len = self.copied_len_of(&name);
         let segment_len = u64::from(segment_end.size);
-        progress.bytes.fetch_add(copied_len, Ordering::Relaxed);
+        progress.bytes_copied.fetch_add(copied_len, Ordering::Relaxed);
 
         if copied_len < segment_len {
             // Listed before the copy begins, so that a partial file is removed if the segment goes away.
@@ -134,25 +135,25 @@ impl<'a> Transfer<'a> {
                 |bytes| {
                     // A log that is closed as idle gets new segments, which would all be copied again.
                     log.touch();
-                    progress.bytes.fetch_add(bytes, Ordering::Relaxed);
-                    throttle.spent(bytes)
+                    progress.bytes_copied.fetch_add(bytes, Ordering::Relaxed);
+                    throttle.continue_after(bytes)
                 },
             )?;
             self.copied_files.insert(name, (Arc::downgrade(segment), segment_len));
         }
 
-        progress.end.store(segment_end.next.0, Ordering::Relaxed);
+        progress.copied_end.store(segment_end.next_offset.0, Ordering::Relaxed);
         // The indexes are final once a later record is synced.
-        if segment_end.next >= synced_end {
+        if segment_end.next_offset >= synced_end {
             return Ok(());
         }
         for extension in [names::INDEX, names::TIME_INDEX] {
-            let name = names::segment_file(segment.base, extension);
+            let name = names::segment_file(segment.base_offset, extension);
             if !self.copied_files.contains_key(&name)
                 && let Some((file, len)) = open_index(log, segment, extension)
             {
                 self.copied_files.insert(name.clone(), (Arc::downgrade(segment), 0));
-                self.copy_file(&*file, &name, 0, len, |bytes| throttle.spent(bytes))?;
+                self.copy_file(&*file, &name, 0, len, |bytes| throttle.continue_after(bytes))?;
                 self.copied_files.insert(name, (Arc::downgrade(segment), len));
             }
         }
@@ -215,7 +216,8 @@ impl<'a> Transfer<'a> {
         let next_sequence = target.journal.begin_replay_point();
         {
             let mut logs = target.logs.lock();
-            logs.catalogue.marks_from = logs.catalogue.marks_from.max(next_sequence);
+            logs.catalogue.offsets_replay_start =
+                logs.catalogue.offsets_replay_start.max(next_sequence);
             *logs.catalogue.entry(self.key, self.topic) = entry;
         }
 
@@ -227,7 +229,7 @@ impl<'a> Transfer<'a> {
         });
         if result.is_err() {
             // If this fails too, the next start removes the copy.
-            let _ = target.delete_all(self.topic, topic_id, &[partition]);
+            let _ = target.delete_partitions(self.topic, topic_id, &[partition]);
         }
         result
     }
@@ -288,7 +290,7 @@ impl<'a> Transfer<'a> {
     }
 }
 
-impl Drop for Transfer<'_> {
+impl Drop for PartitionTransfer<'_> {
     fn drop(&mut self) {
         if self.target.env.disk.exists(&self.staging_dir) {
             self.target.deleted.add(std::mem::take(&mut self.staging_dir));
@@ -300,7 +302,7 @@ impl Drop for Transfer<'_> {
 fn open_index(log: &Log, segment: &Segment, extension: &str) -> Option<(Arc<dyn File>, u64)> {
     // Compaction publishes a segment before its indexes have their names.
     let _sync_guard = log.sync_lock.lock();
-    let file = log.env.disk.open(&segment.sibling(extension), OpenMode::Read).ok()?;
+    let file = log.env.disk.open(&segment.path_with_extension(extension), OpenMode::Read).ok()?;
     let len = file.len().ok()?;
     Some((file, len))
 }
@@ -312,13 +314,13 @@ impl LogDir {
         key: TopicIdPartition,
         log: &Arc<Log>,
     ) -> Result<CatalogueEntry, LogError> {
-        self.rest_again(log);
+        self.close_log(log);
         let mut logs = self.logs.lock();
         while logs.in_transition.contains(&key) {
             self.transition_ended.wait(&mut logs);
         }
         self.ensure_not_fenced()?;
-        let entry = logs.catalogue.get(key).filter(|entry| entry.rest.is_some()).cloned();
+        let entry = logs.catalogue.get(key).filter(|entry| entry.clean_close.is_some()).cloned();
         entry.ok_or_else(|| LogError::io(&log.dir, "close", io::ErrorKind::ResourceBusy.into()))
     }
 }

@@ -24,33 +24,31 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:7762239:Watermarks:HighWatermarks"]
-pub struct Watermarks {
+pub struct HighWatermarks {
     /// The broker epoch of the process that wrote them; `None` if there is no file.
-    #[deprecated = "RN:pub:9255215:run:broker_epoch"]
-    pub run: Option<i64>,
+    pub broker_epoch: Option<i64>,
     /// The offsets by topic id and partition.
     pub offsets: BTreeMap<(Uuid, i32), Offset>,
 }
 
-impl Watermarks {
+impl HighWatermarks {
     /// Reads the saved high watermarks of a log directory, which need not be open. A missing or damaged file counts as empty, because the leaders tell the high watermarks again.
     #[must_use]
-    pub fn read(disk: &dyn Disk, dir: &Path) -> Watermarks {
+    pub fn read(disk: &dyn Disk, dir: &Path) -> HighWatermarks {
         let path = dir.join(WATERMARKS_FILE);
         if !disk.exists(&path) {
-            return Watermarks::default();
+            return HighWatermarks::default();
         }
-        disk.read(&path, FILE_BYTES_MAX).ok().and_then(|bytes| Watermarks::decode(&bytes)).unwrap_or_else(|| {
+        disk.read(&path, FILE_BYTES_MAX).ok().and_then(|bytes| HighWatermarks::decode(&bytes)).unwrap_or_else(|| {
             tracing::warn!(file = %path.display(), "cannot read this file; the leaders tell the high watermarks again");
-            Watermarks::default()
+            HighWatermarks::default()
         })
     }
 
     /// Encodes the `high-watermarks` file: a magic number, the broker epoch or -1, the offset of each partition, and a checksum.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = [&MAGIC[..], &self.run.unwrap_or(-1).to_be_bytes()].concat();
+        let mut bytes = [&MAGIC[..], &self.broker_epoch.unwrap_or(-1).to_be_bytes()].concat();
         for ((topic_id, partition), offset) in &self.offsets {
             bytes.extend(topic_id.as_bytes());
             bytes.extend(partition.to_be_bytes());
@@ -62,7 +60,7 @@ impl Watermarks {
 
     /// Decodes the `high-watermarks` file. `None` if it is damaged.
     #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Watermarks> {
+    pub fn decode(bytes: &[u8]) -> Option<HighWatermarks> {
         let (checksummed_bytes, crc) = bytes.split_last_chunk()?;
         let (broker_epoch, entries) =
             checksummed_bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
@@ -80,8 +78,8 @@ impl Watermarks {
         // A negative number stands for none.
         let broker_epoch =
             Some(i64::from_be_bytes(*broker_epoch)).filter(|broker_epoch| *broker_epoch >= 0);
-        Some(Watermarks {
-            run: broker_epoch,
+        Some(HighWatermarks {
+            broker_epoch,
             offsets: entries.iter().map(entry).collect::<Option<_>>()?,
         })
     }
@@ -94,14 +92,14 @@ mod tests {
     #[test]
     fn the_file_round_trips_and_any_damage_is_detected() {
         let offsets = [((Uuid::from_u128(7), 3), Offset(99)), ((Uuid::max(), 0), Offset(1 << 40))];
-        let saved = Watermarks { run: Some(12), offsets: offsets.into() };
+        let saved = HighWatermarks { broker_epoch: Some(12), offsets: offsets.into() };
         let file = saved.encode();
-        assert_eq!(Watermarks::decode(&file), Some(saved));
+        assert_eq!(HighWatermarks::decode(&file), Some(saved));
         for bit in 0..file.len() * 8 {
             let mut flipped = file.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Watermarks::decode(&flipped), None, "bit {bit}");
-            assert_eq!(Watermarks::decode(&file[..bit / 8]), None, "{} bytes", bit / 8);
+            assert_eq!(HighWatermarks::decode(&flipped), None, "bit {bit}");
+            assert_eq!(HighWatermarks::decode(&file[..bit / 8]), None, "{} bytes", bit / 8);
         }
     }
 }

@@ -10,7 +10,7 @@ fn ids_have_the_same_text_as_in_kafka() {
         (1, "AAAAAAAAAAAAAAAAAAAAAQ"),
         (u128::MAX, "_____________________w"),
     ] {
-        assert_eq!(id_text(Uuid::from_u128(bits)), text);
+        assert_eq!(format_id(Uuid::from_u128(bits)), text);
         assert_eq!(parse_id(text), Some(Uuid::from_u128(bits)));
     }
     for bad in ["", "AAAAAAAAAAAAAAAAAAAAA", "AAAAAAAAAAAAAAAAAAAAAB", "AAAAAAAAAAAAAAAAAAAA=A"] {
@@ -35,7 +35,7 @@ fn names_round_trip() {
 fn a_moved_directory_does_not_look_like_a_partition() {
     let long = format!("{}-0", "x".repeat(249));
     for ending in [DELETED_DIR, STRAY_DIR] {
-        let moved = moved_dir(&long, "AAAAAAAAAAAAAAAAAAAAAA", ending);
+        let moved = renamed_dir(&long, "AAAAAAAAAAAAAAAAAAAAAA", ending);
         assert_eq!(moved.len(), 255);
         assert!(moved.ends_with(ending), "{moved}");
         assert_eq!(parse_partition_dir(&moved), None);

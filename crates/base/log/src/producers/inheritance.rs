@@ -8,25 +8,24 @@
 use bytes::Bytes;
 use records::{Batch, BatchBuilder, Codec, Offset, Timestamp};
 
-use super::{ProducerState, Producers};
+use super::{ProducerState, ProducerStates};
 use crate::error::LogError;
 use crate::log::Log;
 use crate::{files, names};
 
 /// Only this many of the newest producers are passed on. This is enough for all idempotency keys.
-const PRODUCERS_MAX: usize = 2 * super::KEYS_REMEMBERED;
+const PRODUCERS_MAX: usize = 2 * super::IDEMPOTENCY_KEYS_MAX;
 
 impl Log {
     /// Encodes the state of the producers with remembered batches below the offset `start` as one record batch, for a follower's [`Log::inherit_producers`]. A follower that begins there never sees those batches, and as a later leader would not recognize their retries. `None` if there are none.
     #[must_use]
-    #[deprecated = "RN:pub:9736828:producers_below:encode_producers_below"]
-    pub fn producers_below(&self, start: Offset) -> Option<Bytes> {
+    pub fn encode_producers_below(&self, start: Offset) -> Option<Bytes> {
         let mut producers = self.writer.lock().producers.copy_below(start);
         if producers.is_empty() {
             return None;
         }
         // The era rises when a mirror of another cluster is promoted, which invalidates producer ids. Pass on the era at `start`, not the current one, so that the follower notices that change when it copies the records after it.
-        if let Some(epoch) = self.epoch_of(start) {
+        if let Some(epoch) = self.epoch_for_offset(start) {
             producers.era = epoch.era();
         }
 
@@ -34,7 +33,7 @@ impl Log {
         builder.push(Timestamp(0), None, Some(&producers.encode()), &[]).build().ok()
     }
 
-    /// Adopts the producer state that the leader sent for the records before the log start ([`Log::producers_below`]), and saves it as a snapshot. Does nothing unless the log has neither records nor producers, and `batches` hold such a state.
+    /// Adopts the producer state that the leader sent for the records before the log start ([`Log::encode_producers_below`]), and saves it as a snapshot. Does nothing unless the log has neither records nor producers, and `batches` hold such a state.
     pub fn inherit_producers(&self, batches: &[u8]) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.ensure_writable()?;
@@ -47,7 +46,7 @@ impl Log {
         let Some(snapshot) = snapshot_in(batches, log_start) else {
             return Ok(());
         };
-        let Ok(mut producers) = Producers::decode(snapshot, self.env.clock.wall_ms()) else {
+        let Ok(mut producers) = ProducerStates::decode(snapshot, self.env.clock.wall_ms()) else {
             return Ok(());
         };
         producers.invalidate_verifications();
@@ -58,15 +57,15 @@ impl Log {
     }
 }
 
-/// Extracts the producer snapshot from the result of [`Log::producers_below`]. `None` unless the first batch ends exactly at `start`.
+/// Extracts the producer snapshot from the result of [`Log::encode_producers_below`]. `None` unless the first batch ends exactly at `start`.
 fn snapshot_in(batches: &[u8], start: Offset) -> Option<&[u8]> {
     let batch = Batch::parse(batches).ok().filter(|batch| batch.header.next_offset() == start)?;
     batch.records(batch.record_section()).next()?.ok()?.value
 }
 
-impl Producers {
+impl ProducerStates {
     /// Copies the state of the newest producers, limited to their batches below the offset `start`, for a follower whose log begins there. Leaves out transactions, because the follower learns of those from the records that it copies.
-    fn copy_below(&self, start: Offset) -> Producers {
+    fn copy_below(&self, start: Offset) -> ProducerStates {
         let mut retained = Vec::new();
         for (id, producer) in &self.by_id {
             if producer.batches.front().is_some_and(|batch| batch.last_offset < start) {
@@ -80,6 +79,6 @@ impl Producers {
         retained
             .sort_by_key(|(_, producer)| producer.batches.back().map(|batch| batch.last_offset));
         let by_id = retained.into_iter().rev().take(PRODUCERS_MAX).collect();
-        Producers { by_id, era: self.era, ..Producers::default() }
+        ProducerStates { by_id, era: self.era, ..ProducerStates::default() }
     }
 }

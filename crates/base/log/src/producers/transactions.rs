@@ -1,7 +1,7 @@
 //! The rules for transactional batches and for the markers that end a transaction.
 //!
 //! Nobody would end a transaction that the transaction coordinator does not know about, and readers
-//! would wait for its end forever. So the first batch of a transaction needs a [`Verification`]:
+//! would wait for its end forever. So the first batch of a transaction needs a [`VerificationGuard`]:
 //! the leader gets one, asks the coordinator whether the partition belongs to the transaction, and
 //! appends the batch with it. A marker that is written in between ends the transaction that the
 //! coordinator answered for. It makes the verification void, and the leader has to ask again.
@@ -10,10 +10,14 @@ use std::sync::atomic::Ordering;
 
 use records::{BatchHeader, EndTxnMarker, ProducerEpoch, ProducerId};
 
-use super::verification::{EPOCH_BUMP_VERSION, MARKER_CLOCK, Verification, advance_marker_clock};
-use super::{CompletedTransaction, ProducerState, Producers, SequenceCheck, TransactionChange};
+use super::verification::{
+    EPOCH_BUMP_VERSION, MARKER_CLOCK, VerificationGuard, advance_marker_clock,
+};
+use super::{
+    CompletedTransaction, ProducerState, ProducerStates, SequenceCheck, TransactionChange,
+};
 use crate::error::AppendError;
-use crate::validate::Origin;
+use crate::validate::AppendOrigin;
 
 impl ProducerState {
     /// Rejects a batch whose producer epoch is older than the current one.
@@ -47,14 +51,14 @@ impl ProducerState {
         let is_aborted = marker.is_some_and(|marker| !marker.committed);
         Some(TransactionChange::Ended(CompletedTransaction {
             producer_id,
-            first: first_offset,
-            last: marker_offset,
+            first_offset,
+            marker_offset,
             is_aborted,
         }))
     }
 }
 
-impl Producers {
+impl ProducerStates {
     /// Invalidates all earlier verifications. To be called when the table was rebuilt, because it may lack markers that were written in
     /// the meantime.
     pub(crate) fn invalidate_verifications(&mut self) {
@@ -66,7 +70,7 @@ impl Producers {
         &self,
         producer_id: ProducerId,
         epoch: ProducerEpoch,
-    ) -> Result<Option<Verification>, AppendError> {
+    ) -> Result<Option<VerificationGuard>, AppendError> {
         if let Some(producer) = self.by_id.get(&producer_id) {
             producer.check_epoch(producer_id, epoch)?;
             if producer.txn_start.is_some() {
@@ -77,7 +81,7 @@ impl Producers {
                 };
             }
         }
-        Ok(Some(Verification {
+        Ok(Some(VerificationGuard {
             issued_tick: MARKER_CLOCK.load(Ordering::Relaxed),
             transaction_version: 0,
         }))
@@ -88,7 +92,7 @@ impl Producers {
         &self,
         producer: Option<&ProducerState>,
         header: &BatchHeader,
-        origin: Origin,
+        origin: AppendOrigin,
     ) -> Result<(), AppendError> {
         let in_transaction = producer.filter(|producer| producer.txn_start.is_some());
         if in_transaction.is_none() && !header.attributes.is_transactional() {
@@ -117,7 +121,7 @@ impl Producers {
         &self,
         producer_id: ProducerId,
         epoch: ProducerEpoch,
-        verification: Option<Verification>,
+        verification: Option<VerificationGuard>,
     ) -> Result<(), AppendError> {
         let is_open = self.start_verification(producer_id, epoch)?.is_none();
         let producer = self.by_id.get(&producer_id);
@@ -135,7 +139,7 @@ impl Producers {
     fn is_verification_stale(
         &self,
         producer: Option<&ProducerState>,
-        Verification { issued_tick, .. }: Verification,
+        VerificationGuard { issued_tick, .. }: VerificationGuard,
     ) -> bool {
         let last_marker_tick = producer.map_or(0, |producer| producer.last_marker_tick);
         issued_tick < last_marker_tick.max(self.rebuilt_tick)

@@ -12,18 +12,16 @@ pub(super) const EPOCH_BUMP_VERSION: i8 = 2;
 /// Proof that the coordinator is asked about a producer's transaction after the producer's last
 /// marker. Void once another marker of the producer is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:9484547:Verification:VerificationGuard"]
-pub struct Verification {
+pub struct VerificationGuard {
     pub(super) issued_tick: u64,
     pub(super) transaction_version: i8,
 }
 
-impl Verification {
+impl VerificationGuard {
     /// This verification, for a client with the given version of transactions.
     #[must_use]
-    #[deprecated = "RN:pub:8992094:of_version:with_transaction_version"]
-    pub fn of_version(self, version: i8) -> Verification {
-        Verification { transaction_version: version, ..self }
+    pub fn with_transaction_version(self, version: i8) -> VerificationGuard {
+        VerificationGuard { transaction_version: version, ..self }
     }
 
     /// Whether the transaction has an epoch of its own, so that its sequence numbers begin at 0.

@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn range(segment: i64, positions: (u32, u32), offsets: (i64, i64)) -> Damage {
-    Damage {
-        segment: Offset(segment),
+fn range(segment: i64, positions: (u32, u32), offsets: (i64, i64)) -> DamagedRange {
+    DamagedRange {
+        segment_base_offset: Offset(segment),
         position: positions.0,
         end_position: positions.1,
-        first: Offset(offsets.0),
-        end: Offset(offsets.1),
-        found_ms: 12,
+        start_offset: Offset(offsets.0),
+        end_offset: Offset(offsets.1),
+        detected_at_ms: 12,
         what: "the checksum is wrong".to_owned(),
     }
 }
@@ -45,7 +45,7 @@ fn ranges_stay_sorted_and_overlapping_ones_are_merged() {
     assert!(known.add(&range(0, (300, 300), (9, 10))).is_some(), "missing records");
 
     let offsets = |known: &Quarantine| -> Vec<(i64, i64)> {
-        known.ranges().iter().map(|range| (range.first.0, range.end.0)).collect()
+        known.ranges().iter().map(|range| (range.start_offset.0, range.end_offset.0)).collect()
     };
     assert_eq!(offsets(&known), [(3, 7), (9, 10), (10, 12)]);
 
@@ -56,9 +56,13 @@ fn ranges_stay_sorted_and_overlapping_ones_are_merged() {
         (7, None, Some(9)),
         (12, None, None),
     ] {
-        assert_eq!(known.of(Offset(offset)).map(|range| range.end.0), range, "{offset}");
+        assert_eq!(
+            known.range_at(Offset(offset)).map(|range| range.end_offset.0),
+            range,
+            "{offset}"
+        );
         if range.is_none() {
-            assert_eq!(known.next_after(Offset(offset)).map(|next| next.0), next, "{offset}");
+            assert_eq!(known.next_range_start(Offset(offset)).map(|next| next.0), next, "{offset}");
         }
     }
 }

@@ -22,25 +22,25 @@ fn offsets() -> impl Iterator<Item = Offset> {
     (0..i64::try_from(BATCHES).unwrap()).map(Offset)
 }
 
-fn in_memory(bench: &Bench, from: Offset, bytes_max: usize) -> Option<Slice> {
-    bench.log.try_read(from..Offset::MAX, (bytes_max, true), Wait::Never).unwrap()
+fn in_memory(bench: &Bench, from: Offset, bytes_max: usize) -> Option<LogSlice> {
+    bench.log.try_read(from..Offset::MAX, (bytes_max, true), DiskWait::Never).unwrap()
 }
 
-fn content(slice: &Slice) -> (Offset, Offset, bytes::Bytes) {
-    (slice.start, slice.next, slice.load().unwrap())
+fn content(slice: &LogSlice) -> (Offset, Offset, bytes::Bytes) {
+    (slice.start_offset, slice.next_offset, slice.load().unwrap())
 }
 
 #[test]
 fn new_records_are_read_without_the_disk() {
     let bench = bench();
-    bench.sim.disk.forget_pages();
+    bench.sim.disk.drop_page_cache();
     bench.sim.disk.stall_reads(true);
     // The search for a batch starts at the last index entry before it, so that has to be in memory
     // as well.
     bench.append_times(2, &"x".repeat(20_000));
-    let at = bench.append(&["new"]).first;
+    let at = bench.append(&["new"]).first_offset;
     let slice = in_memory(&bench, at, 1 << 20).unwrap();
-    assert_eq!((slice.start, slice.next), (at, at.next()));
+    assert_eq!((slice.start_offset, slice.next_offset), (at, at.next()));
     assert!(slice.regions[0].load_in_memory().unwrap().is_some());
 }
 
@@ -49,7 +49,7 @@ fn reads_from_memory_and_from_disk_return_the_same_batches() {
     let bench = bench();
     for bytes_max in [1, 1_000, 50_000, 1 << 20] {
         for from in offsets() {
-            bench.sim.disk.forget_pages();
+            bench.sim.disk.drop_page_cache();
             let cold = in_memory(&bench, from, bytes_max);
             let waited = bench.log.read(from, Offset::MAX, bytes_max, true).unwrap();
             let warm = in_memory(&bench, from, bytes_max);
@@ -73,7 +73,7 @@ fn a_read_from_memory_never_waits() {
     let bench = bench();
     // Only synced pages can be dropped.
     bench.log.sync().unwrap();
-    bench.sim.disk.forget_pages();
+    bench.sim.disk.drop_page_cache();
     bench.sim.disk.stall_reads(true);
 
     let read = |from| in_memory(&bench, from, 1 << 20);
@@ -85,6 +85,6 @@ fn a_read_from_memory_never_waits() {
             }
         }
         bench.sim.disk.stall_reads(false);
-        assert_eq!(waiting.join().unwrap().unwrap().start, Offset(0));
+        assert_eq!(waiting.join().unwrap().unwrap().start_offset, Offset(0));
     });
 }

@@ -18,7 +18,7 @@ use records::Offset;
 use super::opening::LogRecovery;
 use super::segments::SegmentFile;
 use super::tail::ReadAttempt;
-use crate::damage::Damage;
+use crate::damage::DamagedRange;
 use crate::error::LogError;
 use crate::examine::{DamagedPart, ExamineError, SegmentToCheck, find_damaged_parts};
 use crate::log::Log;
@@ -26,7 +26,7 @@ use crate::log::damage::ScrubError;
 use crate::names;
 use crate::quarantine::Quarantine;
 use crate::segment::Segment;
-use crate::throttle::FullSpeed;
+use crate::throttle::Unthrottled;
 
 impl LogRecovery<'_> {
     /// Loads the partition's list of damaged (quarantined) ranges. If the file is damaged itself, or is missing although the log is known to have damage, schedules a check of all records to rebuild it.
@@ -75,23 +75,23 @@ impl LogRecovery<'_> {
                 result => result?,
             };
 
-        let segment_end = segment.extent();
+        let segment_end = segment.end();
         let expected_end =
             next_base_offset.map_or(self.durable_end, |next| next.min(self.durable_end));
-        if segment_end.next < expected_end {
+        if segment_end.next_offset < expected_end {
             let what = format!(
                 "the segment ends at offset {}, but records up to {expected_end} were durable",
-                segment_end.next
+                segment_end.next_offset
             );
             self.quarantine_missing_records(
-                segment_file.base,
+                segment_file.base_offset,
                 segment_end.size,
-                segment_end.next,
+                segment_end.next_offset,
                 expected_end,
                 what,
             );
-            segment.set_holes(self.quarantine.holes(segment_file.base));
-            segment.skip_hole();
+            segment.set_damaged_regions(self.quarantine.damaged_regions(segment_file.base_offset));
+            segment.skip_damaged_region();
         }
         Ok((segment, file))
     }
@@ -103,17 +103,17 @@ impl LogRecovery<'_> {
         log_start: Offset,
     ) -> Result<(), LogError> {
         let Some(first_segment) =
-            segment_files.first().filter(|first_segment| first_segment.base > log_start)
+            segment_files.first().filter(|first_segment| first_segment.base_offset > log_start)
         else {
             return Ok(());
         };
         // Without a journal, the log start is not stored, so nothing is known to be missing. Or the loss is already quarantined.
-        if self.journal.is_none() || self.quarantine.of(log_start).is_some() {
+        if self.journal.is_none() || self.quarantine.range_at(log_start).is_some() {
             return Ok(());
         }
 
         if self.is_clean || self.durable_end > log_start {
-            let end = first_segment.base;
+            let end = first_segment.base_offset;
             self.quarantine_missing_records(
                 log_start,
                 0,
@@ -146,7 +146,7 @@ impl LogRecovery<'_> {
             offset: expected_offset,
             what: format!(
                 "the segment begins at offset {}, but the previous one ends at {expected_offset}",
-                segment.base
+                segment.base_offset
             ),
         })
     }
@@ -177,12 +177,12 @@ impl LogRecovery<'_> {
         let exact_end = exact_end.filter(|end| *end <= retained_end);
         let to_check = SegmentToCheck {
             file: &*file,
-            base: segment_file.base,
+            base_offset: segment_file.base_offset,
             size: segment_file.size,
-            end: exact_end.or(next_base_offset).unwrap_or(Offset::MAX),
-            is_exact: exact_end.is_some(),
+            end_offset: exact_end.or(next_base_offset).unwrap_or(Offset::MAX),
+            is_end_exact: exact_end.is_some(),
             contiguous_from: if self.is_clean { Offset::MAX } else { retained_end },
-            epoch_of: &|_| None,
+            epoch_for_offset: &|_| None,
         };
 
         let damaged_parts = match find_damaged_parts(&to_check, &mut |_| true) {
@@ -192,15 +192,15 @@ impl LogRecovery<'_> {
         };
 
         for mut damaged_part in damaged_parts {
-            if damaged_part.first >= retained_end {
+            if damaged_part.start_offset >= retained_end {
                 break;
             }
 
             if damaged_part.end_position == segment_file.size {
                 // No valid batch follows that could tell where the damaged offsets end.
-                damaged_part.end = damaged_part.end.min(retained_end);
+                damaged_part.end_offset = damaged_part.end_offset.min(retained_end);
             }
-            self.quarantine_part(segment_file.base, damaged_part);
+            self.quarantine_part(segment_file.base_offset, damaged_part);
         }
         Ok(())
     }
@@ -214,16 +214,20 @@ impl LogRecovery<'_> {
         let Some(segment) = segments.iter().find(|segment| segment.path().as_path() == path) else {
             return Ok(false);
         };
-        let segment_end = segment.extent();
+        let segment_end = segment.end();
 
         self.new_damage.clear();
         // The segment is loaded, so its valid batches after the durable end stay too.
         self.quarantine_segment_damage(
-            &SegmentFile { base: segment.base, path: path.to_owned(), size: segment_end.size },
-            Some(segment_end.next),
-            self.durable_end.max(segment_end.next),
+            &SegmentFile {
+                base_offset: segment.base_offset,
+                path: path.to_owned(),
+                size: segment_end.size,
+            },
+            Some(segment_end.next_offset),
+            self.durable_end.max(segment_end.next_offset),
         )?;
-        segment.set_holes(self.quarantine.holes(segment.base));
+        segment.set_damaged_regions(self.quarantine.damaged_regions(segment.base_offset));
         Ok(!self.new_damage.is_empty())
     }
 
@@ -238,18 +242,12 @@ impl LogRecovery<'_> {
     ) {
         self.quarantine_part(
             base_offset,
-            DamagedPart {
-                position,
-                end_position: position,
-                first: start_offset,
-                end: end_offset,
-                what,
-            },
+            DamagedPart { position, end_position: position, start_offset, end_offset, what },
         );
     }
 
     fn quarantine_part(&mut self, base_offset: Offset, damaged_part: DamagedPart) {
-        let damage = Damage::from_part(damaged_part, base_offset, self.env.clock.wall_ms());
+        let damage = DamagedRange::from_part(damaged_part, base_offset, self.env.clock.wall_ms());
         self.new_damage.extend(self.quarantine.add(&damage).cloned());
     }
 
@@ -261,8 +259,9 @@ impl LogRecovery<'_> {
         log_end: Offset,
     ) -> Result<(), LogError> {
         let has_dropped_ranges = self.quarantine.retain(|damage| {
-            let has_segment = segments.iter().any(|segment| segment.base == damage.segment);
-            damage.first < log_end && (damage.end > log_start || has_segment)
+            let has_segment =
+                segments.iter().any(|segment| segment.base_offset == damage.segment_base_offset);
+            damage.start_offset < log_end && (damage.end_offset > log_start || has_segment)
         });
         for damage in &self.new_damage {
             damage.log_error(self.dir);
@@ -284,7 +283,7 @@ impl LogRecovery<'_> {
 impl Log {
     /// Verifies the whole log to rebuild its list of damaged (quarantined) ranges, which was lost. Writes the list even if no damage is found, which removes a damaged file.
     pub(super) fn rebuild_quarantine(&self) -> Result<(), LogError> {
-        match self.scrub(&FullSpeed) {
+        match self.scrub(&Unthrottled) {
             Ok(_) | Err(ScrubError::Stopped) => {}
             Err(ScrubError::Storage(error)) => return Err(error),
         }

@@ -9,7 +9,7 @@ use records::Offset;
 use uuid::Uuid;
 
 use crate::config::Durability;
-use crate::damage::Damage;
+use crate::damage::DamagedRange;
 use crate::epochs::StoredEpochs;
 use crate::error::{self, LogError};
 use crate::files;
@@ -17,7 +17,7 @@ use crate::journal::handle::JournalHandle;
 use crate::log::unsynced::PendingFile;
 use crate::names;
 use crate::partition_metadata::{format_partition_metadata, parse_topic_id};
-use crate::producers::Producers;
+use crate::producers::ProducerStates;
 use crate::quarantine::Quarantine;
 
 /// The maximum size of a small file that is read as a whole.
@@ -61,7 +61,7 @@ pub(super) struct LogRecovery<'a> {
     pub(super) has_truncated: bool,
     /// All damaged ranges, and those of them that are new.
     pub(super) quarantine: Quarantine,
-    pub(super) new_damage: Vec<Damage>,
+    pub(super) new_damage: Vec<DamagedRange>,
     /// The catalogue says that the log has damaged ranges, so their list must exist.
     pub(super) expects_quarantine: bool,
     /// The list of damaged ranges was itself damaged.
@@ -193,9 +193,9 @@ impl LogRecovery<'_> {
         }
     }
 
-    pub(super) fn read_snapshot(&self, offset: Offset) -> Option<Producers> {
+    pub(super) fn read_snapshot(&self, offset: Offset) -> Option<ProducerStates> {
         let path = self.dir.join(names::segment_file(offset, names::SNAPSHOT));
         let bytes = self.disk().read(&path, SMALL_FILE_BYTES_MAX).ok()?;
-        Producers::decode(&bytes, self.env.clock.wall_ms()).ok()
+        ProducerStates::decode(&bytes, self.env.clock.wall_ms()).ok()
     }
 }

@@ -24,8 +24,7 @@ use crate::torn;
 
 /// A `.log` file in the partition directory.
 pub(super) struct SegmentFile {
-    #[deprecated = "RN:pub:4097499:base:base_offset"]
-    pub base: Offset,
+    pub base_offset: Offset,
     pub path: PathBuf,
     pub size: u32,
 }
@@ -36,7 +35,8 @@ pub(super) type LoadedSegments = (Vec<Arc<Segment>>, Arc<dyn File>);
 /// Whether the last segment has not changed since the log was closed.
 pub(super) fn matches_clean_close(segment_files: &[SegmentFile], clean_close: CleanClose) -> bool {
     segment_files.last().is_some_and(|last| {
-        last.base == clean_close.last_base && last.size == clean_close.last_size
+        last.base_offset == clean_close.last_base_offset
+            && last.size == clean_close.last_segment_size
     })
 }
 
@@ -66,7 +66,7 @@ impl LogRecovery<'_> {
                 offset: base_offset,
                 what: "a segment holds at most 2 GiB".to_owned(),
             })?;
-            segment_files.push(SegmentFile { base: base_offset, path, size });
+            segment_files.push(SegmentFile { base_offset, path, size });
         }
         Ok(segment_files)
     }
@@ -81,7 +81,7 @@ impl LogRecovery<'_> {
     ) -> Result<(), LogError> {
         let base_offset = self.recovery_point;
         let begins_later_segment =
-            segment_files.iter().skip(1).any(|segment| segment.base == base_offset);
+            segment_files.iter().skip(1).any(|segment| segment.base_offset == base_offset);
         let path = self.dir.join(names::segment_file(base_offset, names::SNAPSHOT));
         if !self.is_clean && begins_later_segment && self.disk().exists(&path) {
             let file = self.disk().open(&path, OpenMode::Write);
@@ -110,7 +110,7 @@ impl LogRecovery<'_> {
         }
 
         // The recovery point of a log that was closed as idle may be only in memory.
-        journal_handle.mark(CheckpointOffsets {
+        journal_handle.commit_offsets(CheckpointOffsets {
             log_start,
             recovery_point: base_offset,
             durable_end: base_offset,
@@ -126,11 +126,12 @@ impl LogRecovery<'_> {
         // These segments were deleted, but a crash may have restored their names. If there is no
         // trusted producer snapshot for the first segment that stays, keep them all: they are
         // needed to rebuild the state of the producers, and retention deletes them later.
-        let mut first_retained =
-            segment_files.partition_point(|segment| segment.base <= log_start).saturating_sub(1);
+        let mut first_retained = segment_files
+            .partition_point(|segment| segment.base_offset <= log_start)
+            .saturating_sub(1);
         if let Some(first_segment) = segment_files.get(first_retained)
-            && !(self.trusts_files_before(first_segment.base)
-                && self.read_snapshot(first_segment.base).is_some())
+            && !(self.trusts_files_before(first_segment.base_offset)
+                && self.read_snapshot(first_segment.base_offset).is_some())
         {
             first_retained = 0;
         }
@@ -140,13 +141,13 @@ impl LogRecovery<'_> {
             && let (Some(journal_handle), Some(first_segment)) =
                 (self.journal, segment_files.get(first_retained))
         {
-            self.make_snapshot_durable(journal_handle, first_segment.base, log_start)?;
+            self.make_snapshot_durable(journal_handle, first_segment.base_offset, log_start)?;
             // Otherwise a replay of the write-ahead journal would create the removed segments again.
-            journal_handle.forget(first_segment.base)?;
+            journal_handle.forget_segments_below(first_segment.base_offset)?;
         }
 
         for segment_file in segment_files.drain(..first_retained) {
-            self.remove_segment(segment_file.base)?;
+            self.remove_segment(segment_file.base_offset)?;
         }
         self.handle_missing_head(segment_files, log_start)
     }
@@ -176,13 +177,13 @@ impl LogRecovery<'_> {
     /// Removes a segment that follows a torn write or a gap. Unless the topic is relaxed, its records are kept in a `.torn` file, in case they were acknowledged after all.
     pub(super) fn discard_segment(&mut self, segment: &SegmentFile) -> Result<(), LogError> {
         if segment.size > 0
-            && let Some(copy_path) = self.torn_copy_path(segment.base)
+            && let Some(copy_path) = self.torn_copy_path(segment.base_offset)
         {
             let renamed = self.disk().rename(&segment.path, &copy_path);
             renamed.map_err(|error| LogError::from_write(&segment.path, "rename", error))?;
             torn::log_saved_copy(&segment.path, 0, &copy_path);
         }
-        self.remove_segment(segment.base)
+        self.remove_segment(segment.base_offset)
     }
 
     /// The path at which to save the records from `first_offset` on, which are cut off as torn. `None` on a relaxed topic, which loses acknowledged records in any power cut.
@@ -200,7 +201,8 @@ impl LogRecovery<'_> {
     ) -> Result<LoadedSegments, LogError> {
         let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(segment_files.len().max(1));
         let mut last_file: Option<Arc<dyn File>> = None;
-        let base_offsets: Vec<Offset> = segment_files.iter().map(|segment| segment.base).collect();
+        let base_offsets: Vec<Offset> =
+            segment_files.iter().map(|segment| segment.base_offset).collect();
         for (index, segment) in segment_files.into_iter().enumerate() {
             if self.has_truncated {
                 self.discard_segment(&segment)?;
@@ -213,17 +215,17 @@ impl LogRecovery<'_> {
             {
                 // There is durable data after this segment, so its indexes were written and synced
                 // too.
-                let segment_end = SegmentEnd { size: segment.size, next: end_offset };
-                let sealed = Segment::sealed(segment.path, segment.base, segment_end);
-                sealed.set_holes(self.quarantine.holes(sealed.base));
+                let segment_end = SegmentEnd { size: segment.size, next_offset: end_offset };
+                let sealed = Segment::new_sealed(segment.path, segment.base_offset, segment_end);
+                sealed.set_damaged_regions(self.quarantine.damaged_regions(sealed.base_offset));
                 segments.push(Arc::new(sealed));
                 last_file = None;
                 continue;
             }
 
-            let expected_offset = segments.last().map(|previous| previous.extent().next);
+            let expected_offset = segments.last().map(|previous| previous.end().next_offset);
             if let Some(expected_offset) = expected_offset
-                && expected_offset != segment.base
+                && expected_offset != segment.base_offset
             {
                 self.check_gap(&segment, expected_offset)?;
                 self.has_truncated = true;
@@ -240,7 +242,7 @@ impl LogRecovery<'_> {
             last_file = Some(file);
         }
 
-        if segments.last().is_some_and(|last| last.ends_in_hole()) && last_file.is_some() {
+        if segments.last().is_some_and(|last| last.ends_in_damage()) && last_file.is_some() {
             last_file = None;
             // A damaged end must stay unchanged, so the log continues in a new segment.
             self.seal_last_segment(&segments);
@@ -265,7 +267,7 @@ impl LogRecovery<'_> {
         mut segments: Vec<Arc<Segment>>,
         log_start: Offset,
     ) -> Result<LoadedSegments, LogError> {
-        let base_offset = segments.last().map_or(log_start, |last| last.extent().next);
+        let base_offset = segments.last().map_or(log_start, |last| last.end().next_offset);
         // Check this before creating the file, which the next start would take for the rest of the
         // log.
         self.check_log_end(base_offset)?;
@@ -278,7 +280,7 @@ impl LogRecovery<'_> {
             .open(&path, OpenMode::Create)
             .map_err(|error| LogError::from_write(&path, "create", error))?;
         self.names_changed = true;
-        segments.push(Arc::new(Segment::active(path, base_offset, file.clone())));
+        segments.push(Arc::new(Segment::new_active(path, base_offset, file.clone())));
         Ok((segments, file))
     }
 

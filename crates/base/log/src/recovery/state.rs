@@ -16,7 +16,7 @@ use super::opening::LogRecovery;
 use crate::error::LogError;
 use crate::log::unsynced::PendingFile;
 use crate::names;
-use crate::producers::Producers;
+use crate::producers::ProducerStates;
 use crate::rescan::{ProducerReplayState, can_replay_from_snapshot, replay_producer_state};
 use crate::segment::{Segment, SegmentCache, SegmentEnd};
 use crate::transactions::aborted::TxnIndexEntry;
@@ -30,7 +30,7 @@ impl LogRecovery<'_> {
         segments: &[Arc<Segment>],
         log_start: Offset,
         log_end: Offset,
-    ) -> Result<(Producers, TransactionState), LogError> {
+    ) -> Result<(ProducerStates, TransactionState), LogError> {
         let now_ms = self.env.clock.wall_ms();
         let entries = self
             .disk()
@@ -40,8 +40,8 @@ impl LogRecovery<'_> {
             names::file_offsets(&entries, names::SNAPSHOT).collect();
         let compacted_end = self.is_compacted.then_some(self.durable_end);
 
-        let mut replay_start = segments.first().map_or(Offset::ZERO, |segment| segment.base);
-        let mut producers = Producers::default();
+        let mut replay_start = segments.first().map_or(Offset::ZERO, |segment| segment.base_offset);
+        let mut producers = ProducerStates::default();
         let mut chosen_offset = None;
         while let Some(offset) = snapshot_offsets.pop() {
             let path = self.dir.join(names::segment_file(offset, names::SNAPSHOT));
@@ -63,16 +63,16 @@ impl LogRecovery<'_> {
                         replay_start = offset;
                         producers = snapshot_state;
                     }
-                    Some(_) if segments.iter().any(|segment| segment.base == offset) => {}
+                    Some(_) if segments.iter().any(|segment| segment.base_offset == offset) => {}
                     Some(_) | None => self.remove_file(&path)?,
                 }
-            } else if !segments.iter().any(|segment| segment.base == offset) {
+            } else if !segments.iter().any(|segment| segment.base_offset == offset) {
                 self.remove_file(&path)?;
             }
         }
 
         self.snapshot_offset = chosen_offset;
-        let mut state = ProducerReplayState::from(replay_start, producers, log_start);
+        let mut state = ProducerReplayState::starting_at(replay_start, producers, log_start);
         self.replay_and_snapshot(segments, replay_start, &mut state, now_ms)?;
         let has_aborted =
             self.load_txn_indexes(&entries, segments, replay_start, &state.aborted)?;
@@ -94,16 +94,16 @@ impl LogRecovery<'_> {
             names::file_offsets(entries, names::TXN_INDEX).collect();
         let mut may_have_any = segments.len() > 1;
         for (index, segment) in segments.iter().enumerate() {
-            let base_offset = segment.base;
-            let SegmentEnd { size, next: end_offset } = segment.extent();
+            let base_offset = segment.base_offset;
+            let SegmentEnd { size, next_offset: end_offset } = segment.end();
             let is_active = index + 1 == segments.len();
             let has_file = indexed_segments.contains(&base_offset);
             if has_file && end_offset <= replay_start && !is_active {
-                segment.aborted.set_unread();
+                segment.txn_index.set_file_unread();
                 continue;
             }
 
-            let path = segment.sibling(names::TXN_INDEX);
+            let path = segment.path_with_extension(names::TXN_INDEX);
             let relies_on_file = has_file && base_offset < replay_start;
             // If the segment was larger, it was truncated since, perhaps by a version that does not know
             // the file.
@@ -121,9 +121,11 @@ impl LogRecovery<'_> {
             };
 
             // Later entries may be about markers that were lost.
-            aborted.retain(|entry| (base_offset..replay_start).contains(&entry.transaction.last));
+            aborted.retain(|entry| {
+                (base_offset..replay_start).contains(&entry.transaction.marker_offset)
+            });
             let ends_in_segment = |entry: &&TxnIndexEntry| {
-                (base_offset..end_offset).contains(&entry.transaction.last)
+                (base_offset..end_offset).contains(&entry.transaction.marker_offset)
             };
             aborted.extend(replayed.iter().filter(ends_in_segment));
             let is_file_outdated =
@@ -138,13 +140,13 @@ impl LogRecovery<'_> {
                 Some(replay_start.min(end_offset)).filter(|end| !has_file && *end > base_offset);
             may_have_any |= !aborted.is_empty() || unindexed_end.is_some();
             let aborted = Arc::new(aborted);
-            segment.aborted.set(aborted.clone(), unindexed_end);
+            segment.txn_index.set_in_memory(aborted.clone(), unindexed_end);
 
             let needs_write =
                 !is_active || (relies_on_file && (is_file_outdated || file_entries.is_none()));
             if needs_write && unindexed_end.is_none() && size > 0 {
                 if !is_active {
-                    segment.aborted.set_filed(&aborted);
+                    segment.txn_index.set_in_file(&aborted);
                 }
                 self.pending_files.insert(0, PendingFile::TxnIndex(segment.clone(), aborted));
             }
@@ -162,9 +164,9 @@ impl LogRecovery<'_> {
     ) -> Result<(), LogError> {
         let cache = Mutex::new(SegmentCache::default());
         for segment in segments {
-            if segment.base > from {
+            if segment.base_offset > from {
                 self.pending_files
-                    .push(PendingFile::Snapshot(segment.base, state.producers.encode()));
+                    .push(PendingFile::Snapshot(segment.base_offset, state.producers.encode()));
             }
             let segment = std::slice::from_ref(segment);
             replay_producer_state(self.disk(), &cache, segment, from, Offset::MAX, state, now_ms)?;

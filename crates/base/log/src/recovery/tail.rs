@@ -46,21 +46,21 @@ impl LogRecovery<'_> {
             .open(path, OpenMode::Write)
             .map_err(|error| LogError::io(path, "open", error))?;
         let modified_ms = file.modified_ms().map_err(|error| LogError::io(path, "read", error))?;
-        let segment = Segment::active(path.clone(), segment_file.base, file.clone());
-        segment.set_holes(self.quarantine.holes(segment_file.base));
+        let segment = Segment::new_active(path.clone(), segment_file.base_offset, file.clone());
+        segment.set_damaged_regions(self.quarantine.damaged_regions(segment_file.base_offset));
         let index_interval_bytes = self.index_interval_bytes;
         let trusted_end = self.trusted_end();
         self.resume_from_index_files(&segment, &*file, segment_file, trusted_end);
         if !self.is_clean {
             // After the recovery point, the index files may describe lost records. They are written
             // again when the segment is sealed.
-            self.remove_indexes(segment_file.base)?;
+            self.remove_indexes(segment_file.base_offset)?;
         }
 
-        let mut walk = segment.headers(&*file, segment.extent().size, segment_file.size);
+        let mut walk = segment.headers(&*file, segment.end().size, segment_file.size);
         loop {
-            segment.skip_hole();
-            if segment.extent().next >= trusted_end {
+            segment.skip_damaged_region();
+            if segment.end().next_offset >= trusted_end {
                 break;
             }
 
@@ -69,7 +69,7 @@ impl LogRecovery<'_> {
                 next_base_offset.unwrap_or(Offset::MAX).min(self.durable_end_bound());
             let next_batch = walk.next().and_then(|next_batch| match next_batch {
                 Some((position, header))
-                    if header.base_offset < segment.extent().next
+                    if header.base_offset < segment.end().next_offset
                         || header.next_offset() > offset_limit =>
                 {
                     let what = format!("a batch with the unexpected offset {}", header.base_offset);
@@ -78,25 +78,27 @@ impl LogRecovery<'_> {
                 next_batch => Ok(next_batch),
             });
 
-            match next_batch.map_err(|error| error.in_file(path, segment.extent().next))? {
+            match next_batch
+                .map_err(|error| error.into_log_error(path, segment.end().next_offset))?
+            {
                 Some((_, header)) => {
-                    segment.publish(&[BatchSummary::of(&header)], index_interval_bytes);
+                    segment.publish(&[BatchSummary::from_header(&header)], index_interval_bytes);
                 }
                 None => break,
             }
         }
 
-        segment.skip_hole();
-        let mut walk = segment.batches(&*file, segment.extent().size, segment_file.size);
-        let mut durable_size = segment.extent().size;
+        segment.skip_damaged_region();
+        let mut walk = segment.batches(&*file, segment.end().size, segment_file.size);
+        let mut durable_size = segment.end().size;
         loop {
-            segment.skip_hole();
-            let segment_end = segment.extent();
-            if segment_end.next <= self.durable_end {
+            segment.skip_damaged_region();
+            let segment_end = segment.end();
+            if segment_end.next_offset <= self.durable_end {
                 durable_size = segment_end.size;
             }
 
-            let mut is_durable = segment_end.next < self.durable_end;
+            let mut is_durable = segment_end.next_offset < self.durable_end;
             let next_batch = walk.next().and_then(|next_batch| match next_batch {
                 Some((position, batch)) if !self.can_be_next_batch(&segment, &batch.header) => {
                     // If the batch is durable, its offset shows that an earlier one is wrong. If
@@ -111,20 +113,23 @@ impl LogRecovery<'_> {
 
             match next_batch {
                 Ok(Some((_, batch))) => {
-                    segment.publish(&[BatchSummary::of(&batch.header)], index_interval_bytes);
+                    segment
+                        .publish(&[BatchSummary::from_header(&batch.header)], index_interval_bytes);
                 }
                 Ok(None) => break,
-                Err(error @ WalkError::Io(_)) => return Err(error.in_file(path, segment_end.next)),
+                Err(error @ WalkError::Io(_)) => {
+                    return Err(error.into_log_error(path, segment_end.next_offset));
+                }
                 Err(error) if is_durable => {
-                    return Err(error.in_file(path, segment_end.next));
+                    return Err(error.into_log_error(path, segment_end.next_offset));
                 }
                 Err(WalkError::Damaged { position, what }) => {
                     tracing::info!(
-                        segment = %path.display(), position, offset = %segment_end.next, what,
+                        segment = %path.display(), position, offset = %segment_end.next_offset, what,
                         bytes = segment_file.size - segment_end.size,
                         "truncated an invalid batch after the durable end"
                     );
-                    if let Some(copy_path) = self.torn_copy_path(segment_end.next) {
+                    if let Some(copy_path) = self.torn_copy_path(segment_end.next_offset) {
                         let bytes = u64::from(segment_end.size)..u64::from(segment_file.size);
                         torn::save_copy(self.disk(), &*file, path, bytes, &copy_path);
                     }
@@ -136,7 +141,7 @@ impl LogRecovery<'_> {
             }
         }
         if !self.is_clean && self.durability == Durability::Fsync {
-            rewrite_in_place(&*file, durable_size, segment.extent().size)
+            rewrite_in_place(&*file, durable_size, segment.end().size)
                 .map_err(|error| LogError::io(path, "write", error))?;
         }
         if !self.is_clean {
@@ -144,7 +149,8 @@ impl LogRecovery<'_> {
             // it cannot be set, they are kept longer.
             let _ = file.set_modified_ms(modified_ms);
         }
-        if !self.is_clean && (self.has_truncated || segment.extent().next > self.recovery_point) {
+        if !self.is_clean && (self.has_truncated || segment.end().next_offset > self.recovery_point)
+        {
             self.unsynced_segments.push(file.clone());
         } else if !self.is_clean {
             // A truncation may have been interrupted, so the file's length may not be durable.
@@ -158,7 +164,7 @@ impl LogRecovery<'_> {
     /// Below the durable end, a gap is plausible if a batch can still end exactly there, because the durable end is always the end of a batch. After it, only compacted topics may have gaps. In others, a follower gets the records again that are truncated here.
     fn can_be_next_batch(&self, segment: &Segment, header: &BatchHeader) -> bool {
         let base_offset = header.base_offset;
-        let previous_end = segment.extent().next;
+        let previous_end = segment.end().next_offset;
         if base_offset <= previous_end {
             return base_offset == previous_end;
         }
@@ -167,7 +173,7 @@ impl LogRecovery<'_> {
         } else {
             self.is_compacted
         };
-        is_plausible && header.last_offset() - segment.base <= i64::from(i32::MAX)
+        is_plausible && header.last_offset() - segment.base_offset <= i64::from(i32::MAX)
     }
 
     /// Loads a segment's index files for its batches before `trusted_end`, so that recovery need not read those. The files were overwritten as the segment grew, and a crash may have torn them. So they are used only if they match the stored checksum.
@@ -180,12 +186,12 @@ impl LogRecovery<'_> {
     ) {
         self.indexed_position = 0;
         let Some((offsets, times)) =
-            read_index_files(self.disk(), &segment_file.path, segment_file.base)
+            read_index_files(self.disk(), &segment_file.path, segment_file.base_offset)
         else {
             return;
         };
 
-        let checksum = index::checksum(segment_file.base, &offsets, &times);
+        let checksum = index::checksum(segment_file.base_offset, &offsets, &times);
         let matches_checksum = self.stored_index_checksum == Some(checksum);
         // An older version wrote no checksum. Trust its index files only if the log was closed
         // cleanly.

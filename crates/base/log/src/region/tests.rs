@@ -7,7 +7,7 @@ use env::disk::OpenMode;
 use super::*;
 use crate::fresh::FRESH_FOR;
 use crate::testing::Bench;
-use crate::{LogConfig, ReadError, Slice, Wait};
+use crate::{DiskWait, LogConfig, LogSlice, ReadError};
 
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
 const BATCHES: usize = 8;
@@ -21,9 +21,9 @@ fn filled() -> (Bench, usize) {
     (bench, size)
 }
 
-fn fetch(bench: &Bench, from: i64) -> Result<Slice, ReadError> {
+fn fetch(bench: &Bench, from: i64) -> Result<LogSlice, ReadError> {
     let offsets = Offset(from)..Offset::MAX;
-    bench.log.try_read(offsets, (usize::MAX, true), Wait::ForDisk).map(Option::unwrap)
+    bench.log.try_read(offsets, (usize::MAX, true), DiskWait::Allowed).map(Option::unwrap)
 }
 
 fn flip(bench: &Bench, position: usize) {
@@ -38,9 +38,9 @@ fn cache_from_outside(bench: &Bench) {
 }
 
 fn expect_damage_only_at_two(bench: &Bench) {
-    assert_eq!(fetch(bench, 0).unwrap().next, Offset(2), "the records before it are served");
+    assert_eq!(fetch(bench, 0).unwrap().next_offset, Offset(2), "the records before it are served");
     assert!(fetch(bench, 2).unwrap_err().is_damage());
-    assert_eq!(fetch(bench, 3).unwrap().next, Offset(8), "the records after it are served");
+    assert_eq!(fetch(bench, 3).unwrap().next_offset, Offset(8), "the records after it are served");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn only_new_batches_are_sent_from_their_file() {
     // Steady appends keep the tail fresh, but not what lies before it.
     for _ in 0..10 {
         bench.sim.clock.advance(FRESH_FOR / 4);
-        let last = bench.append(&["new"]).first.0;
+        let last = bench.append(&["new"]).first_offset.0;
         assert!(is_sendable(last) && is_sendable(last - 1));
     }
     assert!(!is_sendable(0));
@@ -83,7 +83,7 @@ fn a_region_that_is_no_longer_fresh_yields_the_same_bytes_in_any_parts() {
     let all = bench.bytes();
     let whole = fetch(&bench, 0).unwrap().regions.remove(0);
     bench.sim.clock.advance(FRESH_FOR);
-    assert!(whole.fresh_file().is_none());
+    assert!(whole.zero_copy_file().is_none());
     assert_eq!(whole.load_in_memory().unwrap(), None);
 
     for part in [999, size, size + 1, usize::MAX] {

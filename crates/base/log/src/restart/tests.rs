@@ -18,7 +18,7 @@ fn bench() -> Bench {
     let dir = LogDir::open_with(&sim.env(), Path::new("/data"), 1, None, journal).unwrap();
     let log = dir.open_log("t", 0, TOPIC, config()).unwrap();
     let bench = Bench { sim, dir: Arc::new(dir), log };
-    bench.log.restart_at(Offset(100)).unwrap();
+    bench.log.truncate_fully_and_start_at(Offset(100)).unwrap();
     for n in 100..110 {
         bench.copy(n, 3, &[&n.to_string()]).unwrap();
     }
@@ -51,7 +51,7 @@ fn a_restarted_log_is_empty_and_continues_at_its_start() {
     for start in STARTS {
         let mut bench = bench();
         let story = format!("restarted at {start}");
-        bench.log.restart_at(Offset(start)).unwrap();
+        bench.log.truncate_fully_and_start_at(Offset(start)).unwrap();
         check_empty(&bench, Offset(start), &story);
         bench = crash(bench, CrashLoss::Everything);
         check_empty(&bench, Offset(start), &story);
@@ -80,7 +80,7 @@ fn a_crash_leaves_the_old_log_or_the_empty_one() {
             for nth in 1.. {
                 let bench = bench();
                 bench.sim.disk.stop_at(nth);
-                let done = bench.log.restart_at(Offset(start)).is_ok();
+                let done = bench.log.truncate_fully_and_start_at(Offset(start)).is_ok();
                 let mut bench = crash(bench, loss);
                 let story = format!("restart at {start}, stopped at {nth}, {loss:?}");
 
@@ -119,12 +119,12 @@ fn lack_at(nth: u64, is_shifted: bool, crashes: bool, limit: fn(&Sim)) -> &'stat
         nth => sim.clone().disk.stall_sync(nth, Box::new(move |_| limit(&sim))),
     }
 
-    let restarted = bench.log.restart_at(Offset(50));
+    let restarted = bench.log.truncate_fully_and_start_at(Offset(50));
     bench.sim.disk.stall_sync(u64::MAX, Box::new(|_| {}));
-    bench.sim.disk.limit_handles(1000);
+    bench.sim.disk.limit_open_files(1000);
     bench.sim.disk.limit_space(1 << 30);
     bench.dir.measure_space();
-    assert!(bench.log.fenced().is_none(), "{nth}: {restarted:?}");
+    assert!(bench.log.fatal_error().is_none(), "{nth}: {restarted:?}");
 
     let story = format!("{nth}");
     if bench.log.is_closed() {
@@ -155,7 +155,7 @@ fn lack_at(nth: u64, is_shifted: bool, crashes: bool, limit: fn(&Sim)) -> &'stat
 
 #[test]
 fn without_resources_a_restart_is_refused_or_finished_later() {
-    let limits: [fn(&Sim); 2] = [|sim| sim.disk.limit_handles(0), |sim| sim.disk.limit_space(0)];
+    let limits: [fn(&Sim); 2] = [|sim| sim.disk.limit_open_files(0), |sim| sim.disk.limit_space(0)];
     for limit in limits {
         let cases = (0..120).map(|case| (case / 4, case % 2 == 0, case % 4 < 2));
         let outcomes: Vec<_> =
@@ -180,15 +180,16 @@ fn a_follower_that_begins_at_its_leaders_start_recognizes_earlier_batches() {
     for batch in &batches {
         leader.produce(batch).unwrap();
     }
-    assert_eq!(leader.log.producers_below(Offset::ZERO), None);
+    assert_eq!(leader.log.encode_producers_below(Offset::ZERO), None);
 
     let follower = Bench::new(config());
-    follower.log.restart_at(Offset(2)).unwrap();
-    follower.log.inherit_producers(&leader.log.producers_below(Offset(2)).unwrap()).unwrap();
+    follower.log.truncate_fully_and_start_at(Offset(2)).unwrap();
+    follower.log.inherit_producers(&leader.log.encode_producers_below(Offset(2)).unwrap()).unwrap();
     let follower = crash(follower, CrashLoss::Everything);
 
-    let outcomes = batches
-        .map(|batch| follower.produce(&batch).map(|info| (info.first.0, info.duplicate)).unwrap());
+    let outcomes = batches.map(|batch| {
+        follower.produce(&batch).map(|info| (info.first_offset.0, info.is_duplicate)).unwrap()
+    });
     assert_eq!(outcomes, [(0, true), (1, true), (2, false)]);
 }
 
@@ -209,8 +210,8 @@ fn first_batch_of(bench: &Bench, producer: records::ProducerId) -> bytes::Bytes 
 /// Whether a follower that has copied from `start` on takes a producer's first batch for a duplicate.
 fn heir_knows(leader: &Bench, start: Offset, producer: records::ProducerId) -> bool {
     let follower = Bench::new(config());
-    follower.log.restart_at(start).unwrap();
-    follower.log.inherit_producers(&leader.log.producers_below(start).unwrap()).unwrap();
+    follower.log.truncate_fully_and_start_at(start).unwrap();
+    follower.log.inherit_producers(&leader.log.encode_producers_below(start).unwrap()).unwrap();
     while follower.log.log_end() < leader.log.log_end() {
         let slice = leader.log.read(follower.log.log_end(), Offset::MAX, 1 << 20, true).unwrap();
         follower.log.append_as_follower(&slice.load().unwrap()).unwrap();
@@ -219,7 +220,7 @@ fn heir_knows(leader: &Bench, start: Offset, producer: records::ProducerId) -> b
     let epoch = leader.log.latest_epoch().unwrap();
     crate::testing::produce(&follower.log, &first_batch_of(leader, producer), epoch)
         .unwrap()
-        .duplicate
+        .is_duplicate
 }
 
 #[test]
@@ -249,9 +250,9 @@ fn a_log_that_was_only_trimmed_keeps_its_own_producers() {
     let [leader, follower] =
         [7, 8].map(|id| leader_with(&[(records::ProducerId(id), records::LeaderEpoch(0))]));
     follower.log.advance_log_start(Offset(2)).unwrap();
-    follower.log.inherit_producers(&leader.log.producers_below(Offset(2)).unwrap()).unwrap();
+    follower.log.inherit_producers(&leader.log.encode_producers_below(Offset(2)).unwrap()).unwrap();
 
     assert!(
-        follower.produce(&first_batch_of(&follower, records::ProducerId(8))).unwrap().duplicate
+        follower.produce(&first_batch_of(&follower, records::ProducerId(8))).unwrap().is_duplicate
     );
 }

@@ -7,9 +7,9 @@ use env::sim::{CrashLoss, Sim};
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 
 use super::RetentionReport;
-use crate::config::Cleanup;
+use crate::config::CleanupPolicy;
 use crate::testing::{Bench, TOPIC};
-use crate::{Log, LogConfig, Origin};
+use crate::{AppendOrigin, Log, LogConfig};
 
 /// No time, and the year 1, which is the zero time of Go.
 const UNTIMED: [Timestamp; 2] = [Timestamp::NONE, Timestamp(-62_135_596_800_000)];
@@ -23,7 +23,7 @@ fn config() -> LogConfig {
 fn append(log: &Log, timestamp: Timestamp) {
     let mut batch = BatchBuilder::new(Codec::None);
     batch.push(timestamp, Some(b"key"), Some(b"value"), &[]);
-    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(0), Origin::Client).unwrap();
+    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(0), AppendOrigin::Client).unwrap();
     log.commit().unwrap();
 }
 
@@ -80,11 +80,11 @@ fn a_log_that_rests_is_not_opened_for_them_before_that() {
     for timestamp in UNTIMED {
         let Bench { sim, dir, log } = Bench::new(config());
         append(&log, timestamp);
-        dir.rest_unused();
-        dir.rest_unused();
-        let resting = dir.resting(TOPIC, 0).unwrap();
+        dir.close_idle_logs();
+        dir.close_idle_logs();
+        let resting = dir.closed_log_state(TOPIC, 0).unwrap();
         let may_be_deleted =
-            |sim: &Sim| resting.may_be_deleted(&config(), sim.env().clock.wall_ms());
+            |sim: &Sim| resting.may_exceed_retention(&config(), sim.env().clock.wall_ms());
         assert!(!may_be_deleted(&sim), "{timestamp}");
         sim.clock.advance(3 * HOUR);
         assert!(may_be_deleted(&sim), "{timestamp}");
@@ -94,7 +94,7 @@ fn a_log_that_rests_is_not_opened_for_them_before_that() {
 #[test]
 fn they_are_compacted_when_the_lag_is_over() {
     for timestamp in UNTIMED {
-        let cleanup = Cleanup { delete: false, compact: true };
+        let cleanup = CleanupPolicy { delete: false, compact: true };
         let config = LogConfig { cleanup, min_compaction_lag_ms: 3_600_000, ..config() };
         let bench = Bench::new(config.clone());
         append(&bench.log, timestamp);
@@ -103,13 +103,13 @@ fn they_are_compacted_when_the_lag_is_over() {
         let mut writer = bench.log.writer.lock();
         bench.log.roll(&mut writer, Offset(2)).unwrap();
         drop(writer);
-        let dirty = || bench.log.cleanable(Offset(2)).unwrap().dirty_bytes;
+        let dirty = || bench.log.cleanable_range(Offset(2)).unwrap().dirty_bytes;
         assert_eq!(dirty(), 0, "{timestamp}");
 
         bench.sim.clock.advance(2 * HOUR);
         assert!(dirty() > 0, "{timestamp}");
         bench.log.set_config(LogConfig { max_compaction_lag_ms: 3_600_000, ..config });
-        assert!(bench.log.cleanable(Offset(2)).unwrap().is_overdue, "{timestamp}");
+        assert!(bench.log.cleanable_range(Offset(2)).unwrap().is_overdue, "{timestamp}");
     }
 }
 
@@ -132,7 +132,7 @@ fn a_quiet_log_is_rolled_for_an_overdue_compaction_however_recently_it_was_opene
     bench.sim.clock.advance(2 * HOUR);
     let bench = restarted(bench, End::Stop);
     for (hours, is_rolled) in [(3, false), (1, true)] {
-        let cleanup = Cleanup { delete: false, compact: true };
+        let cleanup = CleanupPolicy { delete: false, compact: true };
         let lag = hours * 3_600_000;
         bench.log.set_config(LogConfig {
             cleanup,

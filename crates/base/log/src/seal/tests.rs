@@ -6,13 +6,14 @@ use records::{BatchBuilder, Codec, LeaderEpoch, Offset};
 
 use super::{EARLY_ROLL_BYTES_MIN, LOW_SPACE_ROLL_BYTES_MIN};
 use crate::testing::Bench;
-use crate::throttle::FullSpeed;
+use crate::throttle::Unthrottled;
 use crate::{
-    Candidate, Cleaner, CleanerOutcome, Cleanup, CompactionConfig, Log, LogConfig, Origin,
+    AppendOrigin, Cleaner, CleanerCandidate, CleanerOutcome, CleanupPolicy, CompactionConfig, Log,
+    LogConfig,
 };
 
 fn config() -> LogConfig {
-    LogConfig { cleanup: Cleanup { delete: false, compact: true }, ..LogConfig::default() }
+    LogConfig { cleanup: CleanupPolicy { delete: false, compact: true }, ..LogConfig::default() }
 }
 
 /// Appends a record with a value of 100 bytes, and syncs it.
@@ -20,16 +21,21 @@ fn put(bench: &Bench, key: usize) {
     let mut builder = BatchBuilder::new(Codec::None);
     builder.push(bench.now(), Some(key.to_string().as_bytes()), Some(&[7; 100]), &[]);
     let bytes = builder.build().unwrap();
-    bench.log.append_as_leader(&bytes, LeaderEpoch(0), Origin::Coordinator).unwrap();
+    bench.log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Coordinator).unwrap();
     bench.log.sync().unwrap();
 }
 
 fn clean(cleaner: &Cleaner, log: &Arc<Log>, is_sealed_early: bool) -> bool {
     let limit = log.durable_end();
-    let candidate =
-        Candidate { topic: "t".into(), partition: 0, log: log.clone(), limit, is_sealed_early };
-    match cleaner.round(vec![candidate], &CompactionConfig::default(), &FullSpeed) {
-        CleanerOutcome::Nothing => false,
+    let candidate = CleanerCandidate {
+        topic: "t".into(),
+        partition: 0,
+        log: log.clone(),
+        high_watermark: limit,
+        rolls_early: is_sealed_early,
+    };
+    match cleaner.compact_next(vec![candidate], &CompactionConfig::default(), &Unthrottled) {
+        CleanerOutcome::NothingDue => false,
         CleanerOutcome::Done(..) => true,
         CleanerOutcome::Failed(_, error) => panic!("{error}"),
     }
@@ -57,9 +63,9 @@ fn a_log_with_few_keys_stays_small() {
     }
 
     while clean(&cleaner, &bench.log, true) {}
-    let before = bench.sim.disk.changes();
+    let before = bench.sim.disk.change_count();
     assert!(!clean(&cleaner, &bench.log, true));
-    assert_eq!(bench.sim.disk.changes(), before, "an idle log is left alone");
+    assert_eq!(bench.sim.disk.change_count(), before, "an idle log is left alone");
 }
 
 /// Rewriting must be worth it: the more data is kept, the more new data is needed.
@@ -113,10 +119,16 @@ fn at_most_one_segment_is_sealed_after_an_open_transaction() {
         put(&bench, n % 5);
         let limit = first;
         let log = bench.log.clone();
-        let candidate =
-            Candidate { topic: "t".into(), partition: 0, log, limit, is_sealed_early: true };
-        let round = cleaner.round(vec![candidate], &CompactionConfig::default(), &FullSpeed);
-        assert!(matches!(round, CleanerOutcome::Nothing));
+        let candidate = CleanerCandidate {
+            topic: "t".into(),
+            partition: 0,
+            log,
+            high_watermark: limit,
+            rolls_early: true,
+        };
+        let round =
+            cleaner.compact_next(vec![candidate], &CompactionConfig::default(), &Unthrottled);
+        assert!(matches!(round, CleanerOutcome::NothingDue));
     });
     assert_eq!(bench.log.segment_count(), 2);
 }
@@ -126,7 +138,7 @@ fn delete(bench: &Bench, key: &[u8]) {
     tombstone.push(bench.now(), Some(key), None, &[]);
     bench
         .log
-        .append_as_leader(&tombstone.build().unwrap(), LeaderEpoch(0), Origin::Coordinator)
+        .append_as_leader(&tombstone.build().unwrap(), LeaderEpoch(0), AppendOrigin::Coordinator)
         .unwrap();
     bench.log.sync().unwrap();
 }
@@ -159,11 +171,11 @@ fn a_value_in_a_damaged_segment_never_outlives_its_tombstone() {
 
     let intact = bench.log.read(Offset(0), Offset(1), usize::MAX, true).unwrap().load().unwrap();
     assert!(bench.sim.disk.flip_bit("/data/t-0/00000000000000000000.log".as_ref(), 100, 0));
-    bench.log.scrub(&FullSpeed).unwrap();
+    bench.log.scrub(&Unthrottled).unwrap();
     assert_eq!(offsets_after(4, &bench, &cleaner), [1, 2, 3]);
 
-    let mut repair = crate::Repair::of(bench.log.damages().remove(0));
-    assert_eq!(bench.log.repair(&mut repair, &intact).unwrap(), crate::RepairOutcome::Wholly);
+    let mut repair = crate::RangeRepair::new(bench.log.damaged_ranges().remove(0));
+    assert_eq!(bench.log.repair(&mut repair, &intact).unwrap(), crate::RepairOutcome::Complete);
     assert_eq!(offsets_after(1, &bench, &cleaner), [0, 1]);
 }
 
@@ -176,14 +188,14 @@ fn a_quiet_log_loses_deleted_values_and_then_the_tombstones_that_no_replica_need
     put(&bench, 0);
     put(&bench, 1);
     delete(&bench, b"1");
-    bench.log.keep_marks_from(Offset(2));
+    bench.log.retain_tombstones_from(Offset(2));
     assert!(!clean(&cleaner, &bench.log, true));
 
     assert_eq!(offsets_after_days(5), [0, 2]);
-    bench.log.keep_marks_from(Offset(3));
+    bench.log.retain_tombstones_from(Offset(3));
     assert_eq!(offsets_after_days(2), [0]);
 
-    let before = bench.sim.disk.changes();
+    let before = bench.sim.disk.change_count();
     offsets_after_days(2);
-    assert_eq!(bench.sim.disk.changes(), before, "the runs end");
+    assert_eq!(bench.sim.disk.change_count(), before, "the runs end");
 }

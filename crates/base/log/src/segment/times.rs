@@ -13,7 +13,7 @@ use crate::error::LogError;
 use crate::index::{OffsetEntry, SegmentIndex, TimeEntry, to_relative_offset};
 use crate::walk::WalkError;
 
-/// The last entry of a time index, which claims that no batch of the segment is newer. [`Segment::confirms`] checks it.
+/// The last entry of a time index, which claims that no batch of the segment is newer. [`Segment::confirms_time_entry`] checks it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastTimeEntry {
     entry: Option<TimeEntry>,
@@ -22,10 +22,12 @@ pub(crate) struct LastTimeEntry {
 }
 
 impl LastTimeEntry {
-    #[deprecated = "RN:pub:5599668:of:from_index"]
-    pub fn of(index: &SegmentIndex) -> LastTimeEntry {
+    pub fn from_index(index: &SegmentIndex) -> LastTimeEntry {
         let entry = index.times.last().copied();
-        LastTimeEntry { entry, hint: entry.and_then(|entry| index.entry_at(entry.relative)) }
+        LastTimeEntry {
+            entry,
+            hint: entry.and_then(|entry| index.floor_entry(entry.relative_offset)),
+        }
     }
 }
 
@@ -33,8 +35,7 @@ impl Segment {
     /// The time from which retention and compaction count the segment's age: the timestamp of its
     /// newest record. If the records have no timestamp, or one before 1970, which some producers
     /// send instead of none, this is the time of the last write to the file.
-    #[deprecated = "RN:pub:7039554:newest:largest_timestamp"]
-    pub fn newest(
+    pub fn largest_timestamp(
         &self,
         disk: &dyn Disk,
         cache: &Mutex<SegmentCache>,
@@ -44,12 +45,11 @@ impl Segment {
         {
             return Ok(max.timestamp);
         }
-        self.modified(disk, cache)
+        self.last_modified(disk, cache)
     }
 
     /// The time of the last write to the file.
-    #[deprecated = "RN:pub:3184581:modified:last_modified"]
-    pub fn modified(
+    pub fn last_modified(
         &self,
         disk: &dyn Disk,
         cache: &Mutex<SegmentCache>,
@@ -68,20 +68,21 @@ impl Segment {
             return Ok(max);
         }
 
-        let last_entry = self.with_index(disk, cache, LastTimeEntry::of)?;
+        let last_entry = self.with_index(disk, cache, LastTimeEntry::from_index)?;
         let indexed_max = last_entry.entry.map(|entry| MaxTimestamp {
             timestamp: entry.timestamp,
-            offset: self.base.plus(i64::from(entry.relative)),
+            offset: self.base_offset.plus(i64::from(entry.relative_offset)),
         });
         let file = self.file(disk, cache)?;
-        let SegmentEnd { size, next: next_offset } = self.extent();
-        let verified_max =
-            self.confirms(&*file, last_entry, next_offset, size).and_then(|is_confirmed| {
+        let SegmentEnd { size, next_offset } = self.end();
+        let verified_max = self
+            .confirms_time_entry(&*file, last_entry, next_offset, size)
+            .and_then(|is_confirmed| {
                 if is_confirmed { Ok(indexed_max) } else { self.scan_max_timestamp(&*file, size) }
             });
-        let max = match verified_max.map_err(|error| self.fault(error, self.base)) {
+        let max = match verified_max.map_err(|error| self.to_log_error(error, self.base_offset)) {
             // The newest batch may be in a damaged range, which the check has skipped.
-            Ok(max) if self.has_holes() => {
+            Ok(max) if self.has_damage() => {
                 indexed_max.into_iter().chain(max).max_by_key(|max| max.timestamp)
             }
             Ok(max) => max,
@@ -94,15 +95,15 @@ impl Segment {
     }
 
     /// Whether the batches confirm the last entry of the time index, which has no checksum: the batch that it names has its timestamp, and no later one is newer. Looks only at batches that begin before the offset `end`, in the first `size` bytes.
-    #[deprecated = "RN:pub:5308902:confirms:confirms_time_entry"]
-    pub fn confirms(
+    pub fn confirms_time_entry(
         &self,
         file: &dyn File,
         LastTimeEntry { entry, hint }: LastTimeEntry,
         end: Offset,
         size: u32,
     ) -> Result<bool, WalkError> {
-        let entry_offset = self.base.plus(entry.map_or(0, |entry| i64::from(entry.relative)));
+        let entry_offset =
+            self.base_offset.plus(entry.map_or(0, |entry| i64::from(entry.relative_offset)));
         let entry_timestamp = entry.map(|entry| entry.timestamp);
         let mut is_found = entry.is_none();
         let mut walk = self.headers_hinted(file, hint, 0, size);
@@ -136,20 +137,19 @@ impl Segment {
     }
 
     /// The offset at which a search for timestamps of at least `timestamp` can start. The time index has no checksum, so its entry is used only if the batch that it names agrees. Otherwise this is the segment's base offset.
-    #[deprecated = "RN:pub:4872009:offset_of_time:search_start_for_timestamp"]
-    pub fn offset_of_time(
+    pub fn search_start_for_timestamp(
         &self,
         disk: &dyn Disk,
         cache: &Mutex<SegmentCache>,
         timestamp: Timestamp,
     ) -> Result<Offset, LogError> {
-        let entry = self.with_index(disk, cache, |index| index.time_before(timestamp))?;
-        let Some(entry) = entry else { return Ok(self.base) };
-        let entry_offset = self.base.plus(i64::from(entry.relative));
+        let entry = self.with_index(disk, cache, |index| index.time_entry_before(timestamp))?;
+        let Some(entry) = entry else { return Ok(self.base_offset) };
+        let entry_offset = self.base_offset.plus(i64::from(entry.relative_offset));
         let is_confirmed = self.header_at(disk, cache, entry_offset)?.is_some_and(|header| {
             header.max_timestamp == entry.timestamp && contains_offset(&header, entry_offset)
         });
-        Ok(if is_confirmed { entry_offset } else { self.base })
+        Ok(if is_confirmed { entry_offset } else { self.base_offset })
     }
 
     /// The header of the first batch whose last offset is not below `offset`.
@@ -171,10 +171,11 @@ impl Segment {
         is_match: impl Fn(&BatchHeader) -> bool,
     ) -> Result<Option<BatchHeader>, LogError> {
         let file = self.file(disk, cache)?;
-        let hint = self
-            .with_index(disk, cache, |index| index.entry_at(to_relative_offset(self.base, from)))?;
-        let mut walk = self.headers_hinted(&*file, hint, 0, self.extent().size);
-        while let Some((_, header)) = walk.next().map_err(|error| self.fault(error, from))? {
+        let hint = self.with_index(disk, cache, |index| {
+            index.floor_entry(to_relative_offset(self.base_offset, from))
+        })?;
+        let mut walk = self.headers_hinted(&*file, hint, 0, self.end().size);
+        while let Some((_, header)) = walk.next().map_err(|error| self.to_log_error(error, from))? {
             if header.last_offset() >= from && is_match(&header) {
                 return Ok(Some(header));
             }
@@ -184,7 +185,7 @@ impl Segment {
 }
 
 fn timestamp_of(header: &BatchHeader) -> Option<Timestamp> {
-    Some(BatchSummary::of(header).max_timestamp).filter(|timestamp| timestamp.is_some())
+    Some(BatchSummary::from_header(header).max_timestamp).filter(|timestamp| timestamp.is_some())
 }
 
 /// Whether `offset` is anywhere in the batch. Some versions of Kafka put the offset of the newest record into the time index, and not

@@ -14,7 +14,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use env::scheduler::limit;
+use env::scheduler::limit_or_tiny;
 use env::thread::Condvar;
 use parking_lot::Mutex;
 
@@ -69,7 +69,7 @@ struct BackgroundTasks {
 /// Tracks the current piece of the journal from one commit to the next, to choose the log that is written back after it.
 #[derive(Debug, Default)]
 pub(super) struct WriteBackTracker {
-    /// The value of [`JournalUsage::written`] when the piece began.
+    /// The value of [`JournalUsage::bytes_written`] when the piece began.
     interval_start: u64,
     /// The log with the most bytes that only the journal has made durable, and how many those are.
     fullest_log: Weak<Log>,
@@ -90,10 +90,12 @@ impl WriteBackTracker {
 
     /// Decides which background tasks the growth of the write-ahead journal makes due. After each interval of growth, the log with the most unsynced bytes is written back (synced), or the whole page cache once enough bytes were scattered over many logs. A checkpoint is due when the journal is large for the number of open logs and the size of the catalogue file, which each checkpoint rewrites.
     fn due_tasks(&mut self, dir: &LogDir, usage: JournalUsage) -> BackgroundTasks {
-        let mut tasks = BackgroundTasks { zero_fill: usage.is_short, ..BackgroundTasks::default() };
-        let checkpoint_bytes_min = limit(CHECKPOINT_AT_BYTES_MIN, WRITE_BACK_INTERVAL_BYTES);
-        if usage.written - self.interval_start < WRITE_BACK_INTERVAL_BYTES
-            && usage.held <= checkpoint_bytes_min
+        let mut tasks =
+            BackgroundTasks { zero_fill: usage.needs_zero_fill, ..BackgroundTasks::default() };
+        let checkpoint_bytes_min =
+            limit_or_tiny(CHECKPOINT_AT_BYTES_MIN, WRITE_BACK_INTERVAL_BYTES);
+        if usage.bytes_written - self.interval_start < WRITE_BACK_INTERVAL_BYTES
+            && usage.retained_bytes <= checkpoint_bytes_min
         {
             return tasks;
         }
@@ -102,13 +104,15 @@ impl WriteBackTracker {
         let catalogue_bytes = dir.catalogue_len() as u64;
         let checkpoint_threshold = (open_logs * WRITE_BACK_INTERVAL_BYTES)
             .max(catalogue_bytes * CHECKPOINT_CATALOGUE_FACTOR);
-        tasks.checkpoint = usage.held
-            > checkpoint_threshold
-                .clamp(checkpoint_bytes_min, limit(CHECKPOINT_AT_BYTES_MAX, checkpoint_bytes_min));
+        tasks.checkpoint = usage.retained_bytes
+            > checkpoint_threshold.clamp(
+                checkpoint_bytes_min,
+                limit_or_tiny(CHECKPOINT_AT_BYTES_MAX, checkpoint_bytes_min),
+            );
 
-        if usage.written - self.interval_start >= WRITE_BACK_INTERVAL_BYTES {
-            let interval_bytes = usage.written - self.interval_start;
-            self.interval_start = usage.written;
+        if usage.bytes_written - self.interval_start >= WRITE_BACK_INTERVAL_BYTES {
+            let interval_bytes = usage.bytes_written - self.interval_start;
+            self.interval_start = usage.bytes_written;
             let fullest_bytes = std::mem::take(&mut self.fullest_bytes);
             let log = std::mem::take(&mut self.fullest_log);
 
@@ -144,10 +148,9 @@ impl BackgroundTasks {
 
 impl BackgroundWorker {
     /// Schedules the background tasks that are due after a commit of the write-ahead journal. If the journal is at its size limit, makes a checkpoint on the caller's thread instead, which holds back further commits.
-    #[deprecated = "RN:pub:2506777:note_commit:schedule_after_commit"]
-    pub fn note_commit(&self, dir: &LogDir, tracker: &mut WriteBackTracker) {
+    pub fn schedule_after_commit(&self, dir: &LogDir, tracker: &mut WriteBackTracker) {
         let usage = dir.journal_usage();
-        if usage.held > JOURNAL_BYTES_MAX {
+        if usage.retained_bytes > JOURNAL_BYTES_MAX {
             return self.make_checkpoint(dir);
         }
 
@@ -287,7 +290,10 @@ mod tests {
         let bench = Bench::new(LogConfig::default());
         let is_due = |held| {
             WriteBackTracker::default()
-                .due_tasks(&bench.dir, JournalUsage { held, written: 0, is_short: false })
+                .due_tasks(
+                    &bench.dir,
+                    JournalUsage { retained_bytes: held, bytes_written: 0, needs_zero_fill: false },
+                )
                 .checkpoint
         };
         assert_eq!(

@@ -68,8 +68,7 @@ impl CommitQueue {
     }
 
     /// Waits until a commit of the journal may begin, and takes the logs that wait for it. Returns `None` once the queue is stopped and empty.
-    #[deprecated = "RN:pub:2232119:begin:wait_for_commit"]
-    pub fn begin(&self, clock: &dyn Clock) -> Option<Vec<Arc<Log>>> {
+    pub fn wait_for_commit(&self, clock: &dyn Clock) -> Option<Vec<Arc<Log>>> {
         let mut state = self.state.lock();
         loop {
             let delay = state.time_until_commit(clock);
@@ -90,9 +89,8 @@ impl CommitQueue {
         Some(std::mem::take(&mut state.logs))
     }
 
-    /// Records the end of a commit of the journal, and sets from `commit_time` the interval at which further commits may overlap. Returns whether the disk is slow enough for that. The caller has to call [`CommitQueue::begin`] next.
-    #[deprecated = "RN:pub:9626411:end:finish_commit"]
-    pub fn end(&self, commit_time: Duration) -> bool {
+    /// Records the end of a commit of the journal, and sets from `commit_time` the interval at which further commits may overlap. Returns whether the disk is slow enough for that. The caller has to call [`CommitQueue::wait_for_commit`] next.
+    pub fn finish_commit(&self, commit_time: Duration) -> bool {
         let mut state = self.state.lock();
         state.in_flight -= 1;
         state.interval = (commit_time >= OVERLAP_COMMIT_TIME_MIN).then(|| {
@@ -120,8 +118,8 @@ mod tests {
         for (commit_us, wait_us) in [(200, None), (1_000, Some(500)), (20_000, Some(2_500))] {
             let commits = CommitQueue::default();
             commits.push(bench.log.clone());
-            commits.begin(clock);
-            commits.end(Duration::from_micros(commit_us));
+            commits.wait_for_commit(clock);
+            commits.finish_commit(Duration::from_micros(commit_us));
 
             commits.push(bench.log.clone());
             assert_eq!(
@@ -129,7 +127,7 @@ mod tests {
                 Some(Duration::ZERO),
                 "the disk is idle"
             );
-            commits.begin(clock);
+            commits.wait_for_commit(clock);
 
             commits.push(bench.log.clone());
             assert_eq!(

@@ -35,8 +35,7 @@ impl SegmentSyncQueue {
     }
 
     /// Waits for the next log. Returns `None` once the queue is stopped and empty.
-    #[deprecated = "RN:pub:481714:next:wait_for_log"]
-    pub fn next(&self) -> Option<Arc<Log>> {
+    pub fn wait_for_log(&self) -> Option<Arc<Log>> {
         let mut state = self.state.lock();
         loop {
             let log = state.logs.pop_front();

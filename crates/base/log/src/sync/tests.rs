@@ -24,10 +24,10 @@ struct Recorder {
 }
 
 impl DurableListener for Recorder {
-    fn durable(&self, end: Offset) {
+    fn on_durable(&self, end: Offset) {
         self.durable.fetch_max(end.0, Ordering::AcqRel);
     }
-    fn failed(&self, _error: &LogError) {
+    fn on_sync_failed(&self, _error: &LogError) {
         self.failed.store(true, Ordering::Release);
     }
 }
@@ -63,7 +63,7 @@ fn starved(limit: impl Fn(&SimDisk)) -> (Bench, Arc<Recorder>, Syncer) {
     limit(&bench.sim.disk);
 
     let syncer = syncer(&bench);
-    syncer.request(&bench.log);
+    syncer.request_sync(&bench.log);
     while syncer.shared.blocked_syncs.lock().is_empty() {
         assert!(!recorder.failed(), "told about a failure that does not last");
         std::thread::yield_now();
@@ -74,10 +74,10 @@ fn starved(limit: impl Fn(&SimDisk)) -> (Bench, Arc<Recorder>, Syncer) {
 #[test]
 fn a_sync_without_a_file_descriptor_is_retried() {
     // Neither the journal's first file nor the partition directory can be opened.
-    let (bench, recorder, syncer) = starved(|disk| disk.limit_handles(0));
+    let (bench, recorder, syncer) = starved(|disk| disk.limit_open_files(0));
     assert_eq!(recorder.durable.load(Ordering::Acquire), 0);
-    bench.sim.disk.limit_handles(100);
-    syncer.retry_starved();
+    bench.sim.disk.limit_open_files(100);
+    syncer.retry_blocked_syncs();
     syncer.stop();
     assert!(!recorder.failed());
     assert_eq!(recorder.durable.load(Ordering::Acquire), 1);
@@ -87,7 +87,7 @@ fn a_sync_without_a_file_descriptor_is_retried() {
 fn a_full_disk_delays_only_syncs_that_lacked_room() {
     let (bench, recorder, syncer) = starved(|disk| disk.limit_space(0));
     assert!(bench.dir.is_full());
-    syncer.retry_starved();
+    syncer.retry_blocked_syncs();
     let lacking = |lacks_space| {
         let starved = syncer.shared.blocked_syncs.lock();
         starved.values().filter(|starved| starved.lacks_space == lacks_space).count()
@@ -100,7 +100,7 @@ fn a_full_disk_delays_only_syncs_that_lacked_room() {
         starved.lacks_space = false;
     }
     assert!(bench.dir.is_full());
-    syncer.retry_starved();
+    syncer.retry_blocked_syncs();
     syncer.stop();
     assert_eq!(recorder.durable.load(Ordering::Acquire), 1);
 }
@@ -112,8 +112,8 @@ fn logs_that_wait_for_room_learn_that_the_log_directory_failed() {
     bench.sim.disk.limit_space(1 << 20);
     bench.sim.disk.fail_sync(1);
     bench.dir.commit_journal().unwrap_err();
-    assert!(bench.dir.fenced().is_some() && bench.dir.is_full());
-    syncer.retry_starved();
+    assert!(bench.dir.fatal_error().is_some() && bench.dir.is_full());
+    syncer.retry_blocked_syncs();
     syncer.stop();
     assert!(recorder.failed());
 }
@@ -122,7 +122,7 @@ fn logs_that_wait_for_room_learn_that_the_log_directory_failed() {
 fn a_log_that_keeps_failing_is_listed_once() {
     let (bench, _recorder, syncer) = starved(|disk| disk.limit_space(0));
     for _ in 0..3 {
-        syncer.request(&bench.log);
+        syncer.request_sync(&bench.log);
     }
     // Returns once everything was tried.
     syncer.stop();
@@ -145,13 +145,13 @@ fn a_log_that_is_already_durable_learns_so_on_a_full_disk() {
 
     let other = bench.dir.open_log("t", 1, TOPIC, LogConfig::default()).unwrap();
     let batch = bench.builder(&["b"]).build().unwrap();
-    other.append_as_leader(&batch, records::LeaderEpoch(0), crate::Origin::Client).unwrap();
+    other.append_as_leader(&batch, records::LeaderEpoch(0), crate::AppendOrigin::Client).unwrap();
     seal(&other);
     bench.sim.disk.limit_space(0);
 
     let syncer = syncer(&bench);
-    syncer.request(&other);
-    syncer.request(&bench.log);
+    syncer.request_sync(&other);
+    syncer.request_sync(&bench.log);
     syncer.stop();
     assert_eq!(recorder.durable.load(Ordering::Acquire), 1);
     assert!(!recorder.failed());
@@ -199,7 +199,8 @@ fn many_segments_are_synced_at_the_same_time() {
         .map(|partition| {
             let log = bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
             let recorder = Recorder::of(&log);
-            log.append_as_leader(&large, records::LeaderEpoch(0), crate::Origin::Client).unwrap();
+            log.append_as_leader(&large, records::LeaderEpoch(0), crate::AppendOrigin::Client)
+                .unwrap();
             // Queued directly, because the stalled disk would hold up the committer too.
             syncer.shared.queue_segment_sync(log);
             recorder
@@ -220,7 +221,7 @@ fn repeated_checkpoint_failures_are_reported_once() {
     let syncer = syncer(&bench);
     for _ in 0..2 {
         bench.append(&["a"]);
-        bench.sim.disk.limit_handles(0);
+        bench.sim.disk.limit_open_files(0);
         errors::take();
         for _ in 0..3 {
             syncer.shared.background.make_checkpoint(&bench.dir);
@@ -232,7 +233,7 @@ fn repeated_checkpoint_failures_are_reported_once() {
             "{said:?}"
         );
 
-        bench.sim.disk.limit_handles(100);
+        bench.sim.disk.limit_open_files(100);
         syncer.shared.background.make_checkpoint(&bench.dir);
         assert!(errors::take().is_empty());
     }
@@ -242,7 +243,7 @@ fn repeated_checkpoint_failures_are_reported_once() {
 fn a_stop_returns_after_the_committer_has_panicked() {
     #[derive(Debug)]
     struct Panics;
-    impl Notifier for Panics {
+    impl SyncNotifier for Panics {
         fn notify(&self, _: SyncResults) {
             panic!("planted");
         }
@@ -251,7 +252,7 @@ fn a_stop_returns_after_the_committer_has_panicked() {
     let bench = Bench::new(LogConfig::default());
     bench.append(&["a"]);
     let syncer = Syncer::start(bench.dir.clone(), Panics).unwrap();
-    syncer.request(&bench.log);
+    syncer.request_sync(&bench.log);
 
     let (stopped, has_stopped) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

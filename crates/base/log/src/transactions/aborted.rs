@@ -24,11 +24,9 @@ pub struct AbortedTransaction {
     /// The producer.
     pub producer_id: ProducerId,
     /// The offset of its first record.
-    #[deprecated = "RN:pub:5696162:first:first_offset"]
-    pub first: Offset,
+    pub first_offset: Offset,
     /// The offset of its marker.
-    #[deprecated = "RN:pub:9857206:last:marker_offset"]
-    pub last: Offset,
+    pub marker_offset: Offset,
 }
 
 /// An aborted transaction as it is stored.
@@ -37,8 +35,7 @@ pub(crate) struct TxnIndexEntry {
     pub transaction: AbortedTransaction,
     /// All transactions that began before this offset had ended when this one was aborted. So a
     /// search for transactions before it can stop here.
-    #[deprecated = "RN:pub:9808077:stable:last_stable_offset"]
-    pub stable: Offset,
+    pub last_stable_offset: Offset,
 }
 
 /// A `.txnindex` file.
@@ -53,9 +50,8 @@ impl TxnIndexFile {
     /// Encodes a `.txnindex` file: Kafka's entries, followed by the segment's size and a checksum, which Kafka ignores.
     pub fn encode(entries: &[TxnIndexEntry], segment_size: u32) -> Vec<u8> {
         let mut file = Vec::with_capacity(entries.len() * ENTRY_LEN + TRAILER_LEN);
-        for TxnIndexEntry { transaction, stable: last_stable_offset } in entries {
-            let AbortedTransaction { producer_id, first: first_offset, last: marker_offset } =
-                transaction;
+        for TxnIndexEntry { transaction, last_stable_offset } in entries {
+            let AbortedTransaction { producer_id, first_offset, marker_offset } = transaction;
             file.extend_from_slice(&VERSION.to_be_bytes());
             for field in [producer_id.0, first_offset.0, marker_offset.0, last_stable_offset.0] {
                 file.extend_from_slice(&field.to_be_bytes());
@@ -90,10 +86,10 @@ impl TxnIndexFile {
         let mut entries: Vec<TxnIndexEntry> = Vec::with_capacity(chunks.len());
         for chunk in chunks {
             let entry = parse_entry(chunk).ok_or("an entry has an unknown version")?;
-            let AbortedTransaction { first: first_offset, last: marker_offset, .. } =
-                entry.transaction;
-            let is_later =
-                entries.last().is_none_or(|previous| marker_offset > previous.transaction.last);
+            let AbortedTransaction { first_offset, marker_offset, .. } = entry.transaction;
+            let is_later = entries
+                .last()
+                .is_none_or(|previous| marker_offset > previous.transaction.marker_offset);
             if first_offset < Offset::ZERO || first_offset > marker_offset || !is_later {
                 return Err("its offsets are not in order");
             }
@@ -114,11 +110,11 @@ fn parse_entry(chunk: &[u8; ENTRY_LEN]) -> Option<TxnIndexEntry> {
     let producer_id = ProducerId(i64::from_be_bytes(producer_id));
     let transaction = AbortedTransaction {
         producer_id,
-        first: offset(first_offset),
-        last: offset(marker_offset),
+        first_offset: offset(first_offset),
+        marker_offset: offset(marker_offset),
     };
     (i16::from_be_bytes(*version) == VERSION)
-        .then_some(TxnIndexEntry { transaction, stable: offset(last_stable_offset) })
+        .then_some(TxnIndexEntry { transaction, last_stable_offset: offset(last_stable_offset) })
 }
 
 /// Adds the aborted transactions in `entries` that have records in `from..to` to `aborted`. Returns whether the search is over, because an entry's last stable offset shows that no later entry can have any.
@@ -128,11 +124,11 @@ pub(crate) fn collect_aborted(
     to: Offset,
     aborted: &mut Vec<AbortedTransaction>,
 ) -> bool {
-    let first_index = entries.partition_point(|entry| entry.transaction.last < from);
-    for TxnIndexEntry { transaction, stable: last_stable_offset } in
+    let first_index = entries.partition_point(|entry| entry.transaction.marker_offset < from);
+    for TxnIndexEntry { transaction, last_stable_offset } in
         entries.get(first_index..).unwrap_or_default()
     {
-        if transaction.first < to {
+        if transaction.first_offset < to {
             aborted.push(*transaction);
         }
         if *last_stable_offset >= to {
@@ -193,8 +189,7 @@ impl TxnIndex {
     }
 
     /// Keeps a list in memory. It lacks the markers before `unindexed_end`.
-    #[deprecated = "RN:pub:5138051:set:set_in_memory"]
-    pub fn set(&self, list: Arc<Vec<TxnIndexEntry>>, unindexed_end: Option<Offset>) {
+    pub fn set_in_memory(&self, list: Arc<Vec<TxnIndexEntry>>, unindexed_end: Option<Offset>) {
         let mut state = self.0.write();
         state.location =
             if list.is_empty() { ListLocation::Empty } else { ListLocation::InMemory(list) };
@@ -202,9 +197,8 @@ impl TxnIndex {
     }
 
     /// Records that the segment's complete `list` of aborted transactions is in its `.txnindex` file, or will be once the caller has written it. The list then stays in memory only while somebody uses it.
-    #[deprecated = "RN:pub:4568426:set_filed:set_in_file"]
-    pub fn set_filed(&self, list: &Arc<Vec<TxnIndexEntry>>) {
-        let min_first_offset = list.iter().map(|entry| entry.transaction.first).min();
+    pub fn set_in_file(&self, list: &Arc<Vec<TxnIndexEntry>>) {
+        let min_first_offset = list.iter().map(|entry| entry.transaction.first_offset).min();
         let mut state = self.0.write();
         state.location = match min_first_offset {
             None => ListLocation::Empty,
@@ -216,8 +210,7 @@ impl TxnIndex {
     }
 
     /// There is a file, and nobody has read it yet.
-    #[deprecated = "RN:pub:4833915:set_unread:set_file_unread"]
-    pub fn set_unread(&self) {
+    pub fn set_file_unread(&self) {
         self.0.write().location =
             ListLocation::InFile { list: Weak::new(), min_first_offset: None };
     }
@@ -234,15 +227,13 @@ impl TxnIndex {
     }
 
     /// The list of an active segment, if it is complete.
-    #[deprecated = "RN:pub:5435065:complete:complete_list"]
-    pub fn complete(&self) -> Option<Arc<Vec<TxnIndexEntry>>> {
+    pub fn complete_list(&self) -> Option<Arc<Vec<TxnIndexEntry>>> {
         let (list, unindexed_end) = self.in_memory();
         unindexed_end.is_none().then_some(list)
     }
 
     /// Says what is known, without reading a file, about the segment's aborted transactions with records in `from..to`: that there are none, their list, or where it has to be read from.
-    #[deprecated = "RN:pub:3254145:known:lookup_cached"]
-    pub fn known(&self, from: Offset, to: Offset) -> CachedAborted {
+    pub fn lookup_cached(&self, from: Offset, to: Offset) -> CachedAborted {
         let state = self.0.read();
         match (&state.location, state.unindexed_end) {
             (_, Some(unindexed_end)) if unindexed_end > from => {
@@ -263,8 +254,7 @@ impl TxnIndex {
 
     /// The first offset of the earliest transaction that was open at the segment's base offset, or [`Offset::MAX`] if there was none.
     /// Calls `find` unless the answer is cached, and caches its result if it has one.
-    #[deprecated = "RN:pub:9573101:first_open:first_open_at_base"]
-    pub fn first_open(&self, find: impl FnOnce() -> Option<Offset>) -> Option<Offset> {
+    pub fn first_open_at_base(&self, find: impl FnOnce() -> Option<Offset>) -> Option<Offset> {
         let cached = self.0.read().first_open_at_base;
         cached.or_else(|| find().inspect(|first| self.0.write().first_open_at_base = Some(*first)))
     }

@@ -20,10 +20,10 @@ use crate::error::LogError;
 use crate::log::Log;
 use crate::log::unsynced::PendingFile;
 use crate::names;
-use crate::producers::Producers;
+use crate::producers::ProducerStates;
 use crate::rescan::{ProducerReplayState, replay_producer_state};
 use crate::segment::{Segment, SegmentCache};
-use crate::slice::Wait;
+use crate::slice::DiskWait;
 
 /// The maximum size of a `.txnindex` file.
 const INDEX_FILE_BYTES_MAX: u64 = 1 << 31;
@@ -39,9 +39,9 @@ impl Log {
         segments: &[Arc<Segment>],
         from: Offset,
         to: Offset,
-        wait: Wait,
+        wait: DiskWait,
     ) -> Result<Vec<AbortedTransaction>, LogError> {
-        let next_index = segments.partition_point(|segment| segment.base <= from);
+        let next_index = segments.partition_point(|segment| segment.base_offset <= from);
         let Some(first_index) = next_index.checked_sub(1) else {
             // The segment was deleted after the reader found its records, and what is known of
             // aborted transactions with it.
@@ -54,11 +54,11 @@ impl Log {
         let mut used_lists = Vec::new();
         let mut has_loaded = false;
         for (index, segment) in segments.iter().enumerate().skip(first_index) {
-            let list = match segment.aborted.known(from, to) {
+            let list = match segment.txn_index.lookup_cached(from, to) {
                 CachedAborted::NoneInRange => continue,
                 CachedAborted::List(list) => list,
-                _ if segment.base >= to && self.all_ended_before(segment, to, wait) => break,
-                _ if wait == Wait::Never => return Err(LogError::NotInMemory),
+                _ if segment.base_offset >= to && self.all_ended_before(segment, to, wait) => break,
+                _ if wait == DiskWait::Never => return Err(LogError::NotInMemory),
                 CachedAborted::OnDisk | CachedAborted::Unindexed(_) => {
                     has_loaded = true;
                     self.load_aborted(
@@ -79,19 +79,22 @@ impl Log {
 
         if has_loaded {
             // The next read probably needs the same lists.
-            self.segment_cache.lock().keep_aborted(used_lists);
+            self.segment_cache.lock().retain_aborted_lists(used_lists);
         }
         Ok(aborted)
     }
 
     /// Whether the producer snapshot of a segment shows that no transaction from before the offset `to` was open at its base offset. False if that is unknown.
-    fn all_ended_before(&self, segment: &Segment, to: Offset, wait: Wait) -> bool {
+    fn all_ended_before(&self, segment: &Segment, to: Offset, wait: DiskWait) -> bool {
         let read_first_open = || {
             let producers =
-                (wait == Wait::ForDisk).then(|| read_snapshot(&*self.env.disk, segment))??;
+                (wait == DiskWait::Allowed).then(|| read_snapshot(&*self.env.disk, segment))??;
             Some(producers.first_open_transaction().unwrap_or(Offset::MAX))
         };
-        segment.aborted.first_open(read_first_open).is_some_and(|first_open| first_open >= to)
+        segment
+            .txn_index
+            .first_open_at_base(read_first_open)
+            .is_some_and(|first_open| first_open >= to)
     }
 
     /// Loads the list of aborted transactions of `segment`, which is the last of `segments`, from its `.txnindex` file, or rebuilds it from the batches. Returns an empty list if no transaction with records in `from..to` can end there.
@@ -103,7 +106,7 @@ impl Log {
         to: Offset,
     ) -> Result<AbortedList, LogError> {
         loop {
-            let loaded = match segment.aborted.known(from, to) {
+            let loaded = match segment.txn_index.lookup_cached(from, to) {
                 CachedAborted::NoneInRange => Some(AbortedList::default()),
                 CachedAborted::List(list) => Some(list),
                 CachedAborted::OnDisk => self.read_txn_index(segment),
@@ -134,7 +137,7 @@ impl Log {
         from: Offset,
         to: Offset,
     ) -> Result<bool, LogError> {
-        if from < segment.base && !self.all_ended_before(segment, to, Wait::ForDisk) {
+        if from < segment.base_offset && !self.all_ended_before(segment, to, DiskWait::Allowed) {
             return Ok(true);
         }
         let ends_search = |header: &BatchHeader| {
@@ -149,11 +152,13 @@ impl Log {
     /// Reads the `.txnindex` file of a sealed segment. If it is damaged or does not match the segment, returns `None` and marks the
     /// list as one to rebuild from the batches.
     fn read_txn_index(&self, segment: &Segment) -> Option<AbortedList> {
-        let segment_end = segment.extent();
+        let segment_end = segment.end();
         let is_inside = |entry: &TxnIndexEntry| {
-            (segment.base..segment_end.next).contains(&entry.transaction.last)
+            (segment.base_offset..segment_end.next_offset)
+                .contains(&entry.transaction.marker_offset)
         };
-        let file_content = read_txn_index_file(&*self.env.disk, &segment.sibling(names::TXN_INDEX));
+        let file_content =
+            read_txn_index_file(&*self.env.disk, &segment.path_with_extension(names::TXN_INDEX));
         let Some((entries, _)) = file_content
             .filter(|(entries, size)| *size == segment_end.size && entries.iter().all(is_inside))
         else {
@@ -162,12 +167,12 @@ impl Log {
                 "the list of aborted transactions is damaged, has no checksum or does not match its \
                  segment; it is read from the records instead"
             );
-            segment.aborted.set(AbortedList::default(), Some(segment_end.next));
+            segment.txn_index.set_in_memory(AbortedList::default(), Some(segment_end.next_offset));
             return None;
         };
 
         let list = Arc::new(entries);
-        segment.aborted.set_filed(&list);
+        segment.txn_index.set_in_file(&list);
         Some(list)
     }
 
@@ -179,33 +184,37 @@ impl Log {
         unindexed_end: Offset,
     ) -> Option<AbortedList> {
         let mut writer = self.writer.lock();
-        let (later_entries, current_unindexed_end) = segment.aborted.in_memory();
+        let (later_entries, current_unindexed_end) = segment.txn_index.in_memory();
         if current_unindexed_end != Some(unindexed_end) {
             return None;
         }
 
         list.extend(later_entries.iter());
         let list = Arc::new(list);
-        segment.aborted.set(list.clone(), None);
+        segment.txn_index.set_in_memory(list.clone(), None);
 
         // The list of a damaged segment is not saved: it may lack a marker that a repair brings back.
-        if self.ensure_writable().is_ok() && !self.is_low_on_disk_space() && !segment.has_holes() {
-            if !Arc::ptr_eq(segment, &writer.active) {
-                segment.aborted.set_filed(&list);
+        if self.ensure_writable().is_ok() && !self.is_low_on_disk_space() && !segment.has_damage() {
+            if !Arc::ptr_eq(segment, &writer.active_segment) {
+                segment.txn_index.set_in_file(&list);
             }
-            writer.unsynced.pending.push(PendingFile::TxnIndex(segment.clone(), list.clone()));
+            writer
+                .unsynced
+                .pending_files
+                .push(PendingFile::TxnIndex(segment.clone(), list.clone()));
         }
         Some(list)
     }
 
     /// A segment's aborted transactions as far as they are known without reading batches, and the offset before which that list lacks markers, if any.
     pub(crate) fn known_aborted(&self, segment: &Segment) -> (AbortedList, Option<Offset>) {
-        let complete_list = match segment.aborted.known(segment.base, Offset::MAX) {
+        let complete_list = match segment.txn_index.lookup_cached(segment.base_offset, Offset::MAX)
+        {
             CachedAborted::List(list) => Some(list),
             CachedAborted::OnDisk => self.read_txn_index(segment),
             CachedAborted::NoneInRange | CachedAborted::Unindexed(_) => None,
         };
-        complete_list.map_or_else(|| segment.aborted.in_memory(), |list| (list, None))
+        complete_list.map_or_else(|| segment.txn_index.in_memory(), |list| (list, None))
     }
 }
 
@@ -220,9 +229,12 @@ pub(crate) fn read_txn_index_file(
 }
 
 /// The state of the producers at a segment's base offset.
-fn read_snapshot(disk: &dyn Disk, segment: &Segment) -> Option<Producers> {
-    Producers::decode(&disk.read(&segment.sibling(names::SNAPSHOT), SNAPSHOT_BYTES_MAX).ok()?, 0)
-        .ok()
+fn read_snapshot(disk: &dyn Disk, segment: &Segment) -> Option<ProducerStates> {
+    ProducerStates::decode(
+        &disk.read(&segment.path_with_extension(names::SNAPSHOT), SNAPSHOT_BYTES_MAX).ok()?,
+        0,
+    )
+    .ok()
 }
 
 /// Finds the aborted transactions whose markers are in the last of `segments` and before `end`. Reads the batch headers from
@@ -239,11 +251,11 @@ pub(crate) fn rebuild_aborted(
     let latest_snapshot = segments
         .iter()
         .rev()
-        .find_map(|segment| Some((segment.base, read_snapshot(disk, segment)?)));
+        .find_map(|segment| Some((segment.base_offset, read_snapshot(disk, segment)?)));
     let (from, producers) =
-        latest_snapshot.unwrap_or_else(|| (first_segment.base, Producers::default()));
-    let mut state = ProducerReplayState::from(from, producers, from);
+        latest_snapshot.unwrap_or_else(|| (first_segment.base_offset, ProducerStates::default()));
+    let mut state = ProducerReplayState::starting_at(from, producers, from);
     replay_producer_state(disk, cache, segments, from, end, &mut state, 0)?;
-    state.aborted.retain(|entry| entry.transaction.last >= last_segment.base);
+    state.aborted.retain(|entry| entry.transaction.marker_offset >= last_segment.base_offset);
     Ok(state.aborted)
 }

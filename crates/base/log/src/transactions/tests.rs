@@ -9,7 +9,7 @@ use records::Codec;
 use super::aborted::TxnIndexFile;
 use super::*;
 use crate::testing::{Bench, TOPIC, produce};
-use crate::{CompactionConfig, FullSpeed, LogConfig, LogDir};
+use crate::{CompactionConfig, LogConfig, LogDir, Unthrottled};
 
 fn batch(producer: i64, epoch: i16, sequence: i32, is_transactional: bool) -> Vec<u8> {
     let id = ProducerId(producer);
@@ -22,10 +22,10 @@ fn batch(producer: i64, epoch: i16, sequence: i32, is_transactional: bool) -> Ve
     builder.build().unwrap().to_vec()
 }
 
-fn marker(producer: i64, epoch: i16, committed: bool, version: i8) -> Marker {
+fn marker(producer: i64, epoch: i16, committed: bool, version: i8) -> TransactionMarker {
     let producer_id = ProducerId(producer);
     let epoch = ProducerEpoch(epoch);
-    Marker { producer_id, epoch, committed, coordinator_epoch: 5, version }
+    TransactionMarker { producer_id, epoch, committed, coordinator_epoch: 5, version }
 }
 
 /// One record of a transaction. The producer stays in epoch 0.
@@ -40,7 +40,7 @@ fn end(log: &Log, producer: i64, committed: bool) {
 /// A word for the result of an append.
 fn told(result: Result<AppendInfo, AppendError>) -> &'static str {
     match result {
-        Ok(info) if info.duplicate => "duplicate",
+        Ok(info) if info.is_duplicate => "duplicate",
         Ok(_) => "appended",
         Err(AppendError::InvalidTransactionState { .. }) => "invalid",
         Err(AppendError::ConcurrentTransactions { .. }) => "concurrent",
@@ -50,14 +50,14 @@ fn told(result: Result<AppendInfo, AppendError>) -> &'static str {
     }
 }
 
-fn append(log: &Log, bytes: &[u8], origin: Origin) -> &'static str {
+fn append(log: &Log, bytes: &[u8], origin: AppendOrigin) -> &'static str {
     told(log.append_as_leader(bytes, LeaderEpoch(0), origin))
 }
 
 /// The aborted transactions as (producer, first offset, marker).
 fn aborted(log: &Log, from: i64, to: i64) -> Vec<(i64, i64, i64)> {
-    let found = log.aborted(Offset(from), Offset(to)).unwrap();
-    found.iter().map(|it| (it.producer_id.0, it.first.0, it.last.0)).collect()
+    let found = log.aborted_transactions(Offset(from), Offset(to)).unwrap();
+    found.iter().map(|it| (it.producer_id.0, it.first_offset.0, it.marker_offset.0)).collect()
 }
 
 fn index_files(disk: &dyn Disk) -> Vec<String> {
@@ -70,34 +70,34 @@ fn only_a_verified_batch_begins_a_transaction() {
     let log = Bench::new(LogConfig::default()).log;
     let id = ProducerId(1);
     let epoch = ProducerEpoch(0);
-    assert_eq!(append(&log, &batch(1, 0, 0, true), Origin::Client), "invalid");
-    assert_eq!(append(&log, &batch(1, 0, 0, true), Origin::Coordinator), "invalid");
+    assert_eq!(append(&log, &batch(1, 0, 0, true), AppendOrigin::Client), "invalid");
+    assert_eq!(append(&log, &batch(1, 0, 0, true), AppendOrigin::Coordinator), "invalid");
 
-    let verified = Origin::Transaction(log.verification(id, epoch).unwrap().unwrap());
+    let verified = AppendOrigin::Transaction(log.start_verification(id, epoch).unwrap().unwrap());
     assert_eq!(append(&log, &batch(1, 0, 0, true), verified), "appended");
     // Its later batches need nothing.
-    assert_eq!(log.verification(id, epoch).unwrap(), None);
-    assert_eq!(append(&log, &batch(1, 0, 1, true), Origin::Client), "appended");
-    assert_eq!(append(&log, &batch(1, 0, 2, false), Origin::Client), "invalid");
+    assert_eq!(log.start_verification(id, epoch).unwrap(), None);
+    assert_eq!(append(&log, &batch(1, 0, 1, true), AppendOrigin::Client), "appended");
+    assert_eq!(append(&log, &batch(1, 0, 2, false), AppendOrigin::Client), "invalid");
 
     end(&log, 1, true);
-    assert_eq!(append(&log, &batch(1, 0, 2, true), Origin::Client), "invalid");
-    assert_eq!(append(&log, &batch(1, 0, 1, true), Origin::Client), "duplicate");
-    assert_eq!(append(&log, &batch(1, 0, 2, false), Origin::Client), "appended");
+    assert_eq!(append(&log, &batch(1, 0, 2, true), AppendOrigin::Client), "invalid");
+    assert_eq!(append(&log, &batch(1, 0, 1, true), AppendOrigin::Client), "duplicate");
+    assert_eq!(append(&log, &batch(1, 0, 2, false), AppendOrigin::Client), "appended");
 
     // Offsets that are committed with a transaction all have the same sequence number.
-    let verified = log.verification(ProducerId(2), epoch).unwrap().unwrap();
+    let verified = log.start_verification(ProducerId(2), epoch).unwrap().unwrap();
     let offsets = batch(2, 0, 0, true);
-    assert_eq!(append(&log, &offsets, Origin::TransactionOffsets(verified)), "appended");
-    assert_eq!(append(&log, &offsets, Origin::Coordinator), "appended");
+    assert_eq!(append(&log, &offsets, AppendOrigin::TransactionOffsets(verified)), "appended");
+    assert_eq!(append(&log, &offsets, AppendOrigin::Coordinator), "appended");
 }
 
 #[test]
 fn a_marker_makes_earlier_verifications_of_its_producer_void() {
     let log = Bench::new(LogConfig::default()).log;
     let verify = |producer| {
-        let verification = log.verification(ProducerId(producer), ProducerEpoch(0));
-        Origin::Transaction(verification.unwrap().unwrap())
+        let verification = log.start_verification(ProducerId(producer), ProducerEpoch(0));
+        AppendOrigin::Transaction(verification.unwrap().unwrap())
     };
     let before = verify(1);
     let other = verify(2);
@@ -111,8 +111,8 @@ fn a_marker_makes_earlier_verifications_of_its_producer_void() {
 fn a_verification_does_not_outlive_a_truncation_or_the_open_log() {
     let bench = Bench::new(LogConfig::default());
     let verify = |log: &Log| {
-        let verification = log.verification(ProducerId(1), ProducerEpoch(0));
-        Origin::Transaction(verification.unwrap().unwrap())
+        let verification = log.start_verification(ProducerId(1), ProducerEpoch(0));
+        AppendOrigin::Transaction(verification.unwrap().unwrap())
     };
     bench.append(&["a"]);
     bench.append(&["b"]);
@@ -123,11 +123,11 @@ fn a_verification_does_not_outlive_a_truncation_or_the_open_log() {
     assert_eq!(append(&bench.log, &batch(1, 0, 0, true), before), "concurrent");
 
     let before = verify(&bench.log);
-    bench.log.restart_at(Offset(9)).unwrap();
+    bench.log.truncate_fully_and_start_at(Offset(9)).unwrap();
     assert_eq!(append(&bench.log, &batch(1, 0, 0, true), before), "concurrent");
 
     let before = verify(&bench.log);
-    bench.dir.rest_again(&bench.log);
+    bench.dir.close_log(&bench.log);
     let log = bench.dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
     assert_eq!(append(&log, &batch(1, 0, 0, true), before), "concurrent");
     assert_eq!(append(&log, &batch(1, 0, 0, true), verify(&log)), "appended");
@@ -137,12 +137,12 @@ fn a_verification_does_not_outlive_a_truncation_or_the_open_log() {
 fn the_next_transaction_waits_for_the_marker_of_the_last_one() {
     let log = Bench::new(LogConfig::default()).log;
     write(&log, 1, 0);
-    let next = log.verification(ProducerId(1), ProducerEpoch(1));
+    let next = log.start_verification(ProducerId(1), ProducerEpoch(1));
     assert!(matches!(next, Err(AppendError::ConcurrentTransactions { .. })), "{next:?}");
-    assert_eq!(append(&log, &batch(1, 1, 0, true), Origin::Client), "concurrent");
+    assert_eq!(append(&log, &batch(1, 1, 0, true), AppendOrigin::Client), "concurrent");
     log.append_marker(&marker(1, 1, true, 2), LeaderEpoch(0)).unwrap();
     assert_eq!(told(produce(&log, &batch(1, 1, 0, true), LeaderEpoch(0))), "appended");
-    let late = log.verification(ProducerId(1), ProducerEpoch(0));
+    let late = log.start_verification(ProducerId(1), ProducerEpoch(0));
     assert!(matches!(late, Err(AppendError::ProducerFenced { .. })), "{late:?}");
 }
 
@@ -156,7 +156,7 @@ fn markers_are_checked() {
             log.append_marker(&marker(1, 3, true, 1), LeaderEpoch(0)).unwrap();
         }
 
-        let marker = Marker { coordinator_epoch, ..marker(1, epoch, true, version) };
+        let marker = TransactionMarker { coordinator_epoch, ..marker(1, epoch, true, version) };
         let end = log.log_end();
         let appended = told(log.append_marker(&marker, LeaderEpoch(0)));
         assert_eq!(appended, expected, "{is_open} {marker:?}");
@@ -189,14 +189,14 @@ fn a_repeated_marker_is_acknowledged_after_the_first_one() {
     write(&log, 1, 0);
     let first = log.append_marker(&marker(1, 1, false, 2), LeaderEpoch(0)).unwrap();
     let again = log.append_marker(&marker(1, 1, false, 2), LeaderEpoch(0)).unwrap();
-    assert!(again.duplicate && again.last >= first.last, "{again:?}");
+    assert!(again.is_duplicate && again.last_offset >= first.last_offset, "{again:?}");
     assert_eq!(aborted(&log, 0, 2), [(1, 0, 1)]);
 }
 
 #[test]
 fn readers_stop_before_open_transactions_and_uncommitted_markers() {
     let log = Bench::new(LogConfig::default()).log;
-    let stable = |high_watermark| log.last_stable(Offset(high_watermark)).0;
+    let stable = |high_watermark| log.last_stable_offset(Offset(high_watermark)).0;
     produce(&log, &batch(9, 0, 0, false), LeaderEpoch(0)).unwrap();
     assert_eq!(stable(1), 1);
 
@@ -286,7 +286,7 @@ fn aborted_transactions_survive_restarts_and_crashes() {
             let story = format!("{close_index_bytes}, {crash:?}");
             check(&bench.log, &expected, &story);
             assert_eq!(bench.log.first_open_transaction(), open, "{story}");
-            assert_eq!(bench.log.last_stable(bench.log.log_end()), open.unwrap(), "{story}");
+            assert_eq!(bench.log.last_stable_offset(bench.log.log_end()), open.unwrap(), "{story}");
 
             // Continue in the same segment.
             let first = bench.log.log_end().0;
@@ -342,7 +342,7 @@ fn followers_have_the_same_list() {
     follower.log.append_as_follower(&all).unwrap();
     check(&follower.log, &expected, "follower");
     let end = leader.log.log_end();
-    assert_eq!(follower.log.last_stable(end), leader.log.last_stable(end));
+    assert_eq!(follower.log.last_stable_offset(end), leader.log.last_stable_offset(end));
 }
 
 #[test]
@@ -364,7 +364,10 @@ fn retention_deletes_the_list_with_its_segment() {
 
     check(&bench.log, &expected, "after retention");
     // A reader has just found the records, but the list is gone.
-    assert!(matches!(bench.log.aborted(Offset(0), Offset(5)), Err(LogError::OutOfRange { .. })));
+    assert!(matches!(
+        bench.log.aborted_transactions(Offset(0), Offset(5)),
+        Err(LogError::OutOfRange { .. })
+    ));
 
     let bench = reopen(bench, None, small());
     check(&bench.log, &expected, "after a restart");
@@ -458,13 +461,14 @@ fn a_closed_log_tells_of_its_open_transaction() {
     let mut bench = Bench::new(LogConfig::default());
     write(&bench.log, 1, 0);
     for is_open in [true, false] {
-        bench.dir.rest_again(&bench.log);
-        let resting = |bench: &Bench| bench.dir.resting(TOPIC, 0).unwrap().has_open_transaction;
+        bench.dir.close_log(&bench.log);
+        let resting =
+            |bench: &Bench| bench.dir.closed_log_state(TOPIC, 0).unwrap().has_open_transaction;
         assert_eq!(resting(&bench), is_open);
 
         bench.dir.close().unwrap();
         let dir = LogDir::open(&bench.sim.env(), Path::new("/data"), 1).unwrap();
-        assert_eq!(dir.resting(TOPIC, 0).unwrap().has_open_transaction, is_open);
+        assert_eq!(dir.closed_log_state(TOPIC, 0).unwrap().has_open_transaction, is_open);
 
         dir.close().unwrap();
         bench = Bench::on(bench.sim.clone(), LogConfig::default());
@@ -481,16 +485,16 @@ fn a_list_on_disk_is_not_read_by_those_who_must_not_wait() {
     let bench = reopen(bench, None, small());
     let from = Offset(0);
     let to = Offset(5);
-    assert_eq!(bench.log.aborted_in_memory(from, to).unwrap(), None);
-    let found = bench.log.aborted(from, to).unwrap();
-    assert_eq!(bench.log.aborted_in_memory(from, to).unwrap(), Some(found));
+    assert_eq!(bench.log.cached_aborted_transactions(from, to).unwrap(), None);
+    let found = bench.log.aborted_transactions(from, to).unwrap();
+    assert_eq!(bench.log.cached_aborted_transactions(from, to).unwrap(), Some(found));
     check(&bench.log, &expected, "at last");
 }
 
 /// A run of the compaction may end in the middle of a segment, and leave aborted records there.
 #[test]
 fn compaction_keeps_the_list_for_records_that_it_did_not_reach() {
-    let cleanup = crate::Cleanup { delete: false, compact: true };
+    let cleanup = crate::CleanupPolicy { delete: false, compact: true };
     let config = || LogConfig { cleanup, ..LogConfig::default() };
     let bench = Bench::new(config());
     for n in 0..10 {
@@ -511,7 +515,7 @@ fn compaction_keeps_the_list_for_records_that_it_did_not_reach() {
     let mut bench = bench;
     for run in 0..4 {
         let limit = bench.log.durable_end();
-        let done = bench.log.compact(limit, &few, &FullSpeed).unwrap();
+        let done = bench.log.compact(limit, &few, &Unthrottled).unwrap();
         let story = format!("run {run}: {done:?}");
         let has_records = bench.values().len() > 10 || bench.bytes().len() > 900;
         let found = aborted(&bench.log, 0, 12);
@@ -537,7 +541,7 @@ fn recovery_believes_no_damaged_beginning_or_end_of_a_transaction() {
         write(&bench.log, 1, 0);
         end(&bench.log, 1, true);
         bench.log.sync().unwrap();
-        bench.dir.rest_again(&bench.log);
+        bench.dir.close_log(&bench.log);
         bench.dir.checkpoint().unwrap();
         bench.sim.disk.remove_file(Path::new("/data/t-0/00000000000000000002.snapshot")).unwrap();
         bench.sim.disk.crash(CrashLoss::Nothing);
@@ -549,7 +553,7 @@ fn recovery_believes_no_damaged_beginning_or_end_of_a_transaction() {
 
         let dir = LogDir::open(&bench.sim.env(), Path::new("/data"), 1).unwrap();
         let log = dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
-        assert!(log.doubts_transactions(), "byte {position}");
+        assert!(log.may_have_missed_markers(), "byte {position}");
         assert_eq!(aborted(&log, 0, 2), [], "byte {position}");
     }
 }
@@ -570,6 +574,6 @@ fn a_truncation_quarantines_a_damaged_transaction_and_goes_on() {
 
         bench.log.truncate_to(Offset(3)).unwrap();
         assert_eq!(bench.log.log_end(), Offset(3));
-        assert!(bench.log.doubts_transactions(), "byte {position}");
+        assert!(bench.log.may_have_missed_markers(), "byte {position}");
     }
 }

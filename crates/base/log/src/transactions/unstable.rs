@@ -2,7 +2,7 @@
 //! below the high watermark.
 //!
 //! The log learns the high watermark only from those who ask for the last stable offset
-//! ([`crate::Log::last_stable`]). On a follower, nobody asks. So the number of transactions that
+//! ([`crate::Log::last_stable_offset`]). On a follower, nobody asks. So the number of transactions that
 //! ended is limited: when there are too many, neighbours are treated as one. Readers then have to
 //! wait for the marker of both, which only matters while the high watermark is far behind.
 
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use records::{Offset, ProducerId};
 
 use super::aborted::{AbortedTransaction, TxnIndexEntry};
-use crate::producers::{CompletedTransaction, Producers, TransactionChange};
+use crate::producers::{CompletedTransaction, ProducerStates, TransactionChange};
 
 /// The maximum number of transactions that are remembered after their end.
 const ENDED_MAX: usize = if cfg!(test) { 8 } else { 256 };
@@ -36,8 +36,11 @@ struct EndedSpan {
 
 impl UnstableTransactions {
     /// The transactions that may hold the last stable offset back at the offset `end`, where `producers` is the state of the producers. A snapshot does not say when transactions ended, so all offsets since the log start count as one ended transaction.
-    #[deprecated = "RN:pub:4381323:at:from_producers"]
-    pub fn at(end: Offset, producers: &Producers, log_start: Offset) -> UnstableTransactions {
+    pub fn from_producers(
+        end: Offset,
+        producers: &ProducerStates,
+        log_start: Offset,
+    ) -> UnstableTransactions {
         let open = producers.open_transactions().collect();
         let has_ended = log_start < end && producers.has_ended_transactions();
         let has_internal = producers.has_internal_transactions();
@@ -50,20 +53,15 @@ impl UnstableTransactions {
     }
 
     /// Tracks the beginning or the end of a transaction. An ended one still holds the last stable offset back until the high watermark passes its marker. Returns its entry for the transaction index if it was aborted.
-    #[deprecated = "RN:pub:3402575:note:apply"]
-    pub fn note(&mut self, change: TransactionChange) -> Option<TxnIndexEntry> {
-        let CompletedTransaction {
-            producer_id,
-            first: first_offset,
-            last: marker_offset,
-            is_aborted,
-        } = match change {
-            TransactionChange::Began(first_offset, producer) => {
-                self.open.insert(first_offset, producer);
-                return None;
-            }
-            TransactionChange::Ended(ended) => ended,
-        };
+    pub fn apply(&mut self, change: TransactionChange) -> Option<TxnIndexEntry> {
+        let CompletedTransaction { producer_id, first_offset, marker_offset, is_aborted } =
+            match change {
+                TransactionChange::Began(first_offset, producer) => {
+                    self.open.insert(first_offset, producer);
+                    return None;
+                }
+                TransactionChange::Ended(ended) => ended,
+            };
 
         self.open.remove(&first_offset);
         if self.ended.len() >= ENDED_MAX {
@@ -76,9 +74,8 @@ impl UnstableTransactions {
             has_internal: producer_id.is_reserved(),
         });
         let last_stable_offset = self.first_open().unwrap_or(marker_offset.next());
-        let transaction =
-            AbortedTransaction { producer_id, first: first_offset, last: marker_offset };
-        is_aborted.then_some(TxnIndexEntry { transaction, stable: last_stable_offset })
+        let transaction = AbortedTransaction { producer_id, first_offset, marker_offset };
+        is_aborted.then_some(TxnIndexEntry { transaction, last_stable_offset })
     }
 
     /// Merges neighbouring ended transactions in pairs, which halves their number and bounds the memory. The last stable offset then waits for the marker of both.
@@ -97,7 +94,7 @@ impl UnstableTransactions {
     }
 
     /// Adjusts the open and ended transactions after the log was truncated to `end`. `producers` is the state of the producers there.
-    pub fn truncate(&mut self, end: Offset, producers: &Producers) {
+    pub fn truncate(&mut self, end: Offset, producers: &ProducerStates) {
         self.open = producers.open_transactions().collect();
         self.ended.retain_mut(|span| {
             span.marker_offset = span.marker_offset.min(end - 1);
@@ -112,13 +109,12 @@ impl UnstableTransactions {
 
     /// First offset of the earliest transaction that is open, or whose marker is not below the high
     /// watermark as far as that is known.
-    #[deprecated = "RN:pub:3121392:first:first_unstable"]
-    pub fn first(&self) -> Option<Offset> {
+    pub fn first_unstable(&self) -> Option<Offset> {
         let first_ended = self.ended.iter().map(|first_ended| first_ended.first_offset).min();
         self.first_open().into_iter().chain(first_ended).min()
     }
 
-    /// Like [`UnstableTransactions::first`], but only of the transactions that the broker runs.
+    /// Like [`UnstableTransactions::first_unstable`], but only of the transactions that the broker runs.
     pub fn first_internal(&self) -> Option<Offset> {
         let open = self.open.iter().find(|(_, producer)| producer.is_reserved());
         let ended =
@@ -127,8 +123,7 @@ impl UnstableTransactions {
     }
 
     /// Forgets the transactions whose markers are below the high watermark.
-    #[deprecated = "RN:pub:5897991:settle:advance_high_watermark"]
-    pub fn settle(&mut self, high_watermark: Offset) {
+    pub fn advance_high_watermark(&mut self, high_watermark: Offset) {
         let stable_count = self.ended.partition_point(|span| span.marker_offset < high_watermark);
         self.ended.drain(..stable_count);
     }

@@ -6,7 +6,7 @@ use records::LeaderEpoch;
 
 use super::*;
 use crate::testing::Bench;
-use crate::{LogConfig, Origin};
+use crate::{AppendOrigin, LogConfig};
 
 fn config() -> LogConfig {
     LogConfig { segment_bytes: 200, ..LogConfig::default() }
@@ -23,7 +23,7 @@ fn bench() -> Bench {
 
 fn append(bench: &Bench, n: i32) {
     let batch = bench.builder(&[&n.to_string()]).build().unwrap();
-    bench.log.append_as_leader(&batch, LeaderEpoch(n), Origin::Client).unwrap();
+    bench.log.append_as_leader(&batch, LeaderEpoch(n), AppendOrigin::Client).unwrap();
 }
 
 fn values(to: i64) -> Vec<String> {
@@ -31,7 +31,7 @@ fn values(to: i64) -> Vec<String> {
 }
 
 fn check(bench: &Bench, end: i64, story: &str) {
-    assert!(bench.log.fenced().is_none(), "{story}");
+    assert!(bench.log.fatal_error().is_none(), "{story}");
     assert_eq!(bench.values(), values(end), "{story}");
     let ends = (bench.log.log_end(), bench.log.durable_end());
     assert_eq!(ends, (Offset(end), Offset(end)), "{story}");
@@ -63,7 +63,7 @@ fn lack_at(nth: u64, limit: impl Fn(&Sim) + Send + Clone + 'static) -> bool {
 
         let cut = bench.log.truncate_to(Offset(3));
         bench.sim.disk.stall_sync(u64::MAX, Box::new(|_| {}));
-        bench.sim.disk.limit_handles(1000);
+        bench.sim.disk.limit_open_files(1000);
         bench.sim.disk.limit_space(1 << 30);
         bench.dir.measure_space();
 
@@ -98,7 +98,7 @@ fn lack_at(nth: u64, limit: impl Fn(&Sim) + Send + Clone + 'static) -> bool {
 #[test]
 fn without_descriptors_a_truncation_succeeds_or_changes_nothing() {
     let passed: Vec<bool> =
-        (0..8).map(|nth| lack_at(nth, |sim| sim.disk.limit_handles(0))).collect();
+        (0..8).map(|nth| lack_at(nth, |sim| sim.disk.limit_open_files(0))).collect();
     // Only the preparation needs descriptors.
     assert_eq!(passed, [false, true, true, true, true, true, true, true]);
 }

@@ -2,12 +2,12 @@
 //!
 //! In a log whose offsets were used before, only its timestamp tells a record from an earlier one
 //! with the same content at the same offset. The current time is new. A producer that sets the
-//! timestamps itself can repeat them, so its records get the header [`REUSE_MARK`]. The header is
+//! timestamps itself can repeat them, so its records get the header [`OFFSET_REUSE_HEADER`]. The header is
 //! stored because Kafka's consumers compute the id themselves, and see no topic id.
 
 use std::ops::RangeInclusive;
 
-use records::id::{REUSE_MARK, is_id};
+use records::id::{OFFSET_REUSE_HEADER, is_id_header};
 use records::stamps::write_record;
 use records::{Batch, Record, RecordsSummary, Timestamp};
 
@@ -17,7 +17,7 @@ use crate::error::AppendError;
 /// A timestamp this close to the broker's time is taken for the producer's current time.
 const CLOCK_TOLERANCE_MS: i64 = 60_000;
 
-/// Returns the batch's records with the header [`REUSE_MARK`] added where needed, or `None` if no record needs it. Consumers derive a record's id from its offset, timestamp and content. If the log's offsets were used before, as in a recreated topic, a record whose timestamp an earlier one could also have had needs the header to get a different id.
+/// Returns the batch's records with the header [`OFFSET_REUSE_HEADER`] added where needed, or `None` if no record needs it. Consumers derive a record's id from its offset, timestamp and content. If the log's offsets were used before, as in a recreated topic, a record whose timestamp an earlier one could also have had needs the header to get a different id.
 pub(super) fn add_reuse_headers(
     batch: &Batch<'_>,
     section: &[u8],
@@ -39,7 +39,7 @@ pub(super) fn add_reuse_headers(
 
     let needs_header = |record: &Record<'_>| {
         let time = record.timestamp(&batch.header);
-        time <= earlier_timestamp_max && !is_current(time) && !{ record.headers }.any(is_id)
+        time <= earlier_timestamp_max && !is_current(time) && !{ record.headers }.any(is_id_header)
     };
     if !batch.records(section).flatten().any(|record| needs_header(&record)) {
         return Ok(None);
@@ -49,14 +49,14 @@ pub(super) fn add_reuse_headers(
     let mut new_section = Vec::with_capacity(section.len());
     for record in batch.records(section).flatten() {
         // The new header comes first, because the last header of a delayed record has a meaning, and some readers look only at the first 1,024.
-        let reuse_header =
-            needs_header(&record).then_some((REUSE_MARK.as_bytes(), Some(header_value.as_bytes())));
+        let reuse_header = needs_header(&record)
+            .then_some((OFFSET_REUSE_HEADER.as_bytes(), Some(header_value.as_bytes())));
         write_record(&mut new_section, &record, reuse_header.into_iter().chain(record.headers));
 
         // Readers decompress no more than this.
         if new_section.len() > config.decompressed_bytes_max {
             return Err(AppendError::invalid(format!(
-                "the batch is too large with the header {REUSE_MARK}; send smaller batches"
+                "the batch is too large with the header {OFFSET_REUSE_HEADER}; send smaller batches"
             )));
         }
     }
@@ -68,7 +68,7 @@ mod tests {
     use records::{BatchBuilder, Codec};
 
     use super::*;
-    use crate::validate::{ClockBounds, Intake, Origin, prepare_batches};
+    use crate::validate::{AppendOptions, AppendOrigin, ClockBounds, prepare_batches};
 
     const REUSED_AT: i64 = 1_800_000_000_000;
 
@@ -89,8 +89,9 @@ mod tests {
         let now = ClockBounds { earliest: now, latest: now };
 
         let prepared =
-            prepare_batches(&sent, Origin::Client, Intake::default(), &config, now).unwrap();
-        let bytes = prepared[0].parts().map(|part| part.to_vec()).concat();
+            prepare_batches(&sent, AppendOrigin::Client, AppendOptions::default(), &config, now)
+                .unwrap();
+        let bytes = prepared[0].buffers().map(|part| part.to_vec()).concat();
         let batch = Batch::parse(&bytes).unwrap();
         batch.check_crc().unwrap();
         assert_eq!(batch.header.codec(), codec);

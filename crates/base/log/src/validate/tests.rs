@@ -3,13 +3,13 @@
 use records::{BatchBuilder, ProducerEpoch, ProducerId};
 
 use super::*;
-use crate::config::Cleanup;
+use crate::config::CleanupPolicy;
 use crate::testing::Bench;
 
 /// Produces the batch and returns the outcome as a short text.
 fn refusal(bench: &Bench, bytes: &[u8]) -> String {
     match bench.produce(bytes) {
-        Ok(info) => format!("accepted at {}", info.first),
+        Ok(info) => format!("accepted at {}", info.first_offset),
         Err(AppendError::Corrupt(_)) => "corrupt".to_owned(),
         Err(AppendError::UnsupportedMagic { magic }) => format!("magic {magic}"),
         Err(AppendError::UnsupportedCodec { codec }) => format!("codec {codec}"),
@@ -19,7 +19,7 @@ fn refusal(bench: &Bench, bytes: &[u8]) -> String {
     }
 }
 
-fn places(faults: &[RecordFault]) -> String {
+fn places(faults: &[RejectedRecord]) -> String {
     faults.iter().map(|fault| fault.index.to_string()).collect::<Vec<_>>().join(",")
 }
 
@@ -142,7 +142,7 @@ fn records_with_timestamps_out_of_range_are_listed() {
 
 #[test]
 fn a_compacted_topic_refuses_records_without_a_key() {
-    let cleanup = Cleanup { delete: false, compact: true };
+    let cleanup = CleanupPolicy { delete: false, compact: true };
     let bench = Bench::new(LogConfig { cleanup, ..LogConfig::default() });
     let mut builder = BatchBuilder::new(Codec::None);
     for key in [Some(b"k".as_slice()), None, Some(b""), None] {
@@ -197,7 +197,7 @@ fn batches_are_recompressed_only_if_the_topic_uses_another_codec() {
         assert_eq!(BatchHeader::parse(&bench.bytes()).unwrap().codec(), codec);
         assert_eq!(bench.values(), ["a"], "{codec}");
         let again = bench.produce(&sent).unwrap();
-        assert!(again.duplicate && again.first == Offset(0), "{codec}: {again:?}");
+        assert!(again.is_duplicate && again.first_offset == Offset(0), "{codec}: {again:?}");
     }
 }
 
@@ -207,7 +207,8 @@ fn coordinators_may_write_markers() {
     let marker = records::EndTxnMarker { committed: true, coordinator_epoch: 8 };
     let bytes =
         BatchBuilder::end_txn(marker, ProducerId(3), ProducerEpoch(0), bench.now()).unwrap();
-    let info = bench.log.append_as_leader(&bytes, LeaderEpoch(0), Origin::Coordinator).unwrap();
-    assert_eq!(info.first, Offset(0));
+    let info =
+        bench.log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Coordinator).unwrap();
+    assert_eq!(info.first_offset, Offset(0));
     assert_eq!(bench.log.active_producers()[0].coordinator_epoch, Some(8));
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use log::{AppendError, AppendInfo, Log, Origin};
+use log::{AppendError, AppendInfo, AppendOrigin, Log};
 use records::{BatchHeader, ControlKind, LeaderEpoch, Offset};
 
 use super::reading::read;
@@ -13,10 +13,14 @@ pub fn produce(log: &Log, bytes: &[u8], epoch: LeaderEpoch) -> Result<AppendInfo
     let header = BatchHeader::parse(bytes)?;
     let id = header.producer_id.filter(|_| header.attributes.is_transactional());
     let verification = match id {
-        Some(id) => log.verification(id, header.producer_epoch)?,
+        Some(id) => log.start_verification(id, header.producer_epoch)?,
         None => None,
     };
-    log.append_as_leader(bytes, epoch, verification.map_or(Origin::Client, Origin::Transaction))
+    log.append_as_leader(
+        bytes,
+        epoch,
+        verification.map_or(AppendOrigin::Client, AppendOrigin::Transaction),
+    )
 }
 
 /// A batch of a fetch response.
@@ -60,12 +64,13 @@ pub fn committed(
             Ok(())
         })?;
 
-        let mut aborted = log.aborted(at, next).map_err(|error| error.to_string())?;
-        aborted.sort_by_key(|aborted| aborted.first);
+        let mut aborted = log.aborted_transactions(at, next).map_err(|error| error.to_string())?;
+        aborted.sort_by_key(|aborted| aborted.first_offset);
         let mut coming = aborted.into_iter().peekable();
         let mut skipped = BTreeSet::new();
         for Fetched { header, is_abort, offsets } in response {
-            while let Some(begun) = coming.next_if(|next| next.first <= header.last_offset()) {
+            while let Some(begun) = coming.next_if(|next| next.first_offset <= header.last_offset())
+            {
                 skipped.insert(begun.producer_id);
             }
 

@@ -5,7 +5,7 @@
 //! come from the seed in a fixed order, so a trial can be repeated exactly.
 
 use env::Env;
-use env::sim::{CrashLoss, Lie, Sim};
+use env::sim::{CrashLoss, Sim, SkippedSyncs};
 use log::{JournalConfig, LogDir};
 use records::Offset;
 
@@ -50,11 +50,11 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn new(seed: u64, lie: Option<Lie>, verbose: bool) -> Machine {
+    pub fn new(seed: u64, lie: Option<SkippedSyncs>, verbose: bool) -> Machine {
         let sim = Sim::new(seed);
         let env = sim.env();
         if let Some(lie) = lie {
-            sim.disk.lie(lie);
+            sim.disk.skip_syncs(lie);
         }
 
         Machine {
@@ -79,7 +79,7 @@ impl Machine {
 
     pub fn note(&self, what: impl FnOnce() -> String) {
         if self.verbose {
-            println!("{:>5} {}", self.sim.disk.changes(), what());
+            println!("{:>5} {}", self.sim.disk.change_count(), what());
         }
     }
 
@@ -87,7 +87,7 @@ impl Machine {
         JournalConfig {
             file_bytes: 8192 * (1 + self.dice(3)),
             partition_bytes_max: usize::try_from(100 + self.dice(1500)).unwrap(),
-            unmarked_bytes_max: self.dice(2000),
+            unrecorded_bytes_max: self.dice(2000),
         }
     }
 

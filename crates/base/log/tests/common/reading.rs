@@ -26,5 +26,5 @@ pub fn read(
         let section = batch.uncompressed_records(1 << 20).map_err(|error| error.to_string())?;
         each(&batch, &section)?;
     }
-    Ok(slice.next)
+    Ok(slice.next_offset)
 }

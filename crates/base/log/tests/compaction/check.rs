@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use log::{Log, Origin};
+use log::{AppendOrigin, Log};
 use records::{LeaderEpoch, Offset, Timestamp};
 
 use crate::common::committed::committed;
@@ -127,7 +127,7 @@ pub fn holds(log: &Log, model: &Model, now_ms: i64) -> Result<Vec<Read>, String>
 
 /// Checks that a consumer of committed records gets all of them that are there, and no others.
 fn committed_readers(log: &Log, model: &Model, found: &[Read]) -> Result<(), String> {
-    let end = log.last_stable(log.log_end());
+    let end = log.last_stable_offset(log.log_end());
     let open = model.first_open().unwrap_or(log.log_end()).max(log.log_start());
     if end != open {
         return Err(format!("the last stable offset is {end}, expected {open}"));
@@ -208,8 +208,8 @@ pub fn is_compact(model: &Model, found: &[Read], end: Offset) -> Result<(), Stri
 pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
     for id in 0..6 {
         let Some(last) = model.last_of(id) else { continue };
-        match log.append_as_leader(&last.encode(), LeaderEpoch(0), Origin::Client) {
-            Ok(info) if info.duplicate && info.first == last.base => {}
+        match log.append_as_leader(&last.encode(), LeaderEpoch(0), AppendOrigin::Client) {
+            Ok(info) if info.is_duplicate && info.first_offset == last.base => {}
             other => {
                 return Err(format!(
                     "a duplicate of {} from producer {id} returned {other:?}",

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use env::disk::OpenMode;
-use env::sim::Lie;
+use env::sim::SkippedSyncs;
 
 use crate::common::machine::LOG_DIR;
 use crate::trial::Trial;
@@ -53,10 +53,10 @@ impl Mutant {
     }
 
     /// The syncs that the disk has to ignore to simulate the bug.
-    pub fn lie(self) -> Option<Lie> {
+    pub fn lie(self) -> Option<SkippedSyncs> {
         match self {
-            Mutant::SwapBeforeSync => Some(Lie::Files(".log.cleaned")),
-            Mutant::SkipDirSync => Some(Lie::Directories),
+            Mutant::SwapBeforeSync => Some(SkippedSyncs::Files(".log.cleaned")),
+            Mutant::SkipDirSync => Some(SkippedSyncs::Directories),
             _ => None,
         }
     }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use log::{FullSpeed, LogDir};
+use log::{LogDir, Unthrottled};
 use records::Offset;
 
 use crate::check::{self, Read};
@@ -41,7 +41,7 @@ impl Trial {
         let mut others = Ok(());
         let result = during(
             |meanwhile| disk.stall_sync(nth, meanwhile),
-            || log.compact(planned.limit, &planned.config, &FullSpeed),
+            || log.compact(planned.limit, &planned.config, &Unthrottled),
             |path| others = self.run_during_compaction(dir, n, path),
         );
         others?;
@@ -85,7 +85,7 @@ impl Trial {
         before.retain(within);
 
         let disk = self.sim.disk.clone();
-        disk.forget_pages();
+        disk.drop_page_cache();
         let nth = 1 + self.dice(4);
         let bytes_max = usize::try_from(1 + self.dice(1500)).unwrap();
         self.note(|| format!("{n}: a reader from {from} to {end} stalls at its cold read {nth}"));

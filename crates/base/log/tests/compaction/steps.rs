@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use log::{Compacted, CompactionConfig, CompactionError, FullSpeed, LogDir, Origin};
+use log::{AppendOrigin, CompactionConfig, CompactionError, CompactionStats, LogDir, Unthrottled};
 use records::{Codec, LeaderEpoch, Offset, Timestamp};
 
 use crate::check;
@@ -79,11 +79,11 @@ impl Trial {
         let bytes = batch.encode();
         let epoch = LeaderEpoch(0);
         let info = self.ok(match batch.control {
-            Some(_) => log.append_as_leader(&bytes, epoch, Origin::Coordinator),
+            Some(_) => log.append_as_leader(&bytes, epoch, AppendOrigin::Coordinator),
             None => produce(&log, &bytes, epoch),
         })?;
         self.parts[n].model.uncertain = None;
-        if info.duplicate || info.first != base {
+        if info.is_duplicate || info.first_offset != base {
             return Err(Stop::Wrong(format!("appending {batch:?} returned {info:?}")));
         }
 
@@ -156,7 +156,7 @@ impl Trial {
 
     pub fn compact(&mut self, n: usize) -> Result<(), Stop> {
         let planned = self.begin_compaction(n);
-        let result = self.log(n).compact(planned.limit, &planned.config, &FullSpeed);
+        let result = self.log(n).compact(planned.limit, &planned.config, &Unthrottled);
         self.end_compaction(n, &planned, result)
     }
 
@@ -164,13 +164,13 @@ impl Trial {
         &mut self,
         n: usize,
         planned: &Planned,
-        result: Result<Option<Compacted>, CompactionError>,
+        result: Result<Option<CompactionStats>, CompactionError>,
     ) -> Result<(), Stop> {
         let log = self.log(n);
         let limit = planned.limit;
         self.note(|| format!("{n}: compact below {limit}: {result:?}"));
         let done = match result {
-            Err(CompactionError::Changed) => {
+            Err(CompactionError::SegmentsChanged) => {
                 return Err(Stop::Wrong(
                     "the compaction reports changed segments, but nothing else changes them"
                         .to_owned(),
@@ -179,7 +179,7 @@ impl Trial {
             result => self.ok(result),
         };
 
-        if matches!(done, Err(Stop::Fault)) && log.fenced().is_none() {
+        if matches!(done, Err(Stop::Fault)) && log.fatal_error().is_none() {
             // The compaction failed before it changed the log, so the life continues.
             self.compacting = false;
             self.faults_passed = self.sim.disk.faults_delivered();
@@ -195,7 +195,7 @@ impl Trial {
         self.work.count("records removed", u64::from(done.bytes_after < done.bytes_before));
         self.work.count("merges", u64::from(log.segment_count() < planned.segments));
 
-        let is_part = done.segments_after > 0 && done.end < limit;
+        let is_part = done.segments_after > 0 && done.end_offset < limit;
         self.work.count("compactions in part", u64::from(is_part));
         if self.mutant == Mutant::LoseLastRecord {
             let mut batches = self.parts[n].model.history.iter_mut();
@@ -206,7 +206,7 @@ impl Trial {
         }
 
         let found = self.holds(n)?;
-        check::is_compact(&self.parts[n].model, &found, done.end).map_err(Stop::Wrong)
+        check::is_compact(&self.parts[n].model, &found, done.end_offset).map_err(Stop::Wrong)
     }
 
     pub fn truncate(&mut self, n: usize) -> Result<(), Stop> {

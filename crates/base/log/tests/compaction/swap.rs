@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use env::sim::{CrashLoss, Sim};
-use log::{Cleanup, CompactionConfig, FullSpeed, LogConfig, LogDir, Origin};
+use log::{AppendOrigin, CleanupPolicy, CompactionConfig, LogConfig, LogDir, Unthrottled};
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 use uuid::Uuid;
 
@@ -15,7 +15,7 @@ fn config() -> LogConfig {
     LogConfig {
         segment_bytes: 700,
         index_interval_bytes: 100,
-        cleanup: Cleanup { delete: false, compact: true },
+        cleanup: CleanupPolicy { delete: false, compact: true },
         ..LogConfig::default()
     }
 }
@@ -35,7 +35,8 @@ fn filled(sim: &Sim) -> (LogDir, std::sync::Arc<log::Log>) {
         let value = format!("value {n:04}");
         let now = Timestamp(sim.env().clock.wall_ms());
         builder.push(now, Some(key.as_bytes()), Some(value.as_bytes()), &[]);
-        log.append_as_leader(&builder.build().unwrap(), LeaderEpoch(0), Origin::Client).unwrap();
+        log.append_as_leader(&builder.build().unwrap(), LeaderEpoch(0), AppendOrigin::Client)
+            .unwrap();
     }
 
     log.commit().unwrap();
@@ -55,7 +56,7 @@ fn a_crash_during_a_swap_leaves_either_the_old_or_the_new_segments() {
             let sim = Sim::new(step);
             let (dir, log) = filled(&sim);
             sim.disk.stop_at(step);
-            let run = log.compact(log.durable_end(), &CompactionConfig::default(), &FullSpeed);
+            let run = log.compact(log.durable_end(), &CompactionConfig::default(), &Unthrottled);
             done = run.is_ok();
             drop((dir, log));
             sim.disk.crash(loss);
@@ -72,7 +73,7 @@ fn a_crash_during_a_swap_leaves_either_the_old_or_the_new_segments() {
             assert_eq!(last, expected, "step {step}, {loss:?}");
             finished += u64::from(found.len() < 60);
             // The log can still be compacted.
-            log.compact(log.durable_end(), &CompactionConfig::default(), &FullSpeed).unwrap();
+            log.compact(log.durable_end(), &CompactionConfig::default(), &Unthrottled).unwrap();
             let left = contents(&log, Offset::ZERO, 5000).unwrap().len();
             assert!(left < 30, "step {step}, {loss:?}: {left} records are left");
         }

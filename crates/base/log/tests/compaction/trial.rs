@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use env::sim::CrashLoss;
-use log::{Cleanup, Log, LogConfig, LogDir};
+use log::{CleanupPolicy, Log, LogConfig, LogDir};
 use records::Offset;
 use uuid::Uuid;
 
@@ -133,7 +133,7 @@ impl Trial {
                 segment_bytes: 600 + u32::try_from(self.dice(2500)).unwrap(),
                 index_interval_bytes: 64 + u32::try_from(self.dice(400)).unwrap(),
                 segment_ms: 30_000,
-                cleanup: Cleanup { delete: false, compact: self.parts[n].is_compacted },
+                cleanup: CleanupPolicy { delete: false, compact: self.parts[n].is_compacted },
                 delete_retention_ms: DELETE_RETENTION_MS.unsigned_abs(),
                 file_delete_delay_ms: self.dice(2) * 1000,
                 preallocate_bytes: 0,

@@ -1,6 +1,6 @@
 //! Compares an open log with its model.
 
-use log::{AppendError, FullSpeed, Log, Origin};
+use log::{AppendError, AppendOrigin, Log, Unthrottled};
 use records::{
     Batch, BatchBuilder, BatchHeader, Codec, EndTxnMarker, Offset, ProducerEpoch, ProducerId,
     Timestamp, recompress_section, sequence,
@@ -78,19 +78,19 @@ pub fn undamaged(log: &Log) -> Result<Vec<Appended>, String> {
     let mut at = log.log_start();
     let end = log.log_end();
     let mut found = Vec::new();
-    for damage in log.damages() {
-        if at < damage.first {
-            found.extend(contents_to(log, at, damage.first, usize::MAX)?);
+    for damage in log.damaged_ranges() {
+        if at < damage.start_offset {
+            found.extend(contents_to(log, at, damage.start_offset, usize::MAX)?);
         }
-        for inside in [damage.first, damage.end - 1] {
-            if inside >= log.log_start() && damage.first < damage.end {
+        for inside in [damage.start_offset, damage.end_offset - 1] {
+            if inside >= log.log_start() && damage.start_offset < damage.end_offset {
                 let read = log.read(inside, end, usize::MAX, true);
                 if !read.is_err_and(|error| error.is_damage()) {
                     return Err(format!("offset {inside} is damaged, but is served"));
                 }
             }
         }
-        at = at.max(damage.end);
+        at = at.max(damage.end_offset);
     }
 
     found.extend(contents_to(log, at, end, usize::MAX)?);
@@ -207,12 +207,12 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
     model.log_start_refused = start;
     matches(log, model, usize::MAX)?;
 
-    match log.scrub(&FullSpeed) {
-        Ok(done) if done.found == 0 && log.damages().is_empty() => {}
+    match log.scrub(&Unthrottled) {
+        Ok(done) if done.new_damaged_ranges == 0 && log.damaged_ranges().is_empty() => {}
         other => {
             return Err(format!(
                 "the log reports damage without a cause: {other:?}, {:?}",
-                log.damages()
+                log.damaged_ranges()
             ));
         }
     }
@@ -234,7 +234,7 @@ pub fn transactions(
     high_watermark: Offset,
     is_known: bool,
 ) -> Result<(), String> {
-    let stable = log.last_stable(high_watermark);
+    let stable = log.last_stable_offset(high_watermark);
     let expected = model.last_stable(high_watermark, log.log_start());
     if stable > expected || (is_known && stable != expected) {
         return Err(format!(
@@ -242,8 +242,9 @@ pub fn transactions(
         ));
     }
 
-    let found = log.aborted(from, stable).map_err(|error| error.to_string())?;
-    let found: Vec<_> = found.iter().map(|it| (it.producer_id.0, it.first, it.last)).collect();
+    let found = log.aborted_transactions(from, stable).map_err(|error| error.to_string())?;
+    let found: Vec<_> =
+        found.iter().map(|it| (it.producer_id.0, it.first_offset, it.marker_offset)).collect();
     let aborted = model.transactions().into_iter().filter_map(|it| match it.end {
         Some((marker, Kind::Abort)) => Some((it.producer, it.first, marker)),
         _ => None,
@@ -328,7 +329,7 @@ pub fn durable(log: &Log, model: &Model) -> Result<(), String> {
 
 fn epochs(log: &Log, model: &Model) -> Result<(), String> {
     for batch in model.history.iter().filter(|batch| batch.base >= log.log_start()) {
-        let known = log.epoch_of(batch.base);
+        let known = log.epoch_for_offset(batch.base);
         if known != Some(batch.epoch) {
             return Err(format!(
                 "the leader epoch at offset {} is {known:?}, but {} was written",
@@ -356,10 +357,10 @@ pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
             let again = log.append_as_leader(
                 &encode(&batch.whole(), Codec::None),
                 model.epoch,
-                Origin::Client,
+                AppendOrigin::Client,
             );
             match again {
-                Ok(info) if info.duplicate && info.first == batch.base => {}
+                Ok(info) if info.is_duplicate && info.first_offset == batch.base => {}
                 other => {
                     return Err(format!(
                         "a duplicate of {} from producer {id} returned {other:?}",
@@ -378,7 +379,7 @@ pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
             by.sequence = sequence::add(by.sequence, last.span + 1);
         }
 
-        match log.append_as_leader(&encode(&gap, Codec::None), model.epoch, Origin::Client) {
+        match log.append_as_leader(&encode(&gap, Codec::None), model.epoch, AppendOrigin::Client) {
             Err(AppendError::OutOfOrderSequence { .. }) => {}
             other => {
                 return Err(format!("a gap in the sequence of producer {id} returned {other:?}"));

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use env::Env;
 use env::disk::OpenMode;
 use env::sim::{CrashLoss, SimDisk};
-use log::{FullSpeed, Log, LogDir};
+use log::{Log, LogDir, Unthrottled};
 use records::Offset;
 use uuid::Uuid;
 
@@ -225,9 +225,9 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
     let mut model: Model = part.model.clone();
     model.history.append(&mut model.uncertain);
     let name = format!("{}-{}", part.topic, part.number);
-    log.scrub(&FullSpeed).map_err(|error| format!("{name} cannot be examined: {error}"))?;
+    log.scrub(&Unthrottled).map_err(|error| format!("{name} cannot be examined: {error}"))?;
 
-    let damages = log.damages();
+    let damages = log.damaged_ranges();
     let found = check::undamaged(log)
         .map_err(|error| format!("{name}: {error}, with the damage {damages:?}"))?;
     if !damages.is_empty() && !errors::any() {
@@ -279,7 +279,9 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
     for written in &model.history {
         let is_due = written.base >= start && written.next() <= end.min(part.marked);
         let is_damaged = |base: Offset| {
-            damages.iter().any(|range| range.first <= base && written.next() <= range.end)
+            damages
+                .iter()
+                .any(|range| range.start_offset <= base && written.next() <= range.end_offset)
         };
         let is_found =
             || found.iter().any(|batch| batch.base == written.base || is_moved(written, batch));

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use env::disk::OpenMode;
-use env::sim::Lie;
+use env::sim::SkippedSyncs;
 use records::Offset;
 
 use crate::common::machine::LOG_DIR;
@@ -60,11 +60,11 @@ impl Mutant {
     }
 
     /// The kind of sync that the disk has to ignore.
-    pub fn lie(self) -> Option<Lie> {
+    pub fn lie(self) -> Option<SkippedSyncs> {
         match self {
-            Mutant::AcknowledgeBeforeSync => Some(Lie::Files(".journal")),
-            Mutant::SkipDirSync => Some(Lie::Directories),
-            Mutant::ReuseJournalEarly => Some(Lie::Files(".log")),
+            Mutant::AcknowledgeBeforeSync => Some(SkippedSyncs::Files(".journal")),
+            Mutant::SkipDirSync => Some(SkippedSyncs::Directories),
+            Mutant::ReuseJournalEarly => Some(SkippedSyncs::Files(".log")),
             Mutant::None
             | Mutant::AcknowledgeAtAppend
             | Mutant::AcknowledgeDuringStall

@@ -99,7 +99,7 @@ impl Trial {
         let mut others = Ok(());
         during(
             |meanwhile| disk.stall_sync(nth, meanwhile),
-            || dir.rest_again(&log),
+            || dir.close_log(&log),
             |path| others = self.run_others(dir, n, Stalled::Rest, path),
         );
         others?;
@@ -115,7 +115,7 @@ impl Trial {
         let expected: Vec<Appended> =
             self.parts[n].model.history.iter().filter(there).cloned().collect();
         let disk = self.sim.disk.clone();
-        disk.forget_pages();
+        disk.drop_page_cache();
 
         let nth = 1 + self.dice(3);
         let bytes_max = usize::try_from(1 + self.dice(1500)).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use log::{LogDir, Marker, Origin};
+use log::{AppendOrigin, LogDir, TransactionMarker};
 use records::{Codec, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, sequence};
 
 use crate::check;
@@ -60,8 +60,11 @@ impl Trial {
         let bytes = check::encode(&batch, self.codec());
         self.parts[n].model.uncertain = vec![batch.clone()];
         let log = self.log(n);
-        let info = self.ok(log.append_as_leader(&bytes, epoch, Origin::Client))?;
-        if info.duplicate || info.first != batch.base || info.last.next() != batch.next() {
+        let info = self.ok(log.append_as_leader(&bytes, epoch, AppendOrigin::Client))?;
+        if info.is_duplicate
+            || info.first_offset != batch.base
+            || info.last_offset.next() != batch.next()
+        {
             return Err(Stop::Wrong(format!("appended {batch:?} and got {info:?}")));
         }
 
@@ -109,7 +112,7 @@ impl Trial {
         let info = self.ok(match batch.producer.filter(|_| batch.is_marker()) {
             None => produce(&log, &bytes, epoch),
             Some(by) => {
-                let marker = Marker {
+                let marker = TransactionMarker {
                     producer_id: ProducerId(by.id),
                     epoch: ProducerEpoch(by.epoch),
                     committed: batch.kind == Kind::Commit,
@@ -119,7 +122,10 @@ impl Trial {
                 log.append_marker(&marker, epoch)
             }
         })?;
-        if info.duplicate || info.first != batch.base || info.last.next() != batch.next() {
+        if info.is_duplicate
+            || info.first_offset != batch.base
+            || info.last_offset.next() != batch.next()
+        {
             return Err(Stop::Wrong(format!("appended {batch:?} and got {info:?}")));
         }
 
@@ -215,7 +221,7 @@ impl Trial {
         };
         self.note(|| format!("{n}: restart at {start}"));
         self.parts[n].moving = Some(start);
-        self.ok(log.restart_at(start))?;
+        self.ok(log.truncate_fully_and_start_at(start))?;
         self.moved(n)
     }
 
@@ -283,7 +289,7 @@ impl Trial {
 
     /// Fills the journal ahead, with a commit either during the write to the disk or after it.
     pub fn fill_ahead(&mut self, dir: &LogDir, n: usize) -> Result<(), Stop> {
-        let begun = self.ok(dir.begin_filling())?;
+        let begun = self.ok(dir.begin_zero_fill())?;
         if self.dice(3) == 0 {
             self.sim.disk.stop_at(1 + self.dice(4));
         }
@@ -294,7 +300,7 @@ impl Trial {
             true => Ok(()),
             false => self.append(n).and_then(|()| self.commit_beside_filling(dir, n)),
         };
-        let filled = dir.end_filling(gap.fill());
+        let filled = dir.end_zero_fill(gap.fill());
         self.note(|| format!("filled ahead: {filled:?}"));
         committed?;
         self.work.count("fillings", 1);
@@ -305,7 +311,7 @@ impl Trial {
     }
 
     fn commit_beside_filling(&mut self, dir: &LogDir, n: usize) -> Result<(), Stop> {
-        if dir.waits_for_filling() {
+        if dir.waits_for_zero_fill() {
             return Ok(());
         }
         self.work.count("commits beside a filling", 1);
@@ -318,7 +324,7 @@ impl Trial {
     /// was waiting for a commit goes into that entry and has to be proven by another one.
     pub fn prove(&mut self, dir: &LogDir) -> Result<(), Stop> {
         for _ in 0..4 {
-            self.ok(dir.prove())?;
+            self.ok(dir.write_proof_if_due())?;
         }
 
         if dir.is_proof_missing() {
@@ -437,8 +443,8 @@ impl Trial {
     pub fn rest(&mut self, dir: &LogDir) -> Result<(), Stop> {
         self.note(|| "rest".to_owned());
         // The first call finds that all logs were in use until now.
-        dir.rest_unused();
-        dir.rest_unused();
+        dir.close_idle_logs();
+        dir.close_idle_logs();
         self.rested(dir)
     }
 

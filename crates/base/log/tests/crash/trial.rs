@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use env::disk::OpenMode;
 use env::sim::CrashLoss;
-use log::{Cleanup, Durability, Log, LogConfig, LogDir};
+use log::{CleanupPolicy, Durability, Log, LogConfig, LogDir};
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
@@ -178,7 +178,7 @@ impl Trial {
             segment_ms: 50_000,
             retention_bytes: (self.dice(2) == 0).then(|| 1500 + self.dice(4000)),
             retention_ms: None,
-            cleanup: Cleanup { delete: true, compact },
+            cleanup: CleanupPolicy { delete: true, compact },
             file_delete_delay_ms: self.dice(2) * 1000,
             preallocate_bytes: u32::try_from(self.dice(2)).unwrap() * 256,
             checkpoint_index_bytes: 1 + u32::try_from(self.dice(900)).unwrap(),
@@ -279,8 +279,8 @@ impl Trial {
         let done = self.steps(&mut dir);
         if let (Err(Stop::Fault), Some(dir)) = (&done, &dir) {
             // Periodic work continues. It may fail, but must not lose anything.
-            dir.rest_unused();
-            dir.rest_unused();
+            dir.close_idle_logs();
+            dir.close_idle_logs();
             let _ = dir.checkpoint();
         }
         done
@@ -355,8 +355,8 @@ impl Trial {
             9 => {
                 // Logs that cannot be closed stay open. Those that were closed are opened again
                 // once there is space.
-                dir.rest_unused();
-                dir.rest_unused();
+                dir.close_idle_logs();
+                dir.close_idle_logs();
                 self.give_room(dir);
                 return self.rested(dir);
             }

@@ -110,8 +110,7 @@ impl Codec {
     /// The lowest and highest compression level that Kafka's settings accept; `None` if the codec
     /// has no levels. Gzip also accepts -1 for the library's default.
     #[must_use]
-    #[deprecated = "RN:pub:6047178:levels:level_range"]
-    pub const fn levels(self) -> Option<(i32, i32)> {
+    pub const fn level_range(self) -> Option<(i32, i32)> {
         match self {
             Self::None | Self::Snappy => None,
             Self::Gzip => Some((1, 9)),
@@ -121,7 +120,7 @@ impl Codec {
     }
 
     pub(super) fn check_level(self, level: Option<i32>) -> Result<(), CodecError> {
-        let (Some(level), Some((min, max))) = (level, self.levels()) else {
+        let (Some(level), Some((min, max))) = (level, self.level_range()) else {
             return Ok(());
         };
         let is_gzip_default = self == Self::Gzip && level == -1;

@@ -41,7 +41,7 @@ fn summary_of_timestamps_and_keys() {
         min_timestamp: Timestamp(1000),
         max_timestamp: Timestamp(3000),
         offset_delta_of_max: 1,
-        without_key: 1,
+        keyless_count: 1,
         has_stamps: false,
     };
     assert_eq!(check_records(&bytes, &header), Ok(expected));

@@ -12,8 +12,7 @@ pub const ROCKETMQ_RETRY: &str = "rocketmq.retry";
 /// The value lists the topics that the message has been in, separated by commas.
 pub const DEAD_LETTER_SOURCES: &str = "__dlq.errors.sources";
 /// The sender of a delayed record, on the record's way to the leader. Consumers never get it.
-#[deprecated = "RN:pub:6520206:AUTHOR:AUTHOR_HEADER"]
-pub const AUTHOR: &str = "walser-author";
+pub const AUTHOR_HEADER: &str = "walser-author";
 
 /// When a stamp that a client has sent is true.
 #[derive(Clone, Copy)]
@@ -32,7 +31,7 @@ const STAMPS: [(&str, StampRule); 6] = [
     (ROCKETMQ_OWNER, StampRule::MatchesOwnerHash),
     (ROCKETMQ_RETRY, StampRule::BrokerOnly),
     (DEAD_LETTER_SOURCES, StampRule::BrokerOnly),
-    (AUTHOR, StampRule::BrokerOnly),
+    (AUTHOR_HEADER, StampRule::BrokerOnly),
 ];
 
 /// The rule for the header `name`, if it is a stamp.

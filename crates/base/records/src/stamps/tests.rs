@@ -3,7 +3,8 @@
 use super::*;
 use crate::{Batch, BatchBuilder, Codec, Timestamp, check_records};
 
-const SHOP: Claimant<'static> = Claimant { user: "shop", owner: Some("own hash") };
+const SHOP: ProducerIdentity<'static> =
+    ProducerIdentity { user: "shop", owner_hash: Some("own hash") };
 
 fn batch_with(headers: &[(&str, Option<&[u8]>)]) -> bytes::Bytes {
     let mut batch = BatchBuilder::new(Codec::None);
@@ -15,7 +16,7 @@ fn batch_with(headers: &[(&str, Option<&[u8]>)]) -> bytes::Bytes {
 fn check(sent: &[(&str, Option<&[u8]>)], expected: &[(&str, Option<&[u8]>)]) {
     let sent_bytes = batch_with(sent);
     let batch = Batch::parse(&sent_bytes).unwrap();
-    let stored = remove_false_claims(batch.records(batch.record_section()), SHOP);
+    let stored = remove_forged_stamps(batch.records(batch.record_section()), SHOP);
 
     let expected_section = batch_with(expected)[crate::HEADER_LEN..].to_vec();
     assert_eq!(stored, (sent != expected).then_some(expected_section), "{sent:?}");
@@ -41,7 +42,7 @@ fn true_claims_leave_the_batch_as_it_is() {
 
 #[test]
 fn every_false_stamp_is_removed_and_nothing_else() {
-    for name in [AMQP_DEATHS, ROCKETMQ_OWNER, ROCKETMQ_RETRY, DEAD_LETTER_SOURCES, AUTHOR] {
+    for name in [AMQP_DEATHS, ROCKETMQ_OWNER, ROCKETMQ_RETRY, DEAD_LETTER_SOURCES, AUTHOR_HEADER] {
         let stamp = (name, Some(&b"1"[..]));
         check(&[stamp, ("own", None), stamp], &[("own", None)]);
     }

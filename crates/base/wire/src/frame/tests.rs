@@ -91,7 +91,7 @@ fn several_frames_share_an_encoder() {
 fn frame_length_includes_external_pieces() {
     let pieces = [Piece::External { token: 0, len: 5000 }, Piece::External { token: 1, len: 600 }];
     let partition =
-        PartitionData { records: Some(Records::external(pieces)), ..PartitionData::default() };
+        PartitionData { records: Some(Records::from_pieces(pieces)), ..PartitionData::default() };
     let topic =
         FetchableTopicResponse { partitions: vec![partition], ..FetchableTopicResponse::default() };
     let response = FetchResponse { responses: vec![topic], ..FetchResponse::default() };

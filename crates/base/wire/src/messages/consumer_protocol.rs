@@ -90,7 +90,7 @@ impl ConsumerProtocolAssignment {
 fn from_payload<M: Message>(mut payload: Bytes) -> Result<M, DecodeError> {
     let mut reader = Reader::new(&payload);
     reader.enter(M::NAME);
-    let version = i16::from_be_bytes(reader.array()?);
+    let version = i16::from_be_bytes(reader.read_array()?);
     let version_len = reader.position();
     payload.advance(version_len);
     M::decode(&mut payload, version.min(*M::VERSIONS.end()))

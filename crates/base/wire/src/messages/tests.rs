@@ -226,7 +226,8 @@ fn array_memory_is_limited() {
     let error = MetadataRequest::decode(&mut frame, 1).expect_err("empty topic names");
     assert_eq!(error.reason, crate::DecodeReason::Budget { budget });
 
-    let error = MetadataRequest::decode_within(&mut frame, 1, 1000).expect_err("too many topics");
+    let error =
+        MetadataRequest::decode_with_array_limit(&mut frame, 1, 1000).expect_err("too many topics");
     assert_eq!(error.reason, crate::DecodeReason::Budget { budget: 1000 });
 }
 

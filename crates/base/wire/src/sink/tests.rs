@@ -72,7 +72,7 @@ fn encoder_can_be_reused() {
 
 #[test]
 fn records_keep_their_pieces_in_order() {
-    let records = Records::external([
+    let records = Records::from_pieces([
         Piece::Bytes(Bytes::from_static(b"ab")),
         Piece::External { token: 1, len: 0 },
         Piece::Bytes(Bytes::from_static(b"c")),

@@ -72,7 +72,7 @@ impl Server {
             checksum: None,
             ..config("s3://store")
         };
-        Bucket::open(&self.env, &config).unwrap().with_patience(Duration::from_secs(60))
+        Bucket::open(&self.env, &config).unwrap().with_retry_timeout(Duration::from_secs(60))
     }
 
     fn requests(&self) -> String {
@@ -135,8 +135,8 @@ async fn a_conflict_of_a_conditional_write_is_repeated() {
         (200, "x"),
     ])
     .await;
-    assert_eq!(server.bucket().put_new("a", "x".into()).await, Ok(true));
-    assert_eq!(server.bucket().put_new("a", "y".into()).await, Ok(false));
+    assert_eq!(server.bucket().put_if_absent("a", "x".into()).await, Ok(true));
+    assert_eq!(server.bucket().put_if_absent("a", "y".into()).await, Ok(false));
     assert_eq!(server.requests(), "PUT if new, PUT if new, GET, PUT if new, GET");
 }
 
@@ -152,8 +152,8 @@ async fn a_store_without_conditional_writes_is_asked_before_a_write() {
     ])
     .await;
     let bucket = server.bucket();
-    assert_eq!(bucket.put_new("a", "x".into()).await, Ok(true));
-    assert_eq!(bucket.put_new("a", "y".into()).await, Ok(false));
+    assert_eq!(bucket.put_if_absent("a", "x".into()).await, Ok(true));
+    assert_eq!(bucket.put_if_absent("a", "y".into()).await, Ok(false));
     assert_eq!(server.requests(), "PUT if new, GET, PUT, GET, GET, GET");
 }
 

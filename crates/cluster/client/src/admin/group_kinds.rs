@@ -28,11 +28,9 @@ use crate::metadata::TopicPartition;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShareOffset {
     /// Topic and partition.
-    #[deprecated = "RN:pub:8672960:place:topic_partition"]
-    pub place: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// All records below this offset are done.
-    #[deprecated = "RN:pub:304165:start:start_offset"]
-    pub start: Offset,
+    pub start_offset: Offset,
     /// How many records are not done, if the broker knows.
     pub lag: Option<i64>,
 }
@@ -200,8 +198,8 @@ impl Admin {
                     let lag = (partition.lag >= 0).then_some(partition.lag);
                     // A negative start offset means that the group has not read the partition yet.
                     offsets.extend((start.0 >= 0).then_some(ShareOffset {
-                        place: topic_partition,
-                        start,
+                        topic_partition,
+                        start_offset: start,
                         lag,
                     }));
                 }

@@ -30,8 +30,7 @@ const REQUIRE_STABLE_MIN_VERSION: i16 = 7;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedOffset {
     /// Topic and partition.
-    #[deprecated = "RN:pub:2707158:place:topic_partition"]
-    pub place: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The next offset to read.
     pub offset: Offset,
     /// Leader epoch of the last record that was read, if known.
@@ -105,7 +104,7 @@ pub(crate) async fn fetch_with_stability(
     loop {
         match fetch_once(cluster, group, topic_partitions, stability).await {
             Err(error) if error.is_retriable() => {
-                cluster.forget_coordinator(CoordinatorKind::Group, group);
+                cluster.invalidate_coordinator(CoordinatorKind::Group, group);
                 if !backoff.wait().await {
                     return Err(error);
                 }
@@ -122,7 +121,7 @@ async fn fetch_once(
     topic_partitions: Option<&[TopicPartition]>,
     stability: OffsetStability,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
-    let coordinator = cluster.coordinator(CoordinatorKind::Group, group).await?;
+    let coordinator = cluster.connect_to_coordinator(CoordinatorKind::Group, group).await?;
     let version = coordinator.version::<OffsetFetchRequest>()?.min(TOPIC_NAMES_MAX_VERSION);
     let topics = topic_partitions.map(group_by_topic);
     let request = if version >= MULTI_GROUP_MIN_VERSION {
@@ -179,7 +178,7 @@ fn parse_offset_fetch(
             check_code(code, &|| format!("{topic_partition} in group '{group}'"))?;
             if offset >= 0 {
                 committed.push(CommittedOffset {
-                    place: topic_partition,
+                    topic_partition,
                     offset: Offset(offset),
                     leader_epoch: Some(LeaderEpoch(epoch)).filter(|epoch| epoch.0 >= 0),
                     metadata: metadata.filter(|text| !text.is_empty()).map(String::from),
@@ -224,7 +223,7 @@ fn parse_offset_fetch(
         }
     }
 
-    committed.sort_by(|a, b| a.place.cmp(&b.place));
+    committed.sort_by(|a, b| a.topic_partition.cmp(&b.topic_partition));
     Ok(committed)
 }
 
@@ -239,7 +238,7 @@ pub(crate) async fn commit(
     loop {
         match commit_once(cluster, group, committer, offsets).await {
             Err(error) if error.is_retriable() => {
-                cluster.forget_coordinator(CoordinatorKind::Group, group);
+                cluster.invalidate_coordinator(CoordinatorKind::Group, group);
                 if !backoff.wait().await {
                     return Err(error);
                 }
@@ -283,7 +282,7 @@ async fn commit_once(
         ..OffsetCommitRequest::default()
     };
 
-    let coordinator = cluster.coordinator(CoordinatorKind::Group, group).await?;
+    let coordinator = cluster.connect_to_coordinator(CoordinatorKind::Group, group).await?;
     let version = coordinator.version::<OffsetCommitRequest>()?.min(TOPIC_NAMES_MAX_VERSION);
     let timeout = cluster.options().request_timeout;
     let response = coordinator.send_version(&request, version, timeout).await?;

@@ -40,17 +40,16 @@ impl GroupListing {
 impl Admin {
     /// The groups of all nodes that can be reached, sorted by name.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, ClientError> {
-        self.list_groups_of(false).await
+        self.list_groups_on_brokers(false).await
     }
 
     /// Lists the groups of all brokers, sorted by name. A live broker that cannot be reached is an error with `require_all_brokers`, and is skipped without.
     #[env::boxed]
-    #[deprecated = "RN:pub:3242543:list_groups_of:list_groups_on_brokers"]
-    pub async fn list_groups_of(
+    pub async fn list_groups_on_brokers(
         &self,
         require_all_brokers: bool,
     ) -> Result<Vec<GroupListing>, ClientError> {
-        self.cluster.refresh().await?;
+        self.cluster.refresh_brokers().await?;
         let nodes = if require_all_brokers {
             Vec::from_iter(self.cluster.info().brokers.iter().map(|broker| broker.id))
         } else {
@@ -198,7 +197,7 @@ impl Admin {
         offsets: &[CommittedOffset],
     ) -> Result<(), ClientError> {
         let offsets = Vec::from_iter(offsets.iter().map(|committed| OffsetToCommit {
-            topic_partition: committed.place.clone(),
+            topic_partition: committed.topic_partition.clone(),
             offset: committed.offset,
             leader_epoch: LeaderEpoch::NONE,
             metadata: committed.metadata.clone(),

@@ -30,8 +30,7 @@ pub struct LogDir {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogDirReplica {
     /// Topic and partition.
-    #[deprecated = "RN:pub:8591080:place:topic_partition"]
-    pub place: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// Size in bytes.
     pub bytes: i64,
     /// How many records the replica lags behind.
@@ -40,8 +39,7 @@ pub struct LogDirReplica {
 
 impl Admin {
     /// Describes the log directories of all brokers that can be reached, with the replicas in each.
-    #[deprecated = "RN:pub:1771503:log_dirs:describe_log_dirs"]
-    pub async fn log_dirs(&self) -> Result<Vec<LogDir>, ClientError> {
+    pub async fn describe_log_dirs(&self) -> Result<Vec<LogDir>, ClientError> {
         let mut dirs = Vec::new();
         for (broker, _) in self.cluster.connect_to_all().await? {
             let build_request = |_| DescribeLogDirsRequest { topics: None };
@@ -55,7 +53,10 @@ impl Admin {
                         for topic in &dir.topics {
                             let name: Arc<str> = Arc::from(&*topic.name);
                             replicas.extend(topic.partitions.iter().map(|replica| LogDirReplica {
-                                place: TopicPartition::new(name.clone(), replica.partition_index),
+                                topic_partition: TopicPartition::new(
+                                    name.clone(),
+                                    replica.partition_index,
+                                ),
                                 bytes: replica.partition_size,
                                 offset_lag: replica.offset_lag,
                             }));

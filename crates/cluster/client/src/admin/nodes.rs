@@ -38,8 +38,7 @@ pub struct QuorumMembers {
 
 impl Admin {
     /// Lists the cluster's brokers with DescribeCluster, each with whether it is alive (not fenced).
-    #[deprecated = "RN:pub:837626:nodes:describe_nodes"]
-    pub async fn nodes(&self) -> Result<ClusterNodes, ClientError> {
+    pub async fn describe_nodes(&self) -> Result<ClusterNodes, ClientError> {
         let build_request = |version| DescribeClusterRequest {
             include_fenced_brokers: version >= FENCED_BROKERS_MIN_VERSION,
             ..DescribeClusterRequest::default()
@@ -71,8 +70,7 @@ impl Admin {
     }
 
     /// Removes a node from the cluster.
-    #[deprecated = "RN:pub:8533543:unregister:unregister_broker"]
-    pub async fn unregister(&self, node: i32) -> Result<(), ClientError> {
+    pub async fn unregister_broker(&self, node: i32) -> Result<(), ClientError> {
         let parse_response = |response: UnregisterBrokerResponse| {
             let code = response.error_code;
             let message = response.error_message.as_deref();
@@ -87,8 +85,7 @@ impl Admin {
     }
 
     /// Reads the leader, voters and observers of the metadata quorum with DescribeQuorum.
-    #[deprecated = "RN:pub:9224811:quorum:describe_quorum"]
-    pub async fn quorum(&self) -> Result<QuorumMembers, ClientError> {
+    pub async fn describe_quorum(&self) -> Result<QuorumMembers, ClientError> {
         let build_request = |_| DescribeQuorumRequest {
             topics: vec![RequestTopicData {
                 topic_name: METADATA_TOPIC.into(),

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use access::limits::ITERATIONS;
-use access::{Acl, Action, Entity, Hash, NameFilter, QuotaKind, ResourceKind, Secret};
+use access::{
+    Acl, Action, PatternTypeFilter, QuotaEntity, QuotaKind, ResourceKind, ScramHash, Secret,
+};
 use wire::Str;
 use wire::messages::alter_client_quotas::{EntityData, OpData, RequestEntryData};
 use wire::messages::alter_user_scram_credentials::{
@@ -28,8 +30,7 @@ const ALLOW: i8 = 3;
 
 impl Admin {
     /// Lists all users, each with the SCRAM hash functions for which it has a credential. A mechanism that SCRAM does not define stands for an imported password hash.
-    #[deprecated = "RN:pub:893685:users:list_users"]
-    pub async fn users(&self) -> Result<BTreeMap<String, Vec<Hash>>, ClientError> {
+    pub async fn list_users(&self) -> Result<BTreeMap<String, Vec<ScramHash>>, ClientError> {
         let response = self
             .send_to_controller(
                 DescribeUserScramCredentialsRequest::default(),
@@ -43,7 +44,9 @@ impl Admin {
                 result
                     .credential_infos
                     .iter()
-                    .map(|info| Hash::numbered(info.mechanism).unwrap_or(Hash::Imported))
+                    .map(|info| {
+                        ScramHash::from_number(info.mechanism).unwrap_or(ScramHash::Imported)
+                    })
                     .collect(),
             )
         });
@@ -54,7 +57,7 @@ impl Admin {
     pub async fn set_password(
         &self,
         user: &str,
-        hash: Hash,
+        hash: ScramHash,
         password: Option<&Secret>,
     ) -> Result<(), ClientError> {
         let mut request = AlterUserScramCredentialsRequest::default();
@@ -68,9 +71,13 @@ impl Admin {
     }
 
     /// Sets a user's password for all SCRAM mechanisms, and asks the broker to end the user's authenticated sessions, which is Walser's extension. Returns false if the broker has only set the password.
-    #[deprecated = "RN:pub:399780:replace_logins:reset_password_and_log_out"]
-    pub async fn replace_logins(&self, user: &str, password: &Secret) -> Result<bool, ClientError> {
-        let upsertions = Hash::ALL.map(|hash| self.scram_upsertion(user, hash, password)).into();
+    pub async fn reset_password_and_log_out(
+        &self,
+        user: &str,
+        password: &Secret,
+    ) -> Result<bool, ClientError> {
+        let upsertions =
+            ScramHash::ALL.map(|hash| self.scram_upsertion(user, hash, password)).into();
         self.alter_user(
             user,
             AlterUserScramCredentialsRequest {
@@ -86,7 +93,7 @@ impl Admin {
     fn scram_upsertion(
         &self,
         user: &str,
-        hash: Hash,
+        hash: ScramHash,
         password: &Secret,
     ) -> ScramCredentialUpsertion {
         let salt = self.cluster.env().random.id().to_vec();
@@ -96,7 +103,7 @@ impl Admin {
             mechanism: hash as i8,
             iterations: iterations.cast_signed(),
             salted_password: hash
-                .salted(password.expose(), &salt, iterations)
+                .salted_password(password.expose(), &salt, iterations)
                 .expose()
                 .to_vec()
                 .into(),
@@ -120,8 +127,7 @@ impl Admin {
     }
 
     /// Lists all ACLs with DescribeAcls. Skips those whose resource type or operation this client does not know.
-    #[deprecated = "RN:pub:4071361:acls:list_acls"]
-    pub async fn acls(&self) -> Result<Vec<Acl>, ClientError> {
+    pub async fn list_acls(&self) -> Result<Vec<Acl>, ClientError> {
         let request = DescribeAclsRequest {
             resource_type_filter: FILTER_ANY,
             pattern_type_filter: FILTER_ANY,
@@ -141,7 +147,7 @@ impl Admin {
             Some(Acl {
                 kind: ResourceKind::numbered(resource.resource_type)?,
                 name: resource.resource_name.to_string(),
-                is_prefix: resource.pattern_type == NameFilter::Prefixed as i8,
+                is_prefix: resource.pattern_type == PatternTypeFilter::Prefixed as i8,
                 principal: entry.principal.to_string(),
                 host: entry.host.to_string(),
                 action: Action::numbered(entry.operation)?,
@@ -181,8 +187,9 @@ impl Admin {
     }
 
     /// Lists all client quotas, by entity. Skips entity types and quota keys that this client does not know.
-    #[deprecated = "RN:pub:1844126:quotas:list_quotas"]
-    pub async fn quotas(&self) -> Result<BTreeMap<Entity, BTreeMap<QuotaKind, f64>>, ClientError> {
+    pub async fn list_quotas(
+        &self,
+    ) -> Result<BTreeMap<QuotaEntity, BTreeMap<QuotaKind, f64>>, ClientError> {
         let response = self
             .send_to_controller(DescribeClientQuotasRequest::default(), "the quotas", |response| {
                 response.error_message.clone()
@@ -196,8 +203,8 @@ impl Admin {
             let rates = entry
                 .values
                 .iter()
-                .filter_map(|quota| Some((QuotaKind::named(&quota.key)?, quota.value)));
-            Some((Entity::from_parts(parts)?, rates.collect()))
+                .filter_map(|quota| Some((QuotaKind::from_name(&quota.key)?, quota.value)));
+            Some((QuotaEntity::from_parts(parts)?, rates.collect()))
         });
         Ok(entries.collect())
     }
@@ -205,7 +212,7 @@ impl Admin {
     /// Sets client quotas of an entity, such as a user or a client id. A rate of `None` removes that quota.
     pub async fn set_quotas(
         &self,
-        entity: &Entity,
+        entity: &QuotaEntity,
         rates: &[(QuotaKind, Option<f64>)],
     ) -> Result<(), ClientError> {
         let parts = entity.parts().map(|(kind, name)| EntityData {
@@ -251,9 +258,9 @@ fn acl_to_wire(acl: &Acl) -> AclCreation {
         resource_type: acl.kind.number(),
         resource_name: acl.name.as_str().into(),
         resource_pattern_type: if acl.is_prefix {
-            NameFilter::Prefixed
+            PatternTypeFilter::Prefixed
         } else {
-            NameFilter::Literal
+            PatternTypeFilter::Literal
         } as i8,
         principal: acl.principal.as_str().into(),
         host: acl.host.as_str().into(),

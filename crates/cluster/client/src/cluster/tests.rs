@@ -38,7 +38,7 @@ async fn a_topic_is_remembered_until_forgotten() {
     }
 
     assert_eq!(broker.count(ApiKey::Metadata), asked + 1);
-    cluster.forget_topic("t");
+    cluster.invalidate_topic("t");
     cluster.topic("t").await.unwrap();
     assert_eq!(broker.count(ApiKey::Metadata), asked + 2);
     assert_eq!(cluster.topics().await.unwrap().len(), 1);
@@ -86,11 +86,11 @@ async fn a_coordinator_is_looked_up_once_and_again_when_it_moved() {
         InjectedFault::Reject(ErrorCode::CoordinatorNotAvailable),
     );
     for _ in 0..2 {
-        cluster.coordinator(CoordinatorKind::Group, "g").await.unwrap();
+        cluster.connect_to_coordinator(CoordinatorKind::Group, "g").await.unwrap();
     }
     assert_eq!(broker.count(ApiKey::FindCoordinator), 2, "refused, then found, then remembered");
-    cluster.forget_coordinator(CoordinatorKind::Group, "g");
-    cluster.coordinator(CoordinatorKind::Group, "g").await.unwrap();
+    cluster.invalidate_coordinator(CoordinatorKind::Group, "g");
+    cluster.connect_to_coordinator(CoordinatorKind::Group, "g").await.unwrap();
     assert_eq!(broker.count(ApiKey::FindCoordinator), 3);
 }
 
@@ -102,7 +102,7 @@ async fn trying_again_ends_with_the_deadline() {
         let fault = InjectedFault::Reject(ErrorCode::CoordinatorNotAvailable);
         broker.fail_next(ApiKey::FindCoordinator, fault);
     }
-    let error = cluster.coordinator(CoordinatorKind::Group, "g").await.unwrap_err();
+    let error = cluster.connect_to_coordinator(CoordinatorKind::Group, "g").await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::CoordinatorNotAvailable));
     assert!(broker.count(ApiKey::FindCoordinator) > 3, "tried a few times");
 }
@@ -125,8 +125,8 @@ async fn a_lost_connection_makes_the_client_look_for_new_leaders() {
     cluster.topic("t").await.unwrap();
 
     broker.fail_next(ApiKey::InitProducerId, InjectedFault::LoseResponse);
-    cluster.new_producer().await.unwrap_err();
-    cluster.node(0).await.unwrap();
+    cluster.init_producer_id().await.unwrap_err();
+    cluster.connect_to_node(0).await.unwrap();
     assert_eq!(cluster.cached_topic("t"), None);
 }
 

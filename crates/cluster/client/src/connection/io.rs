@@ -33,10 +33,12 @@ pub(crate) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientEr
     for socket_address in socket_addresses {
         match net.connect(socket_address).await {
             Ok(stream) => {
-                return net.shake_hands(stream, address).await.map_err(|error| ClientError::Tls {
-                    address: address.to_owned(),
-                    kind: error.kind(),
-                    reason: error.to_string(),
+                return net.run_handshake(stream, address).await.map_err(|error| {
+                    ClientError::Tls {
+                        address: address.to_owned(),
+                        kind: error.kind(),
+                        reason: error.to_string(),
+                    }
                 });
             }
             Err(error) => {

@@ -40,7 +40,7 @@ impl Link {
         address: &str,
         options: &ClientOptions,
     ) -> Result<Self, ClientError> {
-        let stream = match &options.shortcut {
+        let stream = match &options.in_process_broker {
             Some((local_address, pipes)) if local_address == address => pipes.0(),
             _ => io::connect(&env.net, address).await?,
         };

@@ -65,16 +65,16 @@ impl Login {
         };
         let client_first = ScramClientFirst::new(
             user,
-            self.is_token,
+            self.is_delegation_token,
             &format!("{:x}", u128::from_le_bytes(env.random.id())),
         );
         let server_first = self.send_sasl_message(link, client_first.message()).await?;
         let proof = client_first
-            .prove(hash, password.as_bytes(), &String::from_utf8_lossy(&server_first))
+            .client_final(hash, password.as_bytes(), &String::from_utf8_lossy(&server_first))
             .ok_or_else(bad_server_proof)?;
-        let server_final = self.send_sasl_message(link, proof.answer).await?;
+        let server_final = self.send_sasl_message(link, proof.message).await?;
         // SCRAM is mutual: the server's final message must have the signature that the client expects.
-        if proof.farewell.matches(&server_final) {
+        if proof.expected_server_final.matches(&server_final) {
             Ok(Some(proof.credential))
         } else {
             Err(bad_server_proof())
@@ -83,7 +83,7 @@ impl Login {
 
     /// Authenticates with SASL/OAUTHBEARER: sends the bearer token and its extensions.
     async fn authenticate_oauth_bearer(&self, link: &Link) -> Result<(), ClientError> {
-        let token = match &self.tokens {
+        let token = match &self.token_source {
             Some(source) => source.token().await?,
             None => self.password.clone(),
         };

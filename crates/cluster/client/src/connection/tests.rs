@@ -64,7 +64,7 @@ async fn a_deadline_ends_the_connection_and_what_waits_behind() {
     broker.fail_next(ApiKey::Heartbeat, InjectedFault::Ignore);
     let request = HeartbeatRequest::default();
     let (late, behind) =
-        tokio::join!(connection.send_within(&request, SOON), connection.send(&request));
+        tokio::join!(connection.send_with_timeout(&request, SOON), connection.send(&request));
     let Err(ClientError::Timeout { api: "Heartbeat", address, after: SOON }) = late else {
         panic!("{late:?}");
     };
@@ -158,7 +158,7 @@ async fn an_api_that_is_not_served_is_named() {
     let connection = connect(&FakeBroker::start().await).await;
     let versions = Versions::default();
     assert_eq!(versions.highest_common(ApiKey::Fetch, &(4..=18)), Err(None));
-    let theirs = connection.versions().of(ApiKey::Fetch).unwrap();
+    let theirs = connection.versions().range_of(ApiKey::Fetch).unwrap();
     assert_eq!(theirs, 4..=18);
     assert_eq!(connection.versions().highest_common(ApiKey::Fetch, &(19..=20)), Err(Some((4, 18))));
 }

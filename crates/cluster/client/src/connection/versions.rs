@@ -25,8 +25,7 @@ pub struct Versions {
 impl Versions {
     /// The versions of an API that the node supports.
     #[must_use]
-    #[deprecated = "RN:pub:1183192:of:range_of"]
-    pub fn of(&self, key: ApiKey) -> Option<RangeInclusive<i16>> {
+    pub fn range_of(&self, key: ApiKey) -> Option<RangeInclusive<i16>> {
         self.apis.get(&key.number()).map(|&(min, max)| min..=max)
     }
 

@@ -46,7 +46,7 @@ pub(super) fn decode_batches(
         }
 
         let len_before = records.len();
-        if filter.passes(&batch) {
+        if filter.is_visible(&batch) {
             let result =
                 decode_batch(options, topic_partition, state.position, bytes, &batch, records);
             // Drop the records that a damaged batch has added.
@@ -131,8 +131,7 @@ impl<'a> AbortFilter<'a> {
     }
 
     /// Whether a consumer sees the batch: false for control batches and batches of aborted transactions. Call it for every batch, in order, because it tracks where those transactions begin and end.
-    #[deprecated = "RN:pub:3096597:passes:is_visible"]
-    pub fn passes(&mut self, batch: &Batch<'_>) -> bool {
+    pub fn is_visible(&mut self, batch: &Batch<'_>) -> bool {
         let last_offset = batch.header.last_offset().0;
         while let Some(transaction) =
             self.upcoming.pop_if(|transaction| transaction.first_offset <= last_offset)

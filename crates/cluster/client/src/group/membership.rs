@@ -91,7 +91,7 @@ impl Membership {
     pub(super) fn new(cluster: &Cluster, options: &GroupOptions) -> Self {
         let session = MemberSession {
             // A join waits at the coordinator for other members, who may be in this process.
-            cluster: cluster.with_own_connections(),
+            cluster: cluster.with_separate_connections(),
             group: options.group.clone(),
             instance_id: options.instance_id.as_ref().map(Str::from),
             member_id: Str::EMPTY,
@@ -197,7 +197,7 @@ impl Membership {
         let response = self.session.send_to_coordinator(&request, timeout).await?;
         // Store the id before the error is checked, because `MemberIdRequired` comes with the id to retry with.
         if !response.member_id.is_empty() {
-            self.session.member_id = response.member_id.detach();
+            self.session.member_id = response.member_id.deep_copy();
         }
 
         self.session.check_error_code::<JoinGroupRequest>(response.error_code)?;
@@ -316,7 +316,10 @@ impl Membership {
         let session = &self.session;
         let offsets =
             group_offsets::fetch(&session.cluster, &session.group, Some(topic_partitions)).await?;
-        Ok(offsets.into_iter().map(|committed| (committed.place, committed.offset)).collect())
+        Ok(offsets
+            .into_iter()
+            .map(|committed| (committed.topic_partition, committed.offset))
+            .collect())
     }
 
     /// Commits the positions as this member. If the error means that the member has to rejoin, records that for the next poll.
@@ -356,8 +359,11 @@ impl Membership {
             return Ok(());
         }
 
-        let coordinator =
-            self.session.cluster.coordinator(CoordinatorKind::Group, &self.session.group).await?;
+        let coordinator = self
+            .session
+            .cluster
+            .connect_to_coordinator(CoordinatorKind::Group, &self.session.group)
+            .await?;
         let mut request = LeaveGroupRequest {
             group_id: self.session.group.as_str().into(),
             ..LeaveGroupRequest::default()
@@ -423,10 +429,11 @@ impl MemberSession {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        let coordinator = self.cluster.coordinator(CoordinatorKind::Group, &self.group).await?;
-        let result = coordinator.send_within(request, timeout).await;
+        let coordinator =
+            self.cluster.connect_to_coordinator(CoordinatorKind::Group, &self.group).await?;
+        let result = coordinator.send_with_timeout(request, timeout).await;
         if result.is_err() {
-            self.cluster.forget_coordinator(CoordinatorKind::Group, &self.group);
+            self.cluster.invalidate_coordinator(CoordinatorKind::Group, &self.group);
         }
         result
     }
@@ -436,7 +443,7 @@ impl MemberSession {
     fn check_error_code<R: Request>(&self, code: i16) -> Result<(), ClientError> {
         let code = ErrorCode::from_wire(code);
         if matches!(code, ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable) {
-            self.cluster.forget_coordinator(CoordinatorKind::Group, &self.group);
+            self.cluster.invalidate_coordinator(CoordinatorKind::Group, &self.group);
         }
         let subject = || format!("group {}", self.group);
         code.ok().map_err(|code| ClientError::broker(R::KEY.name(), subject(), code, None))

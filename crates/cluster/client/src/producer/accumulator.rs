@@ -266,20 +266,22 @@ impl Sender {
                 }
             };
 
-            let error =
-                match self.cluster.append(topic_partition, None, bytes, self.options.acks).await {
-                    Ok(outcome) => {
-                        if let Some(current) = sequence_state {
-                            current.next_sequence =
-                                sequence::add(current.next_sequence, record_count);
-                        }
-                        return Ok(outcome);
+            let error = match self
+                .cluster
+                .produce_batch(topic_partition, None, bytes, self.options.acks)
+                .await
+            {
+                Ok(outcome) => {
+                    if let Some(current) = sequence_state {
+                        current.next_sequence = sequence::add(current.next_sequence, record_count);
                     }
-                    Err(failure) => failure.error,
-                };
+                    return Ok(outcome);
+                }
+                Err(failure) => failure.error,
+            };
 
             may_be_written |= is_ambiguous(&error);
-            if error.is_identity_lost() && idempotent && !has_renewed_id {
+            if error.is_producer_state_lost() && idempotent && !has_renewed_id {
                 // The broker does not have this batch, or it would know its sequence number.
                 *sequence_state = None;
                 *id_scope = ProducerIdScope::Dedicated;
@@ -288,7 +290,7 @@ impl Sender {
             }
 
             if error.is_retriable() {
-                self.cluster.forget_topic(&topic_partition.topic);
+                self.cluster.invalidate_topic(&topic_partition.topic);
                 if backoff.wait().await {
                     continue;
                 }
@@ -318,7 +320,7 @@ impl Sender {
     async fn init_producer_id(&self) -> Result<(ProducerId, ProducerEpoch), ClientError> {
         let mut backoff = self.cluster.backoff_with_timeout(self.options.delivery_timeout);
         loop {
-            match self.cluster.new_producer().await {
+            match self.cluster.init_producer_id().await {
                 Err(error) if error.is_retriable() && backoff.wait().await => {}
                 result => return result,
             }
@@ -332,7 +334,7 @@ fn is_ambiguous(error: &ClientError) -> bool {
         ClientError::ConnectionLost { .. }
         | ClientError::Timeout { .. }
         | ClientError::Decode { .. }
-        | ClientError::Missing { .. } => true,
+        | ClientError::MissingInResponse { .. } => true,
         ClientError::Broker { code, .. } => matches!(
             code,
             ErrorCode::RequestTimedOut

@@ -4,7 +4,7 @@ pub(crate) mod keys;
 
 use std::sync::Arc;
 
-use crate::error::{At, ConfigError};
+use crate::error::{ConfigError, ErrorLocation};
 use crate::list;
 use crate::reader::SettingsReader;
 
@@ -13,8 +13,7 @@ const RULES_MAX: usize = 1_000;
 
 /// A topic mapping: messages whose MQTT topic name begins with `prefix` are stored in `topic`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:6309144:Rule:MqttMappingRule"]
-pub struct Rule {
+pub struct MqttMappingRule {
     /// Empty, or with a final slash.
     pub prefix: Arc<str>,
     /// The topic.
@@ -49,9 +48,9 @@ pub struct MqttConfig {
     /// `mqtt.amq.topic.filters`.
     exchange_filters: Vec<String>,
     /// `mqtt.rules`, the longest prefix first.
-    rules: Vec<Rule>,
+    rules: Vec<MqttMappingRule>,
     /// `mqtt.topic`.
-    default_rule: Rule,
+    default_rule: MqttMappingRule,
 }
 
 impl MqttConfig {
@@ -75,12 +74,12 @@ impl MqttConfig {
             if let Some(setting) = reader.settings.explicit(key).first() {
                 let value = value.to_owned();
                 let expected = expected.to_owned();
-                let location = At::from_source(setting.source.clone());
+                let location = ErrorLocation::from_source(setting.source.clone());
                 errors.push(ConfigError::Value { key, value, expected, at: location });
             }
         };
 
-        let default_rule = Rule { prefix: "".into(), topic: text("mqtt.topic").into() };
+        let default_rule = MqttMappingRule { prefix: "".into(), topic: text("mqtt.topic").into() };
         if !is_valid_log_topic(&default_rule.topic) {
             add_error(
                 "mqtt.topic",
@@ -100,7 +99,7 @@ impl MqttConfig {
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
         let exchange_filters =
             Vec::from_iter(list::items(&text("mqtt.amq.topic.filters")).map(str::to_owned));
-        for filter in exchange_filters.iter().filter(|filter| !names::is_filter(filter)) {
+        for filter in exchange_filters.iter().filter(|filter| !names::is_valid_filter(filter)) {
             add_error(
                 "mqtt.amq.topic.filters",
                 filter,
@@ -127,15 +126,14 @@ impl MqttConfig {
     }
 
     /// All topic mappings, the longest prefix first. The last one is the default, with the empty prefix.
-    #[deprecated = "RN:pub:419536:rules:mapping_rules"]
-    pub fn rules(&self) -> impl Iterator<Item = &Rule> {
+    pub fn mapping_rules(&self) -> impl Iterator<Item = &MqttMappingRule> {
         self.rules.iter().chain([&self.default_rule])
     }
 
     /// The mapping with the longest prefix that matches an MQTT topic name. For a topic filter, that is the narrowest mapping that
     /// covers all names which the filter matches.
     #[must_use]
-    pub fn rule_for(&self, name: &str) -> &Rule {
+    pub fn rule_for(&self, name: &str) -> &MqttMappingRule {
         self.rules.iter().find(|rule| name.starts_with(&*rule.prefix)).unwrap_or(&self.default_rule)
     }
 
@@ -151,15 +149,14 @@ impl MqttConfig {
     /// Converts a routing key at AMQP's exchange `amq.topic` to its MQTT topic name. `None` if that is no valid name, or if
     /// `mqtt.amq.topic.filters` does not match it.
     #[must_use]
-    #[deprecated = "RN:pub:6799793:name_of_key:mqtt_topic_of_routing_key"]
-    pub fn name_of_key(&self, key: &str) -> Option<String> {
+    pub fn mqtt_topic_of_routing_key(&self, key: &str) -> Option<String> {
         if self.exchange_filters.is_empty() {
             return None;
         }
 
         let is_bridged =
             |name: &str| self.exchange_filters.iter().any(|filter| names::matches(filter, name));
-        Some(swap_separators(key)).filter(|name| names::is_name(name) && is_bridged(name))
+        Some(swap_separators(key)).filter(|name| names::is_valid_topic(name) && is_bridged(name))
     }
 }
 
@@ -186,19 +183,23 @@ fn has_wrong_separator(text: &str) -> bool {
 }
 
 /// Parses one `PREFIX=TOPIC` of `mqtt.rules`, which maps a prefix of MQTT topics to a Kafka topic. `orders`, `orders/` and `orders/#` are the same prefix. The prefix and the topic must differ from those of the `earlier` mappings and of the default. The error says what was expected.
-fn parse_rule(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'static str> {
+fn parse_rule(
+    item: &str,
+    earlier: &[MqttMappingRule],
+    default_rule: &MqttMappingRule,
+) -> Result<MqttMappingRule, &'static str> {
     const FORM: &str = "PREFIX/=TOPIC, with no wildcard in the prefix and no '__' before the topic";
     let (prefix, topic) = item.rsplit_once('=').ok_or(FORM)?;
     let topic = topic.trim();
-    let bare_prefix = metadata::mqtt_stem(prefix);
-    if !names::is_name(bare_prefix) || !is_valid_log_topic(topic) {
+    let bare_prefix = metadata::trim_mqtt_prefix(prefix);
+    if !names::is_valid_topic(bare_prefix) || !is_valid_log_topic(topic) {
         return Err(FORM);
     }
     if bare_prefix.split('=').skip(1).any(has_wrong_separator) {
         return Err("a comma between two mappings");
     }
 
-    let rule = Rule { prefix: format!("{bare_prefix}/").into(), topic: topic.into() };
+    let rule = MqttMappingRule { prefix: format!("{bare_prefix}/").into(), topic: topic.into() };
     let mut others = earlier.iter().chain([default_rule]);
     if others.any(|other| other.prefix == rule.prefix || other.topic == rule.topic) {
         return Err(

@@ -13,7 +13,7 @@ fn started_with(assignments: &[&str]) -> BrokerConfig {
 
 /// A node with `own` settings, in a cluster that has agreed on `agreed`.
 fn joined(own: &[&str], agreed: &[&str]) -> BrokerConfig {
-    let (config, errors) = started_with(own).in_cluster(&cluster(agreed));
+    let (config, errors) = started_with(own).with_cluster_configs(&cluster(agreed));
     assert!(errors.is_empty(), "{errors:?}");
     config
 }
@@ -46,7 +46,8 @@ fn a_conflict_in_another_setting_leaves_the_retention_of_the_cluster() {
             key: key.into(),
             value: value.into(),
         };
-        let (node, errors) = started_with(&[]).in_cluster(&cluster(&agreed).apply(&[change]).0);
+        let (node, errors) =
+            started_with(&[]).with_cluster_configs(&cluster(&agreed).apply(&[change]).0);
         assert_eq!(node.topic_defaults, started_with(&agreed).topic_defaults, "with {key}");
         assert_eq!(!errors.is_empty(), conflicts, "{key}: {errors:?}");
     }
@@ -95,7 +96,7 @@ fn a_default_that_contradicts_a_topic_leaves_it_its_own_settings() {
     let broker = started_with(&["log.cleaner.min.compaction.lag.ms=2000"]);
     let own = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "1000")];
     let own = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-    let log = crate::TopicConfig::in_force(&broker, &own).log;
+    let log = crate::TopicConfig::effective(&broker, &own).log;
     assert!(log.cleanup.compact && !log.cleanup.delete, "{log:?}");
     assert_eq!((log.min_compaction_lag_ms, log.max_compaction_lag_ms), (1_000, 1_000));
 }

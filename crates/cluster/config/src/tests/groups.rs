@@ -9,8 +9,11 @@ fn every_bound_limits_a_group_setting() {
     let config = BrokerConfig::default();
     let mut refusals = String::new();
     for (key, value) in GROUP_KEYS.iter().flat_map(|key| [(key, "-1"), (key, "2147483647")]) {
-        let checked =
-            GroupSettings::check(config.settings(), &map(&[]), &map(&[(key.name, value)]));
+        let checked = GroupSettings::validate_change(
+            config.settings(),
+            &map(&[]),
+            &map(&[(key.name, value)]),
+        );
         refusals.extend(checked.err().map(|error| error.to_string()));
     }
     for bound in BROKER_KEYS.iter().filter(|key| key.doc.ends_with("may set for itself.")) {
@@ -23,7 +26,7 @@ fn stored_values_follow_bounds_that_changed() {
     let config = broker(&["group.share.max.delivery.count.limit=6"]);
     let stored = map(&[("share.delivery.count.limit", "9"), ("of.another.release", "1")]);
     assert_eq!(GroupSettings::resolve(config.settings(), &stored).queue.delivery_count_limit, 6);
-    assert_eq!(GroupSettings::check(config.settings(), &stored, &stored), Ok(()));
+    assert_eq!(GroupSettings::validate_change(config.settings(), &stored, &stored), Ok(()));
 }
 
 #[test]
@@ -44,7 +47,10 @@ fn values_written_for_kafka_are_understood() {
         "group.consumer.migration.policy=UPGRADE",
     ]);
     assert_eq!(config.group_consumer_assignors, ["range"]);
-    assert_eq!(config.group_consumer_migration, Migration { upgrade: true, downgrade: false });
+    assert_eq!(
+        config.group_consumer_migration,
+        MigrationPolicy { upgrade: true, downgrade: false }
+    );
     assert!(complaints("group.consumer.assignors=range,mine").contains("uniform, range or both"));
     assert!(complaints("group.share.session.timeout.ms=5000").contains("is not below"));
 }

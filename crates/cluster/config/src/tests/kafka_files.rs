@@ -69,7 +69,7 @@ fn a_stock_file_starts_a_broker_for_this_machine() {
         let shown = |all: &[Listener]| all.iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(shown(&config.listeners), ["PLAINTEXT://127.0.0.1:9092"]);
         assert_eq!(shown(&config.advertised_listeners), ["PLAINTEXT://localhost:9092"]);
-        assert_eq!(shown(&config.listeners_kept_local), ["PLAINTEXT://:9092"]);
+        assert_eq!(shown(&config.loopback_only_listeners), ["PLAINTEXT://:9092"]);
         assert_eq!(config.log_dirs, [Path::new("/tmp/kraft-combined-logs")]);
         assert_eq!((config.node_id, config.num_network_threads), (1, Some(3)));
 
@@ -88,7 +88,7 @@ fn a_stock_file_starts_a_broker_for_this_machine() {
     }
 
     let open = read(&format!("{KRAFT}allow.insecure.listeners=true\n"));
-    assert!(open.listeners[0].is_every_address() && open.listeners_kept_local.is_empty());
+    assert!(open.listeners[0].is_wildcard() && open.loopback_only_listeners.is_empty());
 }
 
 #[test]

@@ -79,8 +79,12 @@ fn front_ends_demand_what_the_weakest_public_listener_does() {
     ] {
         let mut settings = Settings::new();
         assert_eq!(settings.add_file("file", Format::Properties, file), []);
-        let demands = BrokerConfig::from_settings(settings).unwrap().security.demands;
-        assert_eq!((demands.certificate.as_deref(), demands.token), (certificate, token), "{file}");
-        assert_eq!(demands.issuer.as_deref(), token.then_some("SASL_SSL"), "{file}");
+        let demands = BrokerConfig::from_settings(settings).unwrap().security.auth_requirements;
+        assert_eq!(
+            (demands.mtls_listener.as_deref(), demands.requires_token),
+            (certificate, token),
+            "{file}"
+        );
+        assert_eq!(demands.oauth_listener.as_deref(), token.then_some("SASL_SSL"), "{file}");
     }
 }

@@ -2,24 +2,22 @@
 
 use records::{Offset, Timestamp};
 
-use crate::schema::cursor::{Malformed, Reader};
+use crate::schema::cursor::{MalformedRecord, Reader};
 
 /// Timers fire in the order of their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[deprecated = "RN:pub:5603918:Key:FiringKey"]
-pub struct Key {
+pub struct FiringKey {
     /// When the timer fires.
-    #[deprecated = "RN:pub:5039911:due:due_time"]
-    pub due: Timestamp,
+    pub due_time: Timestamp,
     /// The offset at which it was first stored.
-    #[deprecated = "RN:pub:3658690:origin:original_offset"]
-    pub origin: Offset,
+    pub original_offset: Offset,
 }
 
-impl Key {
-    pub(super) const MAX: Key = Key { due: Timestamp(i64::MAX), origin: Offset::MAX };
+impl FiringKey {
+    pub(super) const MAX: FiringKey =
+        FiringKey { due_time: Timestamp(i64::MAX), original_offset: Offset::MAX };
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Key, Malformed> {
-        Ok(Key { due: Timestamp(reader.i64()?), origin: Offset(reader.i64()?) })
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<FiringKey, MalformedRecord> {
+        Ok(FiringKey { due_time: Timestamp(reader.i64()?), original_offset: Offset(reader.i64()?) })
     }
 }

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use access::share::{self, Holdings};
+use access::share::{self, UsageByOwner};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct EntryOwners<K> {
     by_key: BTreeMap<K, Box<str>>,
-    entries_per_owner: Holdings,
+    entries_per_owner: UsageByOwner,
     /// The lower bound of the keys whose owners have not been read from the log yet.
     unread_from: Bound<K>,
 }
@@ -19,7 +19,7 @@ impl<K> Default for EntryOwners<K> {
     fn default() -> Self {
         EntryOwners {
             by_key: BTreeMap::new(),
-            entries_per_owner: Holdings::default(),
+            entries_per_owner: UsageByOwner::default(),
             unread_from: Bound::Unbounded,
         }
     }
@@ -39,14 +39,12 @@ impl<K: Copy + Ord> EntryOwners<K> {
     }
 
     /// The range of keys whose owners have not been read from the log yet.
-    #[deprecated = "RN:pub:359672:unread:unread_key_range"]
-    pub fn unread(&self) -> (Bound<K>, Bound<K>) {
+    pub fn unread_key_range(&self) -> (Bound<K>, Bound<K>) {
         (self.unread_from, Bound::Unbounded)
     }
 
     /// Whether the user `owner` may add one more entry while `used` of `max` entries are taken. Near the limit, that depends on how many entries the user has. A new leader does not know that yet, so this first looks up the owners of some `unread_keys` in the log, with `read_owner`. The keys must ascend.
-    #[deprecated = "RN:pub:550246:admit:is_within_user_limit"]
-    pub fn admit(
+    pub fn is_within_user_limit(
         &mut self,
         owner: &str,
         used: usize,
@@ -55,7 +53,7 @@ impl<K: Copy + Ord> EntryOwners<K> {
         mut read_owner: impl FnMut(K) -> Option<String>,
     ) -> bool {
         let new_entries = 1;
-        share::admits((used, max), new_entries, || {
+        share::fits_user_limit((used, max), new_entries, || {
             for key in unread_keys.take(super::limits::OWNERS_READ_MAX) {
                 self.unread_from = Bound::Excluded(key);
                 if !self.by_key.contains_key(&key)
@@ -64,7 +62,7 @@ impl<K: Copy + Ord> EntryOwners<K> {
                     self.insert(key, &key_owner);
                 }
             }
-            self.entries_per_owner.of(owner)
+            self.entries_per_owner.usage_of(owner)
         })
     }
 }

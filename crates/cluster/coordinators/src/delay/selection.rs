@@ -1,6 +1,6 @@
 //! Selects the timers to handle next, in order and within a memory budget.
 //!
-//! The driver asks for an offset range, offers every timer that it finds there, and repeats that until there is no range left. It then appends the selected timers. If a read or an append fails, the [`Timers`] no longer match the log and have to be loaded again.
+//! The driver asks for an offset range, offers every timer that it finds there, and repeats that until there is no range left. It then appends the selected timers. If a read or an append fails, the [`DelayTimers`] no longer match the log and have to be loaded again.
 //!
 //! Invariant: the selection is a prefix of the waiting timers in its order. So one checkpoint covers any prefix of the selection, and nothing that still waits.
 
@@ -10,13 +10,12 @@ use std::ops::Range;
 
 use records::{Offset, Timestamp};
 
-use super::key::Key;
-use super::timers::{Mark, Timer, TimerSpan, Timers};
+use super::key::FiringKey;
+use super::timers::{DelayTimer, DelayTimers, TimerCheckpoint, TimerSpan};
 
 /// What happens to the selected timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:4108924:Purpose:TimerAction"]
-pub enum Purpose {
+pub enum TimerAction {
     /// Fires the timers that are due at this time, in the order of their keys.
     Fire(Timestamp),
     /// Moves the timers below this offset to the end of the log, in the order of their offsets.
@@ -27,17 +26,16 @@ pub enum Purpose {
 #[derive(Debug)]
 pub struct SelectedTimer<T> {
     /// The timer.
-    pub timer: Timer,
+    pub timer: DelayTimer,
     /// The content that the driver offered with the timer.
     pub content: T,
     /// Covers this timer and those that were selected before it.
-    #[deprecated = "RN:pub:3356843:mark:checkpoint"]
-    pub mark: Mark,
+    pub checkpoint: TimerCheckpoint,
 }
 
 #[derive(Debug)]
 struct Candidate<T> {
-    timer: Timer,
+    timer: DelayTimer,
     content: T,
     span_index: usize,
     memory_bytes: usize,
@@ -45,43 +43,46 @@ struct Candidate<T> {
 
 /// One pass that selects a batch of timers to fire or to move.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7285292:Round:TimerSelection"]
-pub struct Round<'a, T> {
-    timers: &'a mut Timers,
-    action: Purpose,
+pub struct TimerSelection<'a, T> {
+    timers: &'a mut DelayTimers,
+    action: TimerAction,
     /// The spans still to visit, each as its lowest rank and its index. The next span is the last element.
-    unvisited_spans: Vec<(Key, usize)>,
+    unvisited_spans: Vec<(FiringKey, usize)>,
     current_span_index: usize,
     /// Only timers of a lower rank are selected. The bound is lowered when the budget is used up.
-    rank_limit: Key,
-    candidates: BTreeMap<Key, Candidate<T>>,
+    rank_limit: FiringKey,
+    candidates: BTreeMap<FiringKey, Candidate<T>>,
     memory_bytes: usize,
     memory_bytes_max: usize,
 }
 
-impl Purpose {
+impl TimerAction {
     /// The sort key of a timer in a selection: its own key for firing, and its offset for moving.
-    fn rank(self, key: Key, offset: Offset) -> Key {
+    fn rank(self, key: FiringKey, offset: Offset) -> FiringKey {
         match self {
-            Purpose::Fire(_) => key,
-            Purpose::Move(_) => Key { due: Timestamp(0), origin: offset },
+            TimerAction::Fire(_) => key,
+            TimerAction::Move(_) => FiringKey { due_time: Timestamp(0), original_offset: offset },
         }
     }
 }
 
-impl<'a, T> Round<'a, T> {
+impl<'a, T> TimerSelection<'a, T> {
     /// Begins to select the delayed records that `action` applies to: those that are due, or those that have to move to the end of the log. The selection takes at most `memory_bytes_max`, or a single timer. It visits the spans (offset ranges with timers) in the order of their lowest rank.
-    pub fn new(timers: &'a mut Timers, action: Purpose, memory_bytes_max: usize) -> Round<'a, T> {
+    pub fn new(
+        timers: &'a mut DelayTimers,
+        action: TimerAction,
+        memory_bytes_max: usize,
+    ) -> TimerSelection<'a, T> {
         let rank_limit = match action {
-            Purpose::Fire(now) => Key { due: now, origin: Offset::MAX },
-            Purpose::Move(end_offset) => action.rank(Key::MAX, end_offset),
+            TimerAction::Fire(now) => FiringKey { due_time: now, original_offset: Offset::MAX },
+            TimerAction::Move(end_offset) => action.rank(FiringKey::MAX, end_offset),
         };
-        let ranks = timers.spans.iter().map(|span| action.rank(span.first, span.start));
+        let ranks = timers.spans.iter().map(|span| action.rank(span.earliest_key, span.start));
         let mut unvisited_spans: Vec<_> =
             ranks.zip(0..).filter(|(rank, _)| *rank < rank_limit).collect();
         unvisited_spans.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
         let candidates = BTreeMap::new();
-        Round {
+        TimerSelection {
             timers,
             action,
             unvisited_spans,
@@ -107,12 +108,12 @@ impl<'a, T> Round<'a, T> {
 
     /// Whether a timer was recalled. It is offered like any other, so that a checkpoint covers it.
     #[must_use]
-    pub fn is_recalled(&self, timer: Timer) -> bool {
+    pub fn is_recalled(&self, timer: DelayTimer) -> bool {
         self.timers.pending.is_recalled(timer.key)
     }
 
     /// Offers the timer of a delayed record in the current offset range for selection. `load` returns the record's content and its size in bytes. While the selection exceeds its memory limit, the timers that sort last are put back.
-    pub fn offer(&mut self, timer: Timer, load: impl FnOnce() -> (T, usize)) {
+    pub fn offer(&mut self, timer: DelayTimer, load: impl FnOnce() -> (T, usize)) {
         if self.timers.is_done(timer) {
             return;
         }
@@ -123,7 +124,7 @@ impl<'a, T> Round<'a, T> {
         }
 
         let (content, bytes) = load();
-        let memory_bytes = bytes + size_of::<(Key, Candidate<T>)>();
+        let memory_bytes = bytes + size_of::<(FiringKey, Candidate<T>)>();
         self.memory_bytes += memory_bytes;
         self.candidates.insert(
             rank,
@@ -141,31 +142,33 @@ impl<'a, T> Round<'a, T> {
     }
 
     /// Puts a timer that is not selected back into the span with index `span`.
-    fn put_back(&mut self, timer: Timer, span: usize) {
+    fn put_back(&mut self, timer: DelayTimer, span: usize) {
         if let Some(span) = self.timers.spans.get_mut(span) {
             span.add(timer);
         }
     }
 
-    /// Returns the selected timers of delayed records in order, each with a checkpoint that covers it and those before it. From now on, [`Timers`] counts them as done.
+    /// Returns the selected timers of delayed records in order, each with a checkpoint that covers it and those before it. From now on, [`DelayTimers`] counts them as done.
     #[must_use]
     pub fn finish(self) -> Vec<SelectedTimer<T>> {
-        let Round { timers, action, candidates, .. } = self;
+        let TimerSelection { timers, action, candidates, .. } = self;
         // Drop the offset spans whose timers are all selected or done.
         timers.spans.retain(|span| *span != TimerSpan::EMPTY);
         timers.spans.shrink_to(2 * timers.spans.len());
         let with_checkpoint = |Candidate { timer, content, .. }| {
             let checkpoint = match action {
-                Purpose::Fire(_) => Mark { below: timers.scanned(), through: timer.key },
-                Purpose::Move(_) => Mark::all_below(timer.offset.next()),
+                TimerAction::Fire(_) => {
+                    TimerCheckpoint { end_offset: timers.scanned_end(), last_key: timer.key }
+                }
+                TimerAction::Move(_) => TimerCheckpoint::all_below(timer.offset.next()),
             };
-            SelectedTimer { timer, content, mark: checkpoint }
+            SelectedTimer { timer, content, checkpoint }
         };
 
         let selected: Vec<SelectedTimer<T>> =
             candidates.into_values().map(with_checkpoint).collect();
         if let Some(last) = selected.last() {
-            timers.mark(last.mark);
+            timers.apply_checkpoint(last.checkpoint);
         }
         selected
     }

@@ -4,18 +4,18 @@
 //! header is [`HIDDEN_HEADER`]. The header's value is a kind and big-endian numbers; docs/design/delayed-delivery.md
 //! has the table. Records of an unknown kind stay hidden.
 
-use records::id::{FIRST_ID, derived_id, full_id, is_id};
+use records::id::{ORIGINAL_ID_HEADER, derived_id, full_id, is_id_header};
 use records::{
     Attributes, Batch, BatchBuilder, BatchError, BatchHeader, BuildError, Codec, CodecError,
     EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Record, RecordError, Timestamp,
     recompress_section, varint,
 };
 
-use super::key::Key;
+use super::key::FiringKey;
 use super::limits::{BATCH_BYTES, SECTION_BYTES_MAX};
-use super::pending::{End, Note};
-use super::selection::{Purpose, SelectedTimer};
-use super::timers::{Mark, Timer, Timers};
+use super::pending::{HalfOutcome, PendingMessageChange};
+use super::selection::{SelectedTimer, TimerAction};
+use super::timers::{DelayTimer, DelayTimers, TimerCheckpoint};
 use crate::schema::cursor::Reader;
 
 /// The name of the header that hides a record from consumers. Its value is called the label. Without an author, this header is no longer than the one it replaces.
@@ -37,8 +37,7 @@ const KIND_RECALLED: u8 = 7;
 
 /// Why a batch cannot be converted.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:9968985:Unreadable:BatchRewriteError"]
-pub enum Unreadable {
+pub enum BatchRewriteError {
     /// Its header or checksum is wrong.
     #[error(transparent)]
     Batch(#[from] BatchError),
@@ -55,24 +54,20 @@ pub enum Unreadable {
 
 /// A hidden record.
 #[derive(Debug)]
-#[deprecated = "RN:pub:3450421:Hidden:HiddenRecord"]
-pub enum Hidden<'a> {
+pub enum HiddenRecord<'a> {
     /// A delayed record.
-    Waiting(Timer, Record<'a>),
+    Waiting(DelayTimer, Record<'a>),
     /// A checkpoint that names the delayed records that are done.
-    #[deprecated = "RN:pub:9520872:Mark:Checkpoint"]
-    Mark(Mark),
-    /// The input of [`Timers::restore`].
+    Checkpoint(TimerCheckpoint),
+    /// The input of [`DelayTimers::from_snapshot`].
     Snapshot(&'a [u8], Offset),
-    /// The input of [`Pending::apply`](super::Pending::apply).
-    #[deprecated = "RN:pub:6154741:Note:Change"]
-    Note(Note, Offset),
+    /// The input of [`PendingMessages::apply`](super::Pending::apply).
+    Change(PendingMessageChange, Offset),
 }
 
 /// Key, value and headers of a record, encoded up to one last header that is still missing.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1721222:Content:RecordContent"]
-pub struct Content {
+pub struct RecordContent {
     bytes: Vec<u8>,
     codec: Codec,
     /// What follows the numbers in the label of a delayed record: nothing, or one byte that counts
@@ -82,30 +77,35 @@ pub struct Content {
     postponed_until: Option<Timestamp>,
 }
 
-impl Content {
+impl RecordContent {
     /// Stands for a recalled record, which gets a checkpoint but no copy.
-    pub const RECALLED: Content = Content::new(Vec::new());
+    pub const RECALLED: RecordContent = RecordContent::new(Vec::new());
 
-    const fn new(bytes: Vec<u8>) -> Content {
-        Content { bytes, codec: Codec::None, author_trailer: Vec::new(), postponed_until: None }
+    const fn new(bytes: Vec<u8>) -> RecordContent {
+        RecordContent {
+            bytes,
+            codec: Codec::None,
+            author_trailer: Vec::new(),
+            postponed_until: None,
+        }
     }
 
     /// Copies the delayed record at `offset` out of its batch, without the header that hides it. Also returns the size of the copy in memory.
     ///
     /// The copy gets the message id that the record has here, so that the id does not depend on where and when a leader delivers it.
     #[must_use]
-    #[deprecated = "RN:pub:3785697:of:copy_delayed"]
-    pub fn of(
+    pub fn copy_delayed(
         record: &Record<'_>,
         batch: &BatchHeader,
         (topic, partition): (&str, i32),
         offset: Offset,
-    ) -> (Content, usize) {
-        let message_id = (!{ record.headers }.any(is_id)).then(|| {
+    ) -> (RecordContent, usize) {
+        let message_id = (!{ record.headers }.any(is_id_header)).then(|| {
             let derived = derived_id(topic, partition, offset.0, record.timestamp(batch).0);
             full_id(&derived, [record.key, record.value], record.headers)
         });
-        let content = Content::with_message_id(record, &[HIDDEN_HEADER], message_id.as_deref());
+        let content =
+            RecordContent::with_message_id(record, &[HIDDEN_HEADER], message_id.as_deref());
 
         // In the hiding header's value, the author follows the kind, the due time and, once the record was moved, its original offset.
         let trailer = match hidden_label(record).and_then(<[u8]>::split_first) {
@@ -115,7 +115,7 @@ impl Content {
         };
         let trailer = trailer.unwrap_or_default().to_vec();
         let size = content.bytes.capacity() + trailer.len();
-        (Content { codec: batch.codec(), author_trailer: trailer, ..content }, size)
+        (RecordContent { codec: batch.codec(), author_trailer: trailer, ..content }, size)
     }
 
     /// The encoded author of a delayed record, if it has one.
@@ -138,8 +138,8 @@ impl Content {
     }
 
     /// Copies a record without the headers of these names.
-    pub(super) fn without_headers(record: &Record<'_>, names: &[&str]) -> Content {
-        Content::with_message_id(record, names, None)
+    pub(super) fn without_headers(record: &Record<'_>, names: &[&str]) -> RecordContent {
+        RecordContent::with_message_id(record, names, None)
     }
 
     /// Encodes the key, value and headers of `record`, leaving out `removed_headers` and adding a header with `message_id`. The header count includes one more header, which the caller appends when it writes the record.
@@ -147,27 +147,27 @@ impl Content {
         record: &Record<'_>,
         removed_headers: &[&str],
         message_id: Option<&str>,
-    ) -> Content {
+    ) -> RecordContent {
         /// Capacity for the lengths of key and value, and the number of headers.
         const LENGTH_FIELDS_BYTES: usize = 15;
         let message_id = message_id.map(str::as_bytes);
         let parts = [record.key, record.value, Some(record.headers.raw()), message_id];
         let size: usize = parts.into_iter().flatten().map(<[u8]>::len).sum();
-        let mut bytes = Vec::with_capacity(size + LENGTH_FIELDS_BYTES + FIRST_ID.len());
+        let mut bytes = Vec::with_capacity(size + LENGTH_FIELDS_BYTES + ORIGINAL_ID_HEADER.len());
         put_bytes(&mut bytes, record.key);
         put_bytes(&mut bytes, record.value);
 
         let headers = record
             .headers
             .filter(|(name, _)| removed_headers.iter().all(|removed| removed.as_bytes() != *name));
-        let headers =
-            headers.chain(message_id.map(|message_id| (FIRST_ID.as_bytes(), Some(message_id))));
+        let headers = headers
+            .chain(message_id.map(|message_id| (ORIGINAL_ID_HEADER.as_bytes(), Some(message_id))));
         put_len(&mut bytes, headers.clone().count() + 1);
         for (name, value) in headers {
             put_bytes(&mut bytes, Some(name));
             put_bytes(&mut bytes, value);
         }
-        Content::new(bytes)
+        RecordContent::new(bytes)
     }
 
     /// Appends the record to the records section of a batch, with `header_name` and `header_value` as its last header.
@@ -232,8 +232,7 @@ fn hidden_label<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
 
 /// Whether a batch has hidden records.
 #[must_use]
-#[deprecated = "RN:pub:1507841:has_hidden:has_hidden_records"]
-pub fn has_hidden(header: &BatchHeader) -> bool {
+pub fn has_hidden_records(header: &BatchHeader) -> bool {
     header.attributes.bits() & HAS_HIDDEN_ATTRIBUTE != 0
 }
 
@@ -249,7 +248,7 @@ pub(super) fn assemble_batch(
     mut header: BatchHeader,
     section: &[u8],
     visibility: BatchVisibility,
-) -> Result<Vec<u8>, Unreadable> {
+) -> Result<Vec<u8>, BatchRewriteError> {
     let bits = match visibility {
         BatchVisibility::AllVisible => header.attributes.bits() & !HAS_HIDDEN_ATTRIBUTE,
         BatchVisibility::HasHidden => header.attributes.bits() | HAS_HIDDEN_ATTRIBUTE,
@@ -275,8 +274,10 @@ pub(super) fn records_with_bytes<'a>(
 }
 
 /// Calls `visit` for each record of the batch that is hidden from consumers: delayed records, and the broker's bookkeeping about them.
-#[deprecated = "RN:pub:3647442:each_hidden:for_each_hidden_record"]
-pub fn each_hidden(batch: &Batch<'_>, mut visit: impl FnMut(Hidden<'_>)) -> Result<(), Unreadable> {
+pub fn for_each_hidden_record(
+    batch: &Batch<'_>,
+    mut visit: impl FnMut(HiddenRecord<'_>),
+) -> Result<(), BatchRewriteError> {
     batch.check_crc()?;
     let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
     for entry in records_with_bytes(batch, &section) {
@@ -298,7 +299,7 @@ fn parse_hidden_record(
     record: Record<'_>,
     offset: Offset,
     stored_bytes: u32,
-) -> Option<Hidden<'_>> {
+) -> Option<HiddenRecord<'_>> {
     let (&kind, fields) = hidden_label(&record)?.split_first()?;
     let mut reader = Reader::new(fields);
     match kind {
@@ -306,32 +307,38 @@ fn parse_hidden_record(
             let due = Timestamp(reader.i64().ok()?);
             let original_offset =
                 if kind == KIND_MOVED { Offset(reader.i64().ok()?) } else { offset };
-            Some(Hidden::Waiting(
-                Timer { key: Key { due, origin: original_offset }, offset, bytes: stored_bytes },
+            Some(HiddenRecord::Waiting(
+                DelayTimer {
+                    key: FiringKey { due_time: due, original_offset },
+                    offset,
+                    bytes: stored_bytes,
+                },
                 record,
             ))
         }
         // A checkpoint can only cover records before it.
-        KIND_CHECKPOINT => Mark::decode(&mut reader)
+        KIND_CHECKPOINT => TimerCheckpoint::decode(&mut reader)
             .ok()
-            .filter(|checkpoint| checkpoint.below <= offset)
-            .map(Hidden::Mark),
-        KIND_SNAPSHOT => Some(Hidden::Snapshot(record.value?, offset)),
-        _ => Some(Hidden::Note(parse_pending_change(kind, &mut reader)?, offset)),
+            .filter(|checkpoint| checkpoint.end_offset <= offset)
+            .map(HiddenRecord::Checkpoint),
+        KIND_SNAPSHOT => Some(HiddenRecord::Snapshot(record.value?, offset)),
+        _ => Some(HiddenRecord::Change(parse_pending_change(kind, &mut reader)?, offset)),
     }
 }
 
 /// Parses a stored change to a half record (an uncommitted transactional message), or the recall of a delayed record. `None` if `kind` is unknown or the fields are malformed.
-fn parse_pending_change(kind: u8, reader: &mut Reader<'_>) -> Option<Note> {
+fn parse_pending_change(kind: u8, reader: &mut Reader<'_>) -> Option<PendingMessageChange> {
     match kind {
-        KIND_HALF => Some(Note::Half(Timestamp(reader.i64().ok()?))),
-        KIND_CHECKED => Key::decode(reader).ok().map(Note::Checked),
-        KIND_RECALLED => Key::decode(reader).ok().map(Note::Recalled),
+        KIND_HALF => Some(PendingMessageChange::Half(Timestamp(reader.i64().ok()?))),
+        KIND_CHECKED => FiringKey::decode(reader).ok().map(PendingMessageChange::Checked),
+        KIND_RECALLED => FiringKey::decode(reader).ok().map(PendingMessageChange::Recalled),
         KIND_ENDED => {
             let half_offset = Offset(reader.i64().ok()?);
             let outcome_code = reader.i64().ok()?;
-            let mut outcomes = [End::Committed, End::RolledBack, End::SetAside].into_iter();
-            Some(Note::Ended(
+            let mut outcomes =
+                [HalfOutcome::Committed, HalfOutcome::RolledBack, HalfOutcome::DeadLettered]
+                    .into_iter();
+            Some(PendingMessageChange::Ended(
                 half_offset,
                 outcomes.find(|outcome| *outcome as i64 == outcome_code)?,
             ))
@@ -347,27 +354,30 @@ pub fn is_delayed_until(record: &Record<'_>, due: Timestamp) -> bool {
         .is_some_and(|stored_label| stored_label.starts_with(&encode_label(KIND_WAITING, &[due.0])))
 }
 
-/// Builds a batch that begins with a hidden record for `change`, which concerns a half record (an uncommitted transactional message) or recalls a delayed record. For [`Note::Half`], `record` is the half record, and is itself that hidden record. After any other change, `record` follows as a visible copy.
-#[deprecated = "RN:pub:788728:note_batch:build_change_batch"]
-pub fn note_batch(
-    change: Note,
+/// Builds a batch that begins with a hidden record for `change`, which concerns a half record (an uncommitted transactional message) or recalls a delayed record. For [`PendingMessageChange::Half`], `record` is the half record, and is itself that hidden record. After any other change, `record` follows as a visible copy.
+pub fn build_change_batch(
+    change: PendingMessageChange,
     record: Option<&Record<'_>>,
     now: Timestamp,
-) -> Result<Vec<u8>, Unreadable> {
+) -> Result<Vec<u8>, BatchRewriteError> {
     let label = match change {
-        Note::Half(due) => encode_label(KIND_HALF, &[due.0]),
-        Note::Checked(key) => encode_label(KIND_CHECKED, &[key.due.0, key.origin.0]),
-        Note::Ended(half_offset, outcome) => {
+        PendingMessageChange::Half(due) => encode_label(KIND_HALF, &[due.0]),
+        PendingMessageChange::Checked(key) => {
+            encode_label(KIND_CHECKED, &[key.due_time.0, key.original_offset.0])
+        }
+        PendingMessageChange::Ended(half_offset, outcome) => {
             encode_label(KIND_ENDED, &[half_offset.0, outcome as i64])
         }
-        Note::Recalled(key) => encode_label(KIND_RECALLED, &[key.due.0, key.origin.0]),
+        PendingMessageChange::Recalled(key) => {
+            encode_label(KIND_RECALLED, &[key.due_time.0, key.original_offset.0])
+        }
     };
 
     let mut section = Vec::new();
     let mut last_offset_delta = 0;
-    match (change, record.map(|record| Content::without_headers(record, &[HIDDEN_HEADER]))) {
+    match (change, record.map(|record| RecordContent::without_headers(record, &[HIDDEN_HEADER]))) {
         (_, None) => section = encode_hidden_record(&label, None),
-        (Note::Half(_), Some(content)) => {
+        (PendingMessageChange::Half(_), Some(content)) => {
             content.write_with_header(&mut section, 0, 0, HIDDEN_HEADER, &label);
         }
         (_, Some(content)) => {
@@ -391,18 +401,19 @@ pub fn note_batch(
 
 /// Rebuilds a batch with only its visible records at or after `from`, as if compaction had removed the others. The result is
 /// empty if no record is left. Also returns how many bytes had to be decompressed.
-#[deprecated = "RN:pub:1213163:reveal:strip_hidden_records"]
-pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unreadable> {
-    select(batch, from, |record| hidden_label(record).is_none())
+pub fn strip_hidden_records(
+    batch: &Batch<'_>,
+    from: Offset,
+) -> Result<(Vec<u8>, usize), BatchRewriteError> {
+    filter_records(batch, from, |record| hidden_label(record).is_none())
 }
 
 /// Rebuilds a batch with only the records at or after `from` that `is_visible` accepts, as if compaction had removed the others. The result is empty if no record is left. Also returns how many bytes had to be decompressed.
-#[deprecated = "RN:pub:6067012:select:filter_records"]
-pub fn select(
+pub fn filter_records(
     batch: &Batch<'_>,
     from: Offset,
     is_visible: impl Fn(&Record<'_>) -> bool,
-) -> Result<(Vec<u8>, usize), Unreadable> {
+) -> Result<(Vec<u8>, usize), BatchRewriteError> {
     // The result gets a new checksum, which must not vouch for damaged bytes.
     batch.check_crc()?;
     let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
@@ -428,8 +439,7 @@ pub fn select(
 }
 
 /// Builds a batch that moves a consumer past a batch whose records are all hidden from it, such as delayed records. It is a commit marker at the hidden batch's last offset, from a producer that does not exist. An empty batch would not do, because several clients fail on a response without any record.
-#[deprecated = "RN:pub:5508000:stand_in:build_placeholder_batch"]
-pub fn stand_in(hidden_header: &BatchHeader) -> Result<Vec<u8>, Unreadable> {
+pub fn build_placeholder_batch(hidden_header: &BatchHeader) -> Result<Vec<u8>, BatchRewriteError> {
     let marker = EndTxnMarker { committed: true, coordinator_epoch: 0 };
     let unused_producer_id = ProducerId(i64::MAX);
     let time = hidden_header.max_timestamp;
@@ -447,12 +457,11 @@ pub fn stand_in(hidden_header: &BatchHeader) -> Result<Vec<u8>, Unreadable> {
 /// Builds one batch with copies of the first delayed records in `selected_timers`, and removes them from that slice. `None` if it is empty.
 ///
 /// A record that fires becomes visible, unless it was postponed. One that moves stays hidden. A hidden checkpoint in the same batch says that the originals are done.
-#[deprecated = "RN:pub:7977296:next_batch:build_next_batch"]
-pub fn next_batch(
-    selected_timers: &mut &[SelectedTimer<Content>],
-    action: Purpose,
+pub fn build_next_batch(
+    selected_timers: &mut &[SelectedTimer<RecordContent>],
+    action: TimerAction,
     now: Timestamp,
-) -> Option<Result<Vec<u8>, Unreadable>> {
+) -> Option<Result<Vec<u8>, BatchRewriteError>> {
     /// Upper limit on the deltas and the last header of a record.
     const RECORD_OVERHEAD_MAX: usize = 48;
     let mut size = 0;
@@ -464,7 +473,7 @@ pub fn next_batch(
 
     // The checkpoint comes first, so that a consumer that has seen every record has no lag.
     let mut section = encode_hidden_record(
-        &encode_label(KIND_CHECKPOINT, &records.last()?.mark.to_fields()),
+        &encode_label(KIND_CHECKPOINT, &records.last()?.checkpoint.to_fields()),
         None,
     );
     section.reserve(
@@ -475,13 +484,13 @@ pub fn next_batch(
     for SelectedTimer { timer, content, .. } in
         records.iter().filter(|selected| !selected.content.bytes.is_empty())
     {
-        let Key { due, origin: original_offset } = timer.key;
+        let FiringKey { due_time: due, original_offset } = timer.key;
         let (name, value) = match (action, content.postponed_until) {
-            (Purpose::Fire(_), None) => (DELIVER_AT, due.to_string().into_bytes()),
-            (Purpose::Fire(_), Some(until)) => {
+            (TimerAction::Fire(_), None) => (DELIVER_AT, due.to_string().into_bytes()),
+            (TimerAction::Fire(_), Some(until)) => {
                 (HIDDEN_HEADER, content.label_with_author(KIND_WAITING, &[until.0]))
             }
-            (Purpose::Move(_), _) => {
+            (TimerAction::Move(_), _) => {
                 (HIDDEN_HEADER, content.label_with_author(KIND_MOVED, &[due.0, original_offset.0]))
             }
         };
@@ -499,16 +508,20 @@ pub fn next_batch(
 }
 
 /// Builds a batch with only a checkpoint. The timers that it covers never fire.
-#[deprecated = "RN:pub:9690588:mark_batch:build_checkpoint_batch"]
-pub fn mark_batch(checkpoint: Mark, now: Timestamp) -> Result<Vec<u8>, Unreadable> {
+pub fn build_checkpoint_batch(
+    checkpoint: TimerCheckpoint,
+    now: Timestamp,
+) -> Result<Vec<u8>, BatchRewriteError> {
     let section =
         encode_hidden_record(&encode_label(KIND_CHECKPOINT, &checkpoint.to_fields()), None);
     assemble_batch(broker_batch_header(Codec::None, 0, now), &section, BatchVisibility::HasHidden)
 }
 
 /// Builds a batch with a snapshot of the timers.
-#[deprecated = "RN:pub:4324957:snapshot_batch:build_snapshot_batch"]
-pub fn snapshot_batch(timers: &Timers, now: Timestamp) -> Result<Vec<u8>, Unreadable> {
+pub fn build_snapshot_batch(
+    timers: &DelayTimers,
+    now: Timestamp,
+) -> Result<Vec<u8>, BatchRewriteError> {
     let section = encode_hidden_record(&[KIND_SNAPSHOT], Some(&timers.snapshot()));
     assemble_batch(broker_batch_header(Codec::Lz4, 0, now), &section, BatchVisibility::HasHidden)
 }
@@ -516,7 +529,7 @@ pub fn snapshot_batch(timers: &Timers, now: Timestamp) -> Result<Vec<u8>, Unread
 /// A section with one hidden record of the broker.
 fn encode_hidden_record(label: &[u8], value: Option<&[u8]>) -> Vec<u8> {
     let mut section = Vec::new();
-    let content = Content::without_headers(&Record { value, ..Record::default() }, &[]);
+    let content = RecordContent::without_headers(&Record { value, ..Record::default() }, &[]);
     content.write_with_header(&mut section, 0, 0, HIDDEN_HEADER, label);
     section
 }

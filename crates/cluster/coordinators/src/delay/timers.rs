@@ -4,7 +4,7 @@
 //! So its memory does not grow with the number of timers.
 //!
 //! Invariants:
-//! - a timer is done exactly if a [`Mark`] covers it, and the order in which checkpoints are applied does not matter;
+//! - a timer is done exactly if a [`TimerCheckpoint`] covers it, and the order in which checkpoints are applied does not matter;
 //! - every timer below `scanned_end` that is not done lies in a span whose `earliest_key` is not above its key;
 //! - spans are sorted and do not overlap. A span may hold no waiting timer any more; a selection then removes it.
 
@@ -12,17 +12,16 @@ use std::ops::Range;
 
 use records::{Offset, Timestamp};
 
-use super::key::Key;
+use super::key::FiringKey;
 use super::limits::{DELAY_MS_MAX, MARKS_MAX, SPANS_MAX};
-use super::pending::Pending;
-use crate::schema::cursor::{Malformed, Reader};
+use super::pending::PendingMessages;
+use crate::schema::cursor::{MalformedRecord, Reader};
 
 /// The timer of a delayed record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5572094:Timer:DelayTimer"]
-pub struct Timer {
+pub struct DelayTimer {
     /// Its position in the firing order.
-    pub key: Key,
+    pub key: FiringKey,
     /// Where it is stored now.
     pub offset: Offset,
     /// About how many bytes it takes there.
@@ -34,14 +33,11 @@ pub struct Timer {
 /// A key alone would not do: a timer with an earlier key can still arrive, from a transaction that ends late
 /// or after the clock was set back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5989507:Mark:TimerCheckpoint"]
-pub struct Mark {
+pub struct TimerCheckpoint {
     /// Exclusive.
-    #[deprecated = "RN:pub:9941658:below:end_offset"]
-    pub below: Offset,
+    pub end_offset: Offset,
     /// Inclusive.
-    #[deprecated = "RN:pub:427441:through:last_key"]
-    pub through: Key,
+    pub last_key: FiringKey,
 }
 
 /// An offset range with timers.
@@ -50,43 +46,43 @@ pub(super) struct TimerSpan {
     pub start: Offset,
     /// Exclusive.
     pub end: Offset,
-    #[deprecated = "RN:pub:821040:first:earliest_key"]
-    pub first: Key,
+    pub earliest_key: FiringKey,
     pub bytes: u64,
     /// How many of its timers are not done. `None` for a span from a snapshot, which does not store the number.
-    #[deprecated = "RN:pub:2823382:count:timer_count"]
-    pub count: Option<i64>,
+    pub timer_count: Option<i64>,
 }
 
 /// The timers of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:1768325:Timers:DelayTimers"]
-pub struct Timers {
+pub struct DelayTimers {
     pub(super) spans: Vec<TimerSpan>,
     /// Which timers are done. No checkpoint in the list covers another.
-    checkpoints: Vec<Mark>,
+    checkpoints: Vec<TimerCheckpoint>,
     scanned_end: Offset,
     /// Half records and recalls.
-    pub pending: Pending,
+    pub pending: PendingMessages,
 }
 
-impl Mark {
+impl TimerCheckpoint {
     /// All timers below an offset are done, because they were moved or deleted.
     #[must_use]
-    pub fn all_below(below: Offset) -> Mark {
-        Mark { below, through: Key::MAX }
+    pub fn all_below(below: Offset) -> TimerCheckpoint {
+        TimerCheckpoint { end_offset: below, last_key: FiringKey::MAX }
     }
 
-    fn covers(self, other: Mark) -> bool {
-        other.below <= self.below && other.through <= self.through
+    fn covers(self, other: TimerCheckpoint) -> bool {
+        other.end_offset <= self.end_offset && other.last_key <= self.last_key
     }
 
     pub(super) fn to_fields(self) -> [i64; 3] {
-        [self.below.0, self.through.due.0, self.through.origin.0]
+        [self.end_offset.0, self.last_key.due_time.0, self.last_key.original_offset.0]
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Mark, Malformed> {
-        Ok(Mark { below: Offset(reader.i64()?), through: Key::decode(reader)? })
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<TimerCheckpoint, MalformedRecord> {
+        Ok(TimerCheckpoint {
+            end_offset: Offset(reader.i64()?),
+            last_key: FiringKey::decode(reader)?,
+        })
     }
 }
 
@@ -94,46 +90,52 @@ impl TimerSpan {
     pub const EMPTY: TimerSpan = TimerSpan {
         start: Offset::MAX,
         end: Offset::ZERO,
-        first: Key::MAX,
+        earliest_key: FiringKey::MAX,
         bytes: 0,
-        count: Some(0),
+        timer_count: Some(0),
     };
 
-    pub fn add(&mut self, timer: Timer) {
-        let Timer { key, offset, bytes } = timer;
+    pub fn add(&mut self, timer: DelayTimer) {
+        let DelayTimer { key, offset, bytes } = timer;
         let bytes = bytes.into();
         let count = Some(1);
-        self.merge(TimerSpan { start: offset, end: offset.next(), first: key, bytes, count });
+        self.merge(TimerSpan {
+            start: offset,
+            end: offset.next(),
+            earliest_key: key,
+            bytes,
+            timer_count: count,
+        });
     }
 
     /// Extends this offset range with timers to also cover `other`. The timer count is unknown if either count is.
     fn merge(&mut self, other: TimerSpan) {
         self.start = self.start.min(other.start);
         self.end = self.end.max(other.end);
-        self.first = self.first.min(other.first);
+        self.earliest_key = self.earliest_key.min(other.earliest_key);
         self.bytes = self.bytes.saturating_add(other.bytes);
-        self.count = self.count.zip(other.count).map(|(count, other)| count + other);
+        self.timer_count =
+            self.timer_count.zip(other.timer_count).map(|(count, other)| count + other);
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<TimerSpan, Malformed> {
+    fn decode(reader: &mut Reader<'_>) -> Result<TimerSpan, MalformedRecord> {
         let start = Offset(reader.i64()?);
         let end = Offset(reader.i64()?);
-        let first = Key::decode(reader)?;
+        let first = FiringKey::decode(reader)?;
         let bytes = reader.i64()?.cast_unsigned();
-        Ok(TimerSpan { start, end, first, bytes, count: None })
+        Ok(TimerSpan { start, end, earliest_key: first, bytes, timer_count: None })
     }
 }
 
-impl Timers {
+impl DelayTimers {
     /// All timers below this offset have been added.
     #[must_use]
-    #[deprecated = "RN:pub:8972149:scanned:scanned_end"]
-    pub fn scanned(&self) -> Offset {
+    pub fn scanned_end(&self) -> Offset {
         self.scanned_end
     }
 
     /// Adds the next delayed record of the log to the spans, which are the offset ranges where such records wait. Ignores a record that was added before or is done. The timers of one batch share a span, because they are read together.
-    pub fn add(&mut self, timer: Timer, batch_base_offset: Offset) {
+    pub fn add(&mut self, timer: DelayTimer, batch_base_offset: Offset) {
         if timer.offset < self.scanned_end || self.is_done(timer) {
             return;
         }
@@ -152,14 +154,12 @@ impl Timers {
     }
 
     /// Records that all timers below `end` have been added.
-    #[deprecated = "RN:pub:5419603:scanned_to:advance_scanned_end"]
-    pub fn scanned_to(&mut self, end: Offset) {
+    pub fn advance_scanned_end(&mut self, end: Offset) {
         self.scanned_end = self.scanned_end.max(end);
     }
 
     /// Applies a checkpoint, which says that the delayed records below an offset and up to a due time are done.
-    #[deprecated = "RN:pub:7898585:mark:apply_checkpoint"]
-    pub fn mark(&mut self, checkpoint: Mark) {
+    pub fn apply_checkpoint(&mut self, checkpoint: TimerCheckpoint) {
         if self.checkpoints.iter().any(|applied| applied.covers(checkpoint)) {
             return;
         }
@@ -167,64 +167,62 @@ impl Timers {
         self.checkpoints.retain(|applied| !checkpoint.covers(*applied));
         self.checkpoints.push(checkpoint);
         // Every timer below the offset is done, whatever its due time. So no span (offset range with waiting timers) is needed there.
-        if checkpoint.through == Key::MAX {
-            self.spans.retain(|span| span.end > checkpoint.below);
+        if checkpoint.last_key == FiringKey::MAX {
+            self.spans.retain(|span| span.end > checkpoint.end_offset);
             if let Some(first_span) = self.spans.first_mut() {
-                first_span.start = first_span.start.max(checkpoint.below);
+                first_span.start = first_span.start.max(checkpoint.end_offset);
             }
-            self.scanned_to(checkpoint.below);
+            self.advance_scanned_end(checkpoint.end_offset);
         }
     }
 
-    pub(super) fn is_done(&self, timer: Timer) -> bool {
-        self.checkpoints
-            .iter()
-            .any(|checkpoint| timer.offset < checkpoint.below && timer.key <= checkpoint.through)
+    pub(super) fn is_done(&self, timer: DelayTimer) -> bool {
+        self.checkpoints.iter().any(|checkpoint| {
+            timer.offset < checkpoint.end_offset && timer.key <= checkpoint.last_key
+        })
     }
 
     /// Whether a timer is neither done nor recalled.
     #[must_use]
-    pub fn is_waiting(&self, timer: Timer) -> bool {
+    pub fn is_waiting(&self, timer: DelayTimer) -> bool {
         !self.is_done(timer) && !self.pending.is_recalled(timer.key)
     }
 
     /// The offset ranges that contain all waiting timers.
-    #[deprecated = "RN:pub:9504161:ranges:waiting_ranges"]
-    pub fn ranges(&self) -> impl Iterator<Item = Range<Offset>> {
+    pub fn waiting_ranges(&self) -> impl Iterator<Item = Range<Offset>> {
         self.spans.iter().map(|span| span.start..span.end)
     }
 
     /// Whether a timer with this key has yet to fire, also by the clocks of earlier leaders.
     #[must_use]
-    #[deprecated = "RN:pub:4370742:is_ahead:has_yet_to_fire"]
-    pub fn is_ahead(&self, key: Key, now: Timestamp) -> bool {
-        let has_fired = |checkpoint: &Mark| {
-            key.origin < checkpoint.below && (key..Key::MAX).contains(&checkpoint.through)
+    pub fn has_yet_to_fire(&self, key: FiringKey, now: Timestamp) -> bool {
+        let has_fired = |checkpoint: &TimerCheckpoint| {
+            key.original_offset < checkpoint.end_offset
+                && (key..FiringKey::MAX).contains(&checkpoint.last_key)
         };
-        now < key.due
-            && key.due <= now.plus_ms(DELAY_MS_MAX)
+        now < key.due_time
+            && key.due_time <= now.plus_ms(DELAY_MS_MAX)
             && !self.checkpoints.iter().any(has_fired)
     }
 
     /// Forgets the recalls of timers that are done. The machine must have scanned all moved timers.
     pub fn forget_recalls(&mut self) {
         let earliest_key =
-            std::cell::LazyCell::new(|| self.spans.iter().map(|span| span.first).min());
+            std::cell::LazyCell::new(|| self.spans.iter().map(|span| span.earliest_key).min());
         self.pending.forget_recalls(|key| {
-            key.origin < self.scanned_end && key < earliest_key.unwrap_or(Key::MAX)
+            key.original_offset < self.scanned_end && key < earliest_key.unwrap_or(FiringKey::MAX)
         });
     }
 
     /// No timer is due before this time.
     #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
-        self.spans.iter().map(|span| span.first.due).min()
+        self.spans.iter().map(|span| span.earliest_key.due_time).min()
     }
 
     /// No timer waits below this offset.
     #[must_use]
-    #[deprecated = "RN:pub:3272710:floor:first_waiting_offset"]
-    pub fn floor(&self) -> Offset {
+    pub fn first_waiting_offset(&self) -> Offset {
         self.spans.first().map_or(self.scanned_end, |span| span.start)
     }
 
@@ -236,29 +234,27 @@ impl Timers {
     }
 
     /// Counts the delayed records that are not done. `read_timers` must visit the timers in an offset range of the log. It is called once for each span (offset range with timers) that came from a snapshot, because such a span has no count.
-    #[deprecated = "RN:pub:5280870:count:count_waiting"]
-    pub fn count<E>(
+    pub fn count_waiting<E>(
         &mut self,
-        mut read_timers: impl FnMut(Range<Offset>, &mut dyn FnMut(Timer)) -> Result<(), E>,
+        mut read_timers: impl FnMut(Range<Offset>, &mut dyn FnMut(DelayTimer)) -> Result<(), E>,
     ) -> Result<i64, E> {
         for index in 0..self.spans.len() {
-            if let TimerSpan { start, end, count: None, .. } = self.spans[index] {
+            if let TimerSpan { start, end, timer_count: None, .. } = self.spans[index] {
                 let mut count = 0;
                 read_timers(start..end, &mut |timer| {
                     if !self.is_done(timer) {
                         count += 1;
                     }
                 })?;
-                self.spans[index].count = Some(count);
+                self.spans[index].timer_count = Some(count);
             }
         }
-        Ok(self.spans.iter().filter_map(|span| span.count).sum())
+        Ok(self.spans.iter().filter_map(|span| span.timer_count).sum())
     }
 
     /// How many batches have waiting timers, as far as the spans tell without the log.
     #[must_use]
-    #[deprecated = "RN:pub:1962256:batches:waiting_batch_count"]
-    pub fn batches(&self) -> usize {
+    pub fn waiting_batch_count(&self) -> usize {
         self.spans.len()
     }
 
@@ -284,12 +280,12 @@ impl Timers {
         let mut fields =
             vec![self.scanned_end.0, count(self.checkpoints.len()), count(self.spans.len())];
         fields.extend(self.checkpoints.iter().flat_map(|checkpoint| checkpoint.to_fields()));
-        for TimerSpan { start, end, first: earliest_key, bytes, .. } in &self.spans {
+        for TimerSpan { start, end, earliest_key, bytes, .. } in &self.spans {
             fields.extend([
                 start.0,
                 end.0,
-                earliest_key.due.0,
-                earliest_key.origin.0,
+                earliest_key.due_time.0,
+                earliest_key.original_offset.0,
                 bytes.cast_signed(),
             ]);
         }
@@ -299,8 +295,7 @@ impl Timers {
 
     /// Decodes the state of a partition's delayed records from a snapshot that is stored at `snapshot_offset`: the checkpoints that say which are done, and the spans (offset ranges) where the others wait. `None` if the snapshot is malformed, refers to offsets after itself, or has spans out of order.
     #[must_use]
-    #[deprecated = "RN:pub:6225272:restore:from_snapshot"]
-    pub fn restore(snapshot: &[u8], snapshot_offset: Offset) -> Option<Timers> {
+    pub fn from_snapshot(snapshot: &[u8], snapshot_offset: Offset) -> Option<DelayTimers> {
         let mut reader = Reader::new(snapshot);
         let scanned_end = Some(Offset(reader.i64().ok()?))
             .filter(|scanned_end| *scanned_end <= snapshot_offset)?;
@@ -308,12 +303,12 @@ impl Timers {
             |max| usize::try_from(reader.i64().ok()?).ok().filter(|len| *len <= max);
         let checkpoint_count = read_count(MARKS_MAX)?;
         let span_count = read_count(SPANS_MAX)?;
-        let mut timers = Timers { scanned_end, ..Timers::default() };
+        let mut timers = DelayTimers { scanned_end, ..DelayTimers::default() };
         for _ in 0..checkpoint_count {
             timers.checkpoints.push(
-                Mark::decode(&mut reader)
+                TimerCheckpoint::decode(&mut reader)
                     .ok()
-                    .filter(|checkpoint| checkpoint.below <= snapshot_offset)?,
+                    .filter(|checkpoint| checkpoint.end_offset <= snapshot_offset)?,
             );
         }
 
@@ -325,13 +320,12 @@ impl Timers {
             timers.spans.push(TimerSpan::decode(&mut reader).ok().filter(is_in_order)?);
         }
 
-        timers.pending = Pending::decode(&mut reader, snapshot_offset)?;
+        timers.pending = PendingMessages::decode(&mut reader, snapshot_offset)?;
         Some(timers)
     }
 
     /// Applies all checkpoints of `other`.
-    #[deprecated = "RN:pub:652191:adopt_marks:copy_checkpoints_from"]
-    pub fn adopt_marks(&mut self, other: &Timers) {
-        other.checkpoints.iter().for_each(|checkpoint| self.mark(*checkpoint));
+    pub fn copy_checkpoints_from(&mut self, other: &DelayTimers) {
+        other.checkpoints.iter().for_each(|checkpoint| self.apply_checkpoint(*checkpoint));
     }
 }

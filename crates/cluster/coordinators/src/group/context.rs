@@ -3,7 +3,7 @@
 use super::member::ClassicMember;
 use crate::config::GroupConfig;
 use crate::effects::record::CoordinatorRecord;
-use crate::effects::{Effects, Token};
+use crate::effects::{Effects, RequestToken};
 use crate::reply::GroupReply;
 use crate::timers::{TimerKey, Timers};
 use records::Timestamp;
@@ -19,7 +19,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    pub(crate) fn reply(&mut self, token: Token, reply: GroupReply) {
+    pub(crate) fn reply(&mut self, token: RequestToken, reply: GroupReply) {
         self.effects.replies.push((token, reply));
     }
 

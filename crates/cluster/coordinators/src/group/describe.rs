@@ -2,7 +2,7 @@
 
 use super::Group;
 use super::state::{CONSUMER_PROTOCOL_TYPE, GroupState};
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::member_list::MemberRole;
 use crate::reply::{
     DescribedMember, GroupDescription, GroupSubscriptions, ListedGroup, SubscriptionMismatch,
@@ -49,13 +49,14 @@ impl Group {
                 state: GroupState::Stable,
                 group_type: "classic",
                 members: rocketmq_count,
-                interests: GroupSubscriptions::default(),
+                subscriptions: GroupSubscriptions::default(),
             };
         }
 
         if let Some(managed) = &self.managed {
             let listed = managed.to_listed_group();
-            let observer_count = if managed.group_type == Kind::Share { rocketmq_count } else { 0 };
+            let observer_count =
+                if managed.group_type == GroupType::Share { rocketmq_count } else { 0 };
             return ListedGroup { members: listed.members + observer_count, ..listed };
         }
 
@@ -65,7 +66,7 @@ impl Group {
             state: self.state,
             group_type: "classic",
             members: self.members.len(),
-            interests: GroupSubscriptions::default(),
+            subscriptions: GroupSubscriptions::default(),
         }
     }
 
@@ -89,7 +90,7 @@ impl Group {
 
         let topics = BTreeSet::from_iter(topic_sets.iter().flatten());
         let is_share =
-            self.managed.as_ref().is_some_and(|managed| managed.group_type == Kind::Share);
+            self.managed.as_ref().is_some_and(|managed| managed.group_type == GroupType::Share);
         let member_list = self.rocketmq_members.as_deref();
         let has_observers = member_list.is_some_and(|list| list.observers().next().is_some());
         let role = if is_share { MemberRole::Observer } else { MemberRole::Regular };
@@ -123,7 +124,7 @@ impl Group {
         GroupSubscriptions {
             filters,
             topics: topics.into_iter().map(|topic| Arc::from(*topic)).collect(),
-            mixture: mismatch,
+            mismatch,
         }
     }
 }

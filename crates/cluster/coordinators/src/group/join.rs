@@ -8,10 +8,10 @@ use super::Group;
 use super::context::Context;
 use super::member::{ClassicMember, keep_first_of_each_name, new_member_id, protocols_size};
 use super::state::GroupState;
-use crate::effects::Token;
+use crate::effects::RequestToken;
 use crate::error::GroupError;
 use crate::limits;
-use crate::reply::{GroupReply, JoinRefused, Joined, JoinedMember};
+use crate::reply::{GroupReply, JoinError, JoinResponse, JoinedMember};
 use crate::request::JoinRequest;
 use crate::timers::{Timer, TimerKey};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ impl Group {
     pub(crate) fn join(
         &mut self,
         context: &mut Context<'_>,
-        token: Token,
+        token: RequestToken,
         mut request: JoinRequest,
     ) {
         keep_first_of_each_name(&mut request.protocols);
@@ -85,7 +85,12 @@ impl Group {
     }
 
     /// Handles a join without a member id: generates one, then adds a member, adds a pending member, or replaces a static member.
-    fn join_new_member(&mut self, context: &mut Context<'_>, token: Token, request: JoinRequest) {
+    fn join_new_member(
+        &mut self,
+        context: &mut Context<'_>,
+        token: RequestToken,
+        request: JoinRequest,
+    ) {
         let prefix = request.instance_id.as_deref().unwrap_or(&request.client_id);
         let member_id: Arc<str> = new_member_id(prefix, request.random).into();
         if self.members.contains_key(&member_id) || self.pending_members.contains_key(&member_id) {
@@ -111,7 +116,7 @@ impl Group {
     fn add_pending_member(
         &mut self,
         context: &mut Context<'_>,
-        token: Token,
+        token: RequestToken,
         request: &JoinRequest,
         member_id: Arc<str>,
     ) {
@@ -134,7 +139,7 @@ impl Group {
     fn join_existing_member(
         &mut self,
         context: &mut Context<'_>,
-        token: Token,
+        token: RequestToken,
         request: JoinRequest,
     ) {
         if let Some((member_id, _)) = self.pending_members.get_key_value(request.member_id.as_str())
@@ -190,7 +195,7 @@ impl Group {
     fn add_member(
         &mut self,
         context: &mut Context<'_>,
-        token: Token,
+        token: RequestToken,
         request: JoinRequest,
         member_id: Arc<str>,
     ) {
@@ -224,7 +229,7 @@ impl Group {
     }
 
     /// Updates a member from its JoinGroup request, which then waits for the rebalance. An earlier join that still waits is failed, because it came over a connection that the member has closed.
-    fn rejoin(&mut self, context: &mut Context<'_>, token: Token, request: JoinRequest) {
+    fn rejoin(&mut self, context: &mut Context<'_>, token: RequestToken, request: JoinRequest) {
         let Some(mut member) = self.members.remove(request.member_id.as_str()) else { return };
         self.remove_protocol_support(&member.protocols);
         member.protocols = request.protocols;
@@ -244,7 +249,7 @@ impl Group {
     fn replace_static_member(
         &mut self,
         context: &mut Context<'_>,
-        token: Token,
+        token: RequestToken,
         request: JoinRequest,
         old_id: &Arc<str>,
         new_id: &Arc<str>,
@@ -331,7 +336,7 @@ impl Group {
     fn reply_with_current_generation(
         &self,
         context: &mut Context<'_>,
-        token: Token,
+        token: RequestToken,
         member_id: &str,
         members: Vec<JoinedMember>,
     ) {
@@ -339,8 +344,12 @@ impl Group {
     }
 
     /// The reply to a member that joined the current generation.
-    pub(super) fn join_response(&self, member_id: Arc<str>, members: Vec<JoinedMember>) -> Joined {
-        Joined {
+    pub(super) fn join_response(
+        &self,
+        member_id: Arc<str>,
+        members: Vec<JoinedMember>,
+    ) -> JoinResponse {
+        JoinResponse {
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol_name.clone(),
@@ -368,10 +377,10 @@ impl Group {
 /// Replies to a JoinGroup request with `error`.
 pub(crate) fn reject_join(
     context: &mut Context<'_>,
-    token: Token,
+    token: RequestToken,
     error: GroupError,
     member_id: &str,
 ) {
-    let join_error = JoinRefused { error, member_id: member_id.into() };
+    let join_error = JoinError { error, member_id: member_id.into() };
     context.reply(token, GroupReply::Join(Err(join_error)));
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::protocol::Protocol;
-use crate::effects::Token;
+use crate::effects::RequestToken;
 use crate::timers::Timer;
 
 #[derive(Debug)]
@@ -19,8 +19,8 @@ pub(crate) struct ClassicMember {
     pub(super) assignment: Arc<[u8]>,
     /// The member has not got its first generation yet. It sends no heartbeats, so its join has a timeout.
     pub(super) is_new: bool,
-    pub(super) waiting_join: Option<Token>,
-    pub(super) waiting_sync: Option<Token>,
+    pub(super) waiting_join: Option<RequestToken>,
+    pub(super) waiting_sync: Option<RequestToken>,
     pub(super) session_timer: Timer,
 }
 

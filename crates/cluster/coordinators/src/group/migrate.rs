@@ -8,9 +8,9 @@ use super::context::Context;
 use crate::effects::record::{CoordinatorRecord, records_size};
 use crate::error::GroupError;
 use crate::managed::cluster::{Cluster, ClusterView};
-use crate::managed::error::Refused;
+use crate::managed::error::DetailedGroupError;
 use crate::managed::group::ManagedGroup;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::schema::group_metadata::group_key;
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ impl Group {
         &mut self,
         context: &mut Context<'_>,
         view: &ClusterView,
-        group_type: Kind,
-    ) -> Result<(), Refused> {
+        group_type: GroupType,
+    ) -> Result<(), DetailedGroupError> {
         let mut managed = ManagedGroup::new(Arc::clone(&self.id), group_type);
         managed.target_time = context.wall_time;
         if self.has_members() {
@@ -48,8 +48,8 @@ impl Group {
         cluster: &dyn Cluster,
     ) {
         if self.managed.as_ref().is_some_and(|managed| managed.is_all_classic()) {
-            let view = ClusterView::for_group(cluster, &self.id, Kind::Consumer);
-            if view.group_config.downgrades {
+            let view = ClusterView::for_group(cluster, &self.id, GroupType::Consumer);
+            if view.group_config.allows_downgrade {
                 self.downgrade_to_classic(context, &view);
             }
         }

@@ -26,9 +26,9 @@ impl Group {
         let mut epoch_sum = 0;
         let mut is_outdated = false;
         for (topic, partition, offset) in self.offsets.iter() {
-            let recovery_epoch = topics.last_recovery(topic, partition);
+            let recovery_epoch = topics.last_recovery_epoch(topic, partition);
             epoch_sum += i64::from(recovery_epoch.0);
-            is_outdated |= offset.committed_in.max(LeaderEpoch::ZERO) < recovery_epoch
+            is_outdated |= offset.commit_leader_epoch.max(LeaderEpoch::ZERO) < recovery_epoch
                 && self.is_subscribed(topic);
         }
 

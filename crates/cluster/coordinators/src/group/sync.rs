@@ -3,16 +3,21 @@
 use super::Group;
 use super::context::Context;
 use super::state::GroupState;
-use crate::effects::Token;
+use crate::effects::RequestToken;
 use crate::error::GroupError;
-use crate::reply::{GroupReply, Synced};
+use crate::reply::{GroupReply, SyncResponse};
 use crate::request::{Assignment, SyncRequest};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Group {
     /// Handles a SyncGroup request. In a stable group, the member gets its assignment at once. Otherwise its request waits until the leader's request brings the assignments.
-    pub(crate) fn sync(&mut self, context: &mut Context<'_>, token: Token, request: SyncRequest) {
+    pub(crate) fn sync(
+        &mut self,
+        context: &mut Context<'_>,
+        token: RequestToken,
+        request: SyncRequest,
+    ) {
         if let Err(error) = self.validate_sync(&request) {
             return context.reply(token, GroupReply::Sync(Err(error)));
         }
@@ -28,7 +33,7 @@ impl Group {
         if self.state == GroupState::Stable {
             let assignment = Arc::clone(&member.assignment);
             // The record with the assignment may not be durable yet.
-            context.effects.barrier = true;
+            context.effects.awaits_earlier_appends = true;
             return context.reply(token, GroupReply::Sync(Ok(self.sync_response(assignment))));
         }
 
@@ -103,8 +108,8 @@ impl Group {
         }
     }
 
-    fn sync_response(&self, assignment: Arc<[u8]>) -> Synced {
-        Synced {
+    fn sync_response(&self, assignment: Arc<[u8]>) -> SyncResponse {
+        SyncResponse {
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol_name.clone(),
             assignment,

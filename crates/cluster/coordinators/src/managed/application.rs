@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::assignors::Tasks;
-use super::member::{ManagedMember, Profile, Source, TaskOffsets, Unit};
+use super::member::{AssignmentUnit, ManagedMember, MemberProfile, TaskOffsets, UnitSource};
 use super::messages::EndpointPartitions;
 use super::topology::{Status, Subtopology, Topology, TopologyLayout};
 use crate::limits;
@@ -38,7 +38,7 @@ impl StreamsApplication {
         self.layout_version = None;
     }
 
-    fn subtopology(&self, source: &Source) -> Option<&Subtopology> {
+    fn subtopology(&self, source: &UnitSource) -> Option<&Subtopology> {
         let subtopologies = &self.topology.subtopologies;
         let id = source.subtopology()?;
         subtopologies
@@ -68,7 +68,7 @@ impl StreamsApplication {
                 &mut tasks.stateful
             };
             list.push((
-                Source::Active(Arc::clone(&subtopology.id)),
+                UnitSource::Active(Arc::clone(&subtopology.id)),
                 subtopology.task_count(&self.layout.partition_counts),
             ));
         }
@@ -77,7 +77,7 @@ impl StreamsApplication {
 
     /// Invalidates the cached endpoints if the member with this profile has one. Call it when the member or its tasks have
     /// changed.
-    pub(super) fn invalidate_endpoints_of(&mut self, profile: &Profile) {
+    pub(super) fn invalidate_endpoints_of(&mut self, profile: &MemberProfile) {
         if profile.process.endpoint.is_some() {
             self.bump_endpoints_epoch();
         }
@@ -93,8 +93,9 @@ impl StreamsApplication {
         let endpoint = member.profile.process.endpoint.clone()?;
         let mut active = Vec::new();
         let mut standby = Vec::new();
-        for (source, tasks) in Unit::by_source(member.current.assigned.keys()) {
-            let list = if matches!(source, Source::Active(_)) { &mut active } else { &mut standby };
+        for (source, tasks) in AssignmentUnit::group_by_source(member.current.assigned.keys()) {
+            let list =
+                if matches!(source, UnitSource::Active(_)) { &mut active } else { &mut standby };
             for topic in self.subtopology(source).into_iter().flat_map(Subtopology::inputs) {
                 let partition_count = self.layout.partition_counts.get(topic).copied().unwrap_or(0);
                 // An input topic may have fewer partitions than the subtopology has tasks.
@@ -117,8 +118,8 @@ impl StreamsApplication {
         member_count: usize,
     ) -> TaskOffsets {
         let known_task_offsets = offsets.iter().filter_map(|(task, offset)| {
-            let source = Source::Active(Arc::clone(&self.subtopology(&task.source)?.id));
-            Some((Unit { source, partition: task.partition }, *offset))
+            let source = UnitSource::Active(Arc::clone(&self.subtopology(&task.source)?.id));
+            Some((AssignmentUnit { source, partition: task.partition }, *offset))
         });
         known_task_offsets.take(limits::TASK_OFFSETS_PER_GROUP / member_count.max(1)).collect()
     }

@@ -10,13 +10,16 @@ mod sticky;
 pub(super) use sticky::{Tasks, assign_sticky};
 
 use self::pool::{TopicPool, add_loads, add_to_targets, index_previous_targets};
-use super::member::{ManagedMember, Units};
+use super::member::{AssignmentUnits, ManagedMember};
 use crate::limits;
 use balance::balance;
 use std::collections::BTreeMap;
 
 /// The `uniform` assignor: balances the number of partitions per member, and returns the assignment of each of `members`. It moves a partition only to a subscriber that has at least two fewer than the current owner. A pool is a set of topics with the same subscribers.
-pub(super) fn assign_uniform(members: &[&ManagedMember], pools: &[TopicPool]) -> Vec<Units> {
+pub(super) fn assign_uniform(
+    members: &[&ManagedMember],
+    pools: &[TopicPool],
+) -> Vec<AssignmentUnits> {
     let previous_targets = index_previous_targets(members);
     let mut loads = vec![0; members.len()];
     let mut plans = Vec::new();
@@ -38,7 +41,7 @@ pub(super) fn assign_uniform(members: &[&ManagedMember], pools: &[TopicPool]) ->
         }
     }
 
-    let mut targets = vec![Units::new(); members.len()];
+    let mut targets = vec![AssignmentUnits::new(); members.len()];
     plans
         .iter()
         .for_each(|(_, partitions, owners)| add_to_targets(&mut targets, partitions, owners));
@@ -46,8 +49,8 @@ pub(super) fn assign_uniform(members: &[&ManagedMember], pools: &[TopicPool]) ->
 }
 
 /// The `range` assignor: splits each topic into consecutive ranges of partitions, one for each subscriber. Returns the assignment of each member. A pool is a set of topics with the same subscribers.
-pub(super) fn assign_range(member_count: usize, pools: &[TopicPool]) -> Vec<Units> {
-    let mut targets = vec![Units::new(); member_count];
+pub(super) fn assign_range(member_count: usize, pools: &[TopicPool]) -> Vec<AssignmentUnits> {
+    let mut targets = vec![AssignmentUnits::new(); member_count];
     for pool in pools {
         for (topic, partition_count) in &pool.sources {
             let mut unassigned = 0..*partition_count;
@@ -64,9 +67,12 @@ pub(super) fn assign_range(member_count: usize, pools: &[TopicPool]) -> Vec<Unit
 }
 
 /// The `simple` assignor of share groups. In each pool (a set of topics with the same subscribers), it gives every partition a member and every member a partition. Returns the assignment of each of `members`.
-pub(super) fn assign_simple(members: &[&ManagedMember], pools: &[TopicPool]) -> Vec<Units> {
+pub(super) fn assign_simple(
+    members: &[&ManagedMember],
+    pools: &[TopicPool],
+) -> Vec<AssignmentUnits> {
     let previous = index_previous_targets(members);
-    let mut targets = vec![Units::new(); members.len()];
+    let mut targets = vec![AssignmentUnits::new(); members.len()];
     let mut loads = vec![0; members.len()];
     for pool in pools {
         let partitions = pool.units();

@@ -5,12 +5,12 @@
 //! It is never the leader.
 
 use super::cluster::ClusterView;
-use super::error::Refused;
+use super::error::DetailedGroupError;
 use super::group::ManagedGroup;
-use super::kind::Kind;
+use super::kind::GroupType;
 use super::member::{
-    Classic, CurrentAssignment, ManagedMember, Profile, Source, Subscription, Unit, UnitEpochs,
-    Units, sorted_names,
+    AssignmentUnit, AssignmentUnits, ClassicMetadata, CurrentAssignment, ManagedMember,
+    MemberProfile, Subscription, UnitEpochs, UnitSource, sorted_names,
 };
 use super::reconcile::TargetChange;
 use crate::error::GroupError;
@@ -19,7 +19,7 @@ use crate::group::member::{keep_first_of_each_name, new_member_id};
 use crate::group::protocol::Protocol;
 use crate::group::state::CONSUMER_PROTOCOL_TYPE;
 use crate::limits;
-use crate::reply::{JoinRefused, Joined, Synced};
+use crate::reply::{JoinError, JoinResponse, SyncResponse};
 use crate::request::{HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest};
 use crate::schema::group_metadata::{GroupMetadata, MemberMetadata};
 use crate::schema::subscription::{self, PartitionsByTopic};
@@ -32,9 +32,9 @@ const ASSIGNORS_WITHOUT_USER_DATA: [&str; 4] =
 impl ManagedMember {
     /// Encodes the member's assigned partitions as a `ConsumerProtocolAssignment`.
     pub(super) fn classic_assignment(&self, view: &ClusterView) -> Arc<[u8]> {
-        let topics = Unit::by_source(self.current.assigned.keys()).into_iter();
+        let topics = AssignmentUnit::group_by_source(self.current.assigned.keys()).into_iter();
         let partitions_by_name = topics.filter_map(|(source, partitions)| {
-            Some((view.topics.name(source.topic()?)?, partitions))
+            Some((view.topics.topic_name(source.topic()?)?, partitions))
         });
         subscription::encode_assignment(&partitions_by_name.collect()).into()
     }
@@ -45,11 +45,14 @@ impl ManagedMember {
 }
 
 /// Resolves partitions that are given by topic name to topic ids, leaving out those that do not exist.
-fn resolve_partitions(view: &ClusterView, partitions_by_name: PartitionsByTopic) -> Units {
+fn resolve_partitions(
+    view: &ClusterView,
+    partitions_by_name: PartitionsByTopic,
+) -> AssignmentUnits {
     let topics = partitions_by_name.into_iter().filter_map(|(name, mut partitions)| {
-        let topic = view.topics.shape(&name)?;
+        let topic = view.topics.topic_info(&name)?;
         partitions.retain(|partition| (0..topic.partitions).contains(partition));
-        Some(Source::Topic(topic.id).units(partitions))
+        Some(UnitSource::Topic(topic.id).units(partitions))
     });
     topics.flatten().collect()
 }
@@ -59,17 +62,20 @@ fn decode_classic_member(
     view: &ClusterView,
     metadata: &MemberMetadata,
     protocols: Vec<Protocol>,
-) -> Option<(Profile, Units)> {
+) -> Option<(MemberProfile, AssignmentUnits)> {
     let decoded = subscription::decode_subscription(&protocols.first()?.metadata).ok()?;
-    let profile = Profile {
+    let profile = MemberProfile {
         instance_id: metadata.instance_id.clone(),
         rack_id: decoded.rack_id,
         client_id: Arc::clone(&metadata.client_id),
         client_host: Arc::clone(&metadata.client_host),
         rebalance_timeout_ms: metadata.rebalance_timeout_ms,
         subscription: Subscription { names: sorted_names(decoded.topics), regex: None },
-        classic: Some(Classic { session_timeout_ms: metadata.session_timeout_ms, protocols }),
-        ..Profile::default()
+        classic: Some(ClassicMetadata {
+            session_timeout_ms: metadata.session_timeout_ms,
+            protocols,
+        }),
+        ..MemberProfile::default()
     };
     Some((profile, resolve_partitions(view, decoded.owned)))
 }
@@ -81,17 +87,17 @@ impl ManagedGroup {
         context: &mut Context<'_>,
         view: &ClusterView,
         mut request: JoinRequest,
-    ) -> Result<Joined, JoinRefused> {
+    ) -> Result<JoinResponse, JoinError> {
         let requested_id: Arc<str> = request.member_id.as_str().into();
-        let join_error = |error| JoinRefused { error, member_id: Arc::clone(&requested_id) };
+        let join_error = |error| JoinError { error, member_id: Arc::clone(&requested_id) };
         keep_first_of_each_name(&mut request.protocols);
         let protocol_name = request.protocols.first().map(|protocol| Arc::clone(&protocol.name));
-        if self.group_type != Kind::Consumer
+        if self.group_type != GroupType::Consumer
             || request.protocol_type != CONSUMER_PROTOCOL_TYPE
             || request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
             || self.common_protocol(&request.protocols).is_none()
-            || !(view.group_config.upgrades
-                || view.group_config.downgrades
+            || !(view.group_config.allows_upgrade
+                || view.group_config.allows_downgrade
                 || self.membership.index.classic_member_count > 0)
         {
             return Err(join_error(GroupError::InconsistentGroupProtocol));
@@ -108,7 +114,7 @@ impl ManagedGroup {
                 return Err(join_error(GroupError::InvalidRequest));
             }
             (true, None) if request.requires_known_member_id => {
-                return Err(JoinRefused { error: GroupError::MemberIdRequired, member_id: id });
+                return Err(JoinError { error: GroupError::MemberIdRequired, member_id: id });
             }
             (true, _) => self.membership.by_instance(instance_id),
             (false, None) => self.membership.get(&id),
@@ -144,8 +150,8 @@ impl ManagedGroup {
         // The member has joined in time. Restart its rebalance timeout, within which it now has to sync.
         self.cancel_rebalance_timeout(context, &id);
         self.start_rebalance_timeout(context, &id);
-        context.effects.barrier = true;
-        Ok(Joined {
+        context.effects.awaits_earlier_appends = true;
+        Ok(JoinResponse {
             generation: self.membership.find(&id, None).map_err(join_error)?.current.epoch,
             protocol_type: Some(CONSUMER_PROTOCOL_TYPE.into()),
             protocol_name,
@@ -186,7 +192,7 @@ impl ManagedGroup {
         context: &mut Context<'_>,
         view: &ClusterView,
         request: &SyncRequest,
-    ) -> Result<Synced, GroupError> {
+    ) -> Result<SyncResponse, GroupError> {
         let id = request.member_id.as_str();
         let member =
             self.find_classic_member(id, request.instance_id.as_deref(), request.generation)?;
@@ -206,7 +212,7 @@ impl ManagedGroup {
 
         let is_revoking = !member.current.revoking.is_empty();
         let is_behind = member.current.epoch < self.target_epoch && !is_revoking;
-        let response = Synced {
+        let response = SyncResponse {
             protocol_type: Some(CONSUMER_PROTOCOL_TYPE.into()),
             protocol_name: protocol.map(|protocol| Arc::clone(&protocol.name)),
             assignment: member.classic_assignment(view),
@@ -218,7 +224,7 @@ impl ManagedGroup {
         } else {
             self.cancel_rebalance_timeout(context, id);
         }
-        context.effects.barrier = true;
+        context.effects.awaits_earlier_appends = true;
         if is_behind { Err(GroupError::RebalanceInProgress) } else { Ok(response) }
     }
 
@@ -272,16 +278,17 @@ impl ManagedGroup {
         view: &ClusterView,
         classic: &GroupMetadata,
         protocols_of: impl Fn(&str) -> Vec<Protocol>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), DetailedGroupError> {
         let cannot_upgrade = |reason: &str| {
             GroupError::GroupIdNotFound
-                .because(format!("the group has classic members, and {reason}"))
+                .with_message(format!("the group has classic members, and {reason}"))
         };
         let custom_format = || cannot_upgrade("they use an assignor with a format of its own");
-        if self.group_type != Kind::Consumer || classic.protocol_type != CONSUMER_PROTOCOL_TYPE {
+        if self.group_type != GroupType::Consumer || classic.protocol_type != CONSUMER_PROTOCOL_TYPE
+        {
             return Err(cannot_upgrade("they have to stop before it can change its type"));
         }
-        if !view.group_config.upgrades {
+        if !view.group_config.allows_upgrade {
             return Err(cannot_upgrade("group.consumer.migration.policy allows no upgrade"));
         }
 
@@ -310,7 +317,7 @@ impl ManagedGroup {
             let bytes = super::schema::assignment_size_bound(&(&target | &owned));
             super::schema::check_record_size(context.config, "a member's assignment", bytes)?;
 
-            let with_epoch = |units: &Units| {
+            let with_epoch = |units: &AssignmentUnits| {
                 units.iter().map(|unit| (unit.clone(), epoch)).collect::<UnitEpochs>()
             };
             // A cooperative member may still work on partitions that its last assignment took away.

@@ -1,6 +1,6 @@
 //! What managed groups need to know about the cluster. The driver answers from memory.
 
-use super::kind::Kind;
+use super::kind::GroupType;
 use crate::limits;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -13,12 +13,10 @@ pub trait Cluster: Debug + Send + Sync {
     fn topics(&self) -> Arc<dyn Topics>;
 
     /// The settings of a group.
-    #[deprecated = "RN:pub:3885395:rules:group_config"]
-    fn rules(&self, group_id: &str, kind: Kind) -> Rules;
+    fn group_config(&self, group_id: &str, kind: GroupType) -> ManagedGroupConfig;
 
-    /// The prefix of the group ids that share a limit with this group, because one ACL allows them all: [`access::Acls::scope`].
-    #[deprecated = "RN:pub:5287892:scope:acl_scope"]
-    fn scope<'a>(&self, _group_id: &'a str) -> Option<&'a str> {
+    /// The prefix of the group ids that share a limit with this group, because one ACL allows them all: [`access::Acls::longest_allowed_prefix`].
+    fn acl_scope<'a>(&self, _group_id: &'a str) -> Option<&'a str> {
         None
     }
 }
@@ -29,12 +27,10 @@ pub trait Topics: Debug + Send + Sync {
     fn version(&self) -> u64;
 
     /// A topic by name.
-    #[deprecated = "RN:pub:9392261:shape:topic_info"]
-    fn shape(&self, name: &str) -> Option<TopicShape>;
+    fn topic_info(&self, name: &str) -> Option<AssignorTopicInfo>;
 
     /// The name of a topic.
-    #[deprecated = "RN:pub:4957700:name:topic_name"]
-    fn name(&self, id: [u8; 16]) -> Option<Arc<str>>;
+    fn topic_name(&self, id: [u8; 16]) -> Option<Arc<str>>;
 
     /// The leader epoch that a partition is in.
     fn leader_epoch(&self, _topic: &str, _partition: i32) -> Option<records::LeaderEpoch> {
@@ -47,26 +43,22 @@ pub trait Topics: Debug + Send + Sync {
     }
 
     /// The leader epoch of the last recovery in which a partition may have lost its newest records; zero if there was none.
-    #[deprecated = "RN:pub:3002987:last_recovery:last_recovery_epoch"]
-    fn last_recovery(&self, _topic: &str, _partition: i32) -> records::LeaderEpoch {
+    fn last_recovery_epoch(&self, _topic: &str, _partition: i32) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }
 
-    /// Like [`Topics::last_recovery`], for the partition that stores a share group's queues.
-    #[deprecated = "RN:pub:4651375:last_state_recovery:last_share_state_recovery_epoch"]
-    fn last_state_recovery(&self, _group: &str) -> records::LeaderEpoch {
+    /// Like [`Topics::last_recovery_epoch`], for the partition that stores a share group's queues.
+    fn last_share_state_recovery_epoch(&self, _group: &str) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }
 
     /// The names that a regular expression may match.
-    #[deprecated = "RN:pub:181208:names:topic_names"]
-    fn names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
+    fn topic_names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
 }
 
 /// What an assignor knows about a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:9159053:TopicShape:AssignorTopicInfo"]
-pub struct TopicShape {
+pub struct AssignorTopicInfo {
     /// Its id.
     pub id: [u8; 16],
     /// The number of its partitions.
@@ -75,8 +67,7 @@ pub struct TopicShape {
 
 /// The settings of one managed group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:549929:Rules:ManagedGroupConfig"]
-pub struct Rules {
+pub struct ManagedGroupConfig {
     /// A member is removed after this time without a heartbeat.
     pub session_timeout: Duration,
     /// The time between the heartbeats of a member that waits for nothing.
@@ -90,16 +81,14 @@ pub struct Rules {
     /// The assignors that consumers may ask for. The first is the default.
     pub assignors: Arc<[Assignor]>,
     /// Whether a classic group with members may become a consumer group.
-    #[deprecated = "RN:pub:5480342:upgrades:allows_upgrade"]
-    pub upgrades: bool,
+    pub allows_upgrade: bool,
     /// Whether a consumer group with members may become a classic group.
-    #[deprecated = "RN:pub:4065713:downgrades:allows_downgrade"]
-    pub downgrades: bool,
+    pub allows_downgrade: bool,
     /// Standby copies of each stateful task.
     pub standby_replicas: usize,
 }
 
-impl Default for Rules {
+impl Default for ManagedGroupConfig {
     /// Kafka's defaults for a consumer group.
     fn default() -> Self {
         Self {
@@ -109,8 +98,8 @@ impl Default for Rules {
             initial_delay: Duration::ZERO,
             size_max: limits::MANAGED_SIZE_MAX,
             assignors: [Assignor::Uniform, Assignor::Range].into(),
-            upgrades: true,
-            downgrades: true,
+            allows_upgrade: true,
+            allows_downgrade: true,
             standby_replicas: 0,
         }
     }
@@ -119,12 +108,12 @@ impl Default for Rules {
 /// The cluster as one transition of one group sees it.
 pub(crate) struct ClusterView {
     pub(crate) topics: Arc<dyn Topics>,
-    pub(crate) group_config: Rules,
+    pub(crate) group_config: ManagedGroupConfig,
 }
 
 impl ClusterView {
-    pub(crate) fn for_group(cluster: &dyn Cluster, group_id: &str, kind: Kind) -> Self {
-        Self { topics: cluster.topics(), group_config: cluster.rules(group_id, kind) }
+    pub(crate) fn for_group(cluster: &dyn Cluster, group_id: &str, kind: GroupType) -> Self {
+        Self { topics: cluster.topics(), group_config: cluster.group_config(group_id, kind) }
     }
 }
 
@@ -137,8 +126,8 @@ impl Cluster for NoTopics {
         Arc::new(Self)
     }
 
-    fn rules(&self, _: &str, _: Kind) -> Rules {
-        Rules::default()
+    fn group_config(&self, _: &str, _: GroupType) -> ManagedGroupConfig {
+        ManagedGroupConfig::default()
     }
 }
 
@@ -147,28 +136,28 @@ impl Topics for NoTopics {
         0
     }
 
-    fn shape(&self, _: &str) -> Option<TopicShape> {
+    fn topic_info(&self, _: &str) -> Option<AssignorTopicInfo> {
         None
     }
 
-    fn name(&self, _: [u8; 16]) -> Option<Arc<str>> {
+    fn topic_name(&self, _: [u8; 16]) -> Option<Arc<str>> {
         None
     }
 
-    fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
+    fn topic_names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
         Box::new(std::iter::empty())
     }
 }
 
 /// The existing topics that a group reads.
-pub(super) type TopicInfos = BTreeMap<Arc<str>, TopicShape>;
+pub(super) type TopicInfos = BTreeMap<Arc<str>, AssignorTopicInfo>;
 
 /// What targets depend on, besides the members.
 #[derive(Debug)]
 pub(super) struct AssignorInputs {
     pub(super) topics_version: u64,
     pub(super) topic_infos: TopicInfos,
-    pub(super) group_config: Rules,
+    pub(super) group_config: ManagedGroupConfig,
 }
 
 /// An assignor of consumer groups.
@@ -183,8 +172,7 @@ pub enum Assignor {
 impl Assignor {
     /// The assignor with this name.
     #[must_use]
-    #[deprecated = "RN:pub:9986312:named:from_name"]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Uniform, Self::Range].into_iter().find(|assignor| assignor.name() == name)
     }
 

@@ -1,9 +1,9 @@
 //! Kafka's flexible encoding, by type. `schema` builds the records from it.
 
-use super::member::{Classic, Endpoint};
+use super::member::{ClassicMetadata, Endpoint};
 use super::topology::{Copartition, InternalTopic, Subtopology, Topology};
 use crate::group::protocol::Protocol;
-use crate::schema::cursor::{Malformed, Reader, put_varint};
+use crate::schema::cursor::{MalformedRecord, Reader, put_varint};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub(super) trait Field: Sized {
     fn put(&self, out: &mut Vec<u8>);
 
-    fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
+    fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord>;
 }
 
 /// Appends fields.
@@ -20,7 +20,7 @@ macro_rules! put {
 }
 pub(super) use put;
 
-pub(super) fn get<T: Field>(reader: &mut Reader<'_>) -> Result<T, Malformed> {
+pub(super) fn get<T: Field>(reader: &mut Reader<'_>) -> Result<T, MalformedRecord> {
     T::get(reader)
 }
 
@@ -47,7 +47,7 @@ impl<T: Field, const NUMBER: u8> Field for TaggedField<T, NUMBER> {
     }
 
     /// Reads the tagged fields of a flexible structure, and keeps only the one with the tag `NUMBER`.
-    fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         let mut value = None;
         reader.tagged_fields(|tag, bytes| {
             // A single zero is null.
@@ -63,7 +63,7 @@ impl<T: Field, const NUMBER: u8> Field for TaggedField<T, NUMBER> {
 impl Field for () {
     fn put(&self, _: &mut Vec<u8>) {}
 
-    fn get(_: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn get(_: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         Ok(())
     }
 }
@@ -75,9 +75,9 @@ macro_rules! numbers {
                 out.extend(self.to_be_bytes());
             }
 
-            fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+            fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
                 let bytes = reader.take(size_of::<Self>())?.try_into();
-                bytes.map(Self::from_be_bytes).map_err(|_| Malformed::Truncated)
+                bytes.map(Self::from_be_bytes).map_err(|_| MalformedRecord::Truncated)
             }
         }
     )+};
@@ -89,7 +89,7 @@ impl Field for [u8; 16] {
         out.extend(self);
     }
 
-    fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         reader.uuid()
     }
 }
@@ -100,7 +100,7 @@ impl Field for Arc<str> {
         out.extend(self.as_bytes());
     }
 
-    fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         reader.compact_string().map(Self::from)
     }
 }
@@ -113,7 +113,7 @@ impl Field for Option<Arc<str>> {
         }
     }
 
-    fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         Ok(reader.compact_nullable_string()?.map(Arc::from))
     }
 }
@@ -126,9 +126,9 @@ macro_rules! lists {
                 self.iter().for_each(|item| item.put(out));
             }
 
-            fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+            fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
                 // Nothing is allocated by the count. If it is wrong, decoding reaches the end of the bytes.
-                let count = reader.compact_len()?.ok_or(Malformed::InvalidLength)?;
+                let count = reader.compact_len()?.ok_or(MalformedRecord::InvalidLength)?;
                 (0..count).map(|_| get::<T>(reader)).collect()
             }
         }
@@ -143,7 +143,7 @@ macro_rules! tuples {
                 put!(out; $(self.$place),+);
             }
 
-            fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+            fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
                 Ok(($(get::<$part>(reader)?,)+))
             }
         }
@@ -157,7 +157,7 @@ impl Field for BTreeMap<Arc<str>, Arc<str>> {
         self.iter().for_each(|(key, value)| put!(out; key, value, NO_TAGS));
     }
 
-    fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         let pairs: Vec<(Arc<str>, Arc<str>, TaggedField<()>)> = get(reader)?;
         Ok(pairs.into_iter().map(|(key, value, _)| (key, value)).collect())
     }
@@ -171,7 +171,7 @@ impl Field for Option<Endpoint> {
         }
     }
 
-    fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         (reader.i8()? >= 0).then(|| get(reader)).transpose()
     }
 }
@@ -183,7 +183,7 @@ macro_rules! structures {
                 put!(out; $(self.$field),+, NO_TAGS);
             }
 
-            fn get(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+            fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
                 let value = Self { $($field: get(reader)?),+ };
                 get::<TaggedField<()>>(reader).map(|_| value)
             }
@@ -191,7 +191,7 @@ macro_rules! structures {
     )+};
 }
 structures! {
-    Classic { session_timeout_ms, protocols }
+    ClassicMetadata { session_timeout_ms, protocols }
     Protocol { name, metadata }
     Endpoint { host, port }
     Topology { epoch, subtopologies }

@@ -1,9 +1,9 @@
 //! Describes and lists a managed group.
 
 use super::cluster::ClusterView;
-use super::description::{Description, MemberDescription};
+use super::description::{ManagedGroupDescription, MemberDescription};
 use super::group::ManagedGroup;
-use super::kind::Kind;
+use super::kind::GroupType;
 use crate::group::state::GroupState;
 use crate::reply::{DescribedMember, GroupDescription, GroupSubscriptions, ListedGroup};
 use crate::schema::subscription::encode_subscription;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 impl ManagedGroup {
     /// Describes a consumer, share or streams group and its members. The internal topics of a streams topology get their computed partition counts.
-    pub(crate) fn describe(&self, view: &ClusterView) -> Description {
+    pub(crate) fn describe(&self, view: &ClusterView) -> ManagedGroupDescription {
         let mut topology = self.streams.topology.clone();
         let partition_counts = topology.layout(&*view.topics).partition_counts;
         for subtopology in &mut topology.subtopologies {
@@ -34,14 +34,14 @@ impl ManagedGroup {
             task_end_offsets: member.task_end_offsets.clone(),
         });
 
-        Description {
+        ManagedGroupDescription {
             state: self.state(),
             epoch: self.epoch,
             target_epoch: self.target_epoch,
             assignor: match self.group_type {
-                Kind::Consumer => self.preferred_assignor(&view.group_config).name(),
-                Kind::Share => "simple",
-                Kind::Streams => "sticky",
+                GroupType::Consumer => self.preferred_assignor(&view.group_config).name(),
+                GroupType::Share => "simple",
+                GroupType::Streams => "sticky",
             },
             topology,
             members: members.collect(),
@@ -80,7 +80,7 @@ impl ManagedGroup {
             state: self.state(),
             group_type: self.group_type.as_str(),
             members: self.membership.iter().count(),
-            interests: GroupSubscriptions::default(),
+            subscriptions: GroupSubscriptions::default(),
         }
     }
 

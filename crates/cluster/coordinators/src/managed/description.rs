@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use super::member::{Profile, TaskOffsets, Units};
+use super::member::{AssignmentUnits, MemberProfile, TaskOffsets};
 use super::topology::Topology;
 use crate::group::state::GroupState;
 
 /// A managed group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:3854765:Description:ManagedGroupDescription"]
-pub struct Description {
+pub struct ManagedGroupDescription {
     /// Its state.
     pub state: GroupState,
     /// The group epoch.
@@ -32,11 +31,11 @@ pub struct MemberDescription {
     /// The member epoch.
     pub epoch: i32,
     /// What it has said about itself.
-    pub profile: Profile,
+    pub profile: MemberProfile,
     /// The units that it may work on.
-    pub assigned: Units,
+    pub assigned: AssignmentUnits,
     /// The units that it will have in the end.
-    pub target: Units,
+    pub target: AssignmentUnits,
     /// How far its local state has come.
     pub task_offsets: TaskOffsets,
     /// The ends of its changelogs.

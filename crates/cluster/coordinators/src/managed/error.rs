@@ -4,8 +4,7 @@ use crate::error::GroupError;
 
 /// An error with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2969419:Refused:DetailedGroupError"]
-pub struct Refused {
+pub struct DetailedGroupError {
     /// The error.
     pub error: GroupError,
     /// What was wrong.
@@ -14,14 +13,13 @@ pub struct Refused {
 
 impl GroupError {
     /// The error with a message of its own.
-    #[deprecated = "RN:pub:5512439:because:with_message"]
-    pub fn because(self, message: impl Into<String>) -> Refused {
-        Refused { error: self, message: message.into() }
+    pub fn with_message(self, message: impl Into<String>) -> DetailedGroupError {
+        DetailedGroupError { error: self, message: message.into() }
     }
 }
 
-impl From<GroupError> for Refused {
+impl From<GroupError> for DetailedGroupError {
     fn from(error: GroupError) -> Self {
-        error.because(error.to_string())
+        error.with_message(error.to_string())
     }
 }

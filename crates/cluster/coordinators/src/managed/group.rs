@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use records::Timestamp;
 
-use super::kind::Kind;
+use super::kind::GroupType;
 use super::membership::Membership;
 use super::pattern::TopicPattern;
 use super::share_topics::ShareTopic;
@@ -17,7 +17,7 @@ use crate::group::state::GroupState;
 #[derive(Debug)]
 pub(crate) struct ManagedGroup {
     pub(super) id: Arc<str>,
-    pub(crate) group_type: Kind,
+    pub(crate) group_type: GroupType,
     pub(super) epoch: i32,
     /// The group epoch for which the targets were computed.
     pub(super) target_epoch: i32,
@@ -37,7 +37,7 @@ pub(crate) struct ManagedGroup {
 
 impl ManagedGroup {
     /// A group with server-side assignment that has no members yet. Its epochs start at 1, because a member sends 0 to join.
-    pub(crate) fn new(id: Arc<str>, group_type: Kind) -> Self {
+    pub(crate) fn new(id: Arc<str>, group_type: GroupType) -> Self {
         Self {
             id,
             group_type,
@@ -61,8 +61,8 @@ impl ManagedGroup {
     pub(crate) fn state(&self) -> GroupState {
         match self.group_type {
             _ if self.is_empty() => GroupState::Empty,
-            Kind::Share => GroupState::Stable,
-            Kind::Streams if !self.streams.is_ready => GroupState::NotReady,
+            GroupType::Share => GroupState::Stable,
+            GroupType::Streams if !self.streams.is_ready => GroupState::NotReady,
             _ if self.epoch > self.target_epoch => GroupState::Assigning,
             _ if self
                 .membership

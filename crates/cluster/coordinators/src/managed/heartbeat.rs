@@ -1,10 +1,12 @@
 //! Membership: members join, change their profile, leave, and time out.
 
-use super::cluster::{ClusterView, Rules};
-use super::error::Refused;
+use super::cluster::{ClusterView, ManagedGroupConfig};
+use super::error::DetailedGroupError;
 use super::group::ManagedGroup;
-use super::kind::Kind;
-use super::member::{CurrentAssignment, ManagedMember, Profile, STATIC_LEAVE_EPOCH, UnitEpochs};
+use super::kind::GroupType;
+use super::member::{
+    CurrentAssignment, ManagedMember, MemberProfile, STATIC_LEAVE_EPOCH, UnitEpochs,
+};
 use super::messages::{Heartbeat, HeartbeatReply};
 use super::pattern::TopicPattern;
 use super::reconcile::TargetChange;
@@ -23,7 +25,7 @@ impl ManagedGroup {
         context: &mut Context<'_>,
         view: &ClusterView,
         request: &Heartbeat,
-    ) -> Result<HeartbeatReply, Refused> {
+    ) -> Result<HeartbeatReply, DetailedGroupError> {
         let id = &request.member_id;
         // A negative epoch means that the member leaves.
         if request.epoch < 0 {
@@ -61,7 +63,7 @@ impl ManagedGroup {
             || owned.is_some_and(|owned| !owned.iter().eq(assigned()));
         let assignment =
             (is_reassigned || may_lack_assignment).then(|| assigned().cloned().collect());
-        context.effects.barrier |= assignment.is_some();
+        context.effects.awaits_earlier_appends |= assignment.is_some();
         let expects_work = member.current.has_unreleased_units || self.epoch > self.target_epoch;
         let mut interval = view.group_config.heartbeat_interval;
         // A member that is about to get work sends its next heartbeat sooner.
@@ -73,7 +75,10 @@ impl ManagedGroup {
 
     /// Finds the member that sent a heartbeat, or the static member that the sender replaces. `None` for a new member. Fails if
     /// the sender's epoch or instance id is fenced.
-    fn find_sender(&self, request: &Heartbeat) -> Result<Option<&ManagedMember>, Refused> {
+    fn find_sender(
+        &self,
+        request: &Heartbeat,
+    ) -> Result<Option<&ManagedMember>, DetailedGroupError> {
         let id = &request.member_id;
         let instance_id = request.instance_id.as_deref();
         if request.is_join() {
@@ -95,7 +100,7 @@ impl ManagedGroup {
         let CurrentAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
         let owns_no_more = || match &request.owned {
             Some(owned) => owned.iter().all(|unit| assigned.contains_key(unit)),
-            None => self.group_type == Kind::Share,
+            None => self.group_type == GroupType::Share,
         };
         // A member that missed the last reply still has its previous epoch. That is safe if it owns nothing beyond its assignment.
         if request.epoch == *epoch || (request.epoch == *previous_epoch && owns_no_more()) {
@@ -103,17 +108,17 @@ impl ManagedGroup {
         }
 
         let message = format!("the member's epoch is {epoch}, not {}; join again", request.epoch);
-        Err(GroupError::FencedMemberEpoch.because(message))
+        Err(GroupError::FencedMemberEpoch.with_message(message))
     }
 
     /// Checks that the group's limits allow a member with `profile`, which is its settings and subscription. `existing` is the member whose profile it replaces, if any.
     pub(super) fn check_capacity(
         &self,
         context: &Context<'_>,
-        group_config: &Rules,
+        group_config: &ManagedGroupConfig,
         existing: Option<&ManagedMember>,
-        profile: &Profile,
-    ) -> Result<(), Refused> {
+        profile: &MemberProfile,
+    ) -> Result<(), DetailedGroupError> {
         let encoded_size = |profile| schema::encode_profile(self.group_type, profile).len();
         let bytes = encoded_size(profile);
         let replaced_bytes = existing.map_or(0, |member| encoded_size(&member.profile));
@@ -134,7 +139,7 @@ impl ManagedGroup {
             return Ok(());
         };
         Err(GroupError::GroupMaxSizeReached
-            .because(format!("the group is at its limit of {limit}")))
+            .with_message(format!("the group is at its limit of {limit}")))
     }
 
     /// Adds a member, or gives the member `existing_id` a new id and profile (settings and subscription), and writes its records. Bumps the group epoch if the change affects the assignment.
@@ -144,7 +149,7 @@ impl ManagedGroup {
         view: &ClusterView,
         existing_id: Option<&str>,
         id: &Arc<str>,
-        profile: Profile,
+        profile: MemberProfile,
     ) {
         if self.is_empty() {
             self.next_assignment_time = context.deadline_after(view.group_config.initial_delay);
@@ -180,7 +185,7 @@ impl ManagedGroup {
         let ManagedMember { target_assignment: target, profile, .. } = &mut *member;
         target.retain(|unit| match unit.source.topic() {
             Some(topic) => {
-                view.topics.name(topic).is_some_and(|name| self.subscribes_to(profile, &name))
+                view.topics.topic_name(topic).is_some_and(|name| self.subscribes_to(profile, &name))
             }
             None => !has_changed_process,
         });
@@ -197,7 +202,7 @@ impl ManagedGroup {
     }
 
     /// Whether the profile subscribes to `topic`, by name or by regular expression.
-    fn subscribes_to(&self, profile: &Profile, topic: &Arc<str>) -> bool {
+    fn subscribes_to(&self, profile: &MemberProfile, topic: &Arc<str>) -> bool {
         let pattern = profile.subscription.regex.as_ref().and_then(|text| self.patterns.get(text));
         profile.subscription.names.binary_search(topic).is_ok()
             || pattern.is_some_and(|pattern| pattern.is_match(topic))
@@ -220,7 +225,7 @@ impl ManagedGroup {
     fn leave(
         &mut self,
         context: &mut Context<'_>,
-        group_config: &Rules,
+        group_config: &ManagedGroupConfig,
         request: &Heartbeat,
     ) -> Result<(), GroupError> {
         let id = &request.member_id;
@@ -273,7 +278,7 @@ impl ManagedGroup {
     pub(super) fn restart_session(
         &mut self,
         context: &mut Context<'_>,
-        group_config: &Rules,
+        group_config: &ManagedGroupConfig,
         id: &str,
     ) {
         let Some(member) = self.membership.members.get_mut(id) else { return };

@@ -2,8 +2,7 @@
 
 /// The protocol of a managed group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:8605707:Kind:GroupType"]
-pub enum Kind {
+pub enum GroupType {
     /// Each partition has one reader.
     #[default]
     Consumer,
@@ -13,7 +12,7 @@ pub enum Kind {
     Streams,
 }
 
-impl Kind {
+impl GroupType {
     /// Kafka's name of the group type, which is also the protocol type.
     #[must_use]
     pub const fn as_str(self) -> &'static str {

@@ -15,8 +15,7 @@ pub(super) const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// What a unit is a partition of.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[deprecated = "RN:pub:1009401:Source:UnitSource"]
-pub enum Source {
+pub enum UnitSource {
     /// A topic, by id.
     Topic([u8; 16]),
     /// A subtopology. The member runs the task.
@@ -27,22 +26,20 @@ pub enum Source {
 
 /// What a member can be assigned: a partition or a task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[deprecated = "RN:pub:8365788:Unit:AssignmentUnit"]
-pub struct Unit {
+pub struct AssignmentUnit {
     /// The topic or subtopology.
-    pub source: Source,
+    pub source: UnitSource,
     /// The partition.
     pub partition: i32,
 }
 
 /// An assignment.
-#[deprecated = "RN:pub:2919045:Units:AssignmentUnits"]
-pub type Units = BTreeSet<Unit>;
+pub type AssignmentUnits = BTreeSet<AssignmentUnit>;
 
 /// Units, each with the member epoch in which the member got it.
-pub(super) type UnitEpochs = BTreeMap<Unit, i32>;
+pub(super) type UnitEpochs = BTreeMap<AssignmentUnit, i32>;
 
-impl Source {
+impl UnitSource {
     /// The topic's id; `None` for tasks.
     #[must_use]
     pub fn topic(&self) -> Option<[u8; 16]> {
@@ -62,16 +59,22 @@ impl Source {
     }
 
     /// A unit for each of the partitions.
-    pub fn units(self, partitions: impl IntoIterator<Item = i32>) -> impl Iterator<Item = Unit> {
-        partitions.into_iter().map(move |partition| Unit { source: self.clone(), partition })
+    pub fn units(
+        self,
+        partitions: impl IntoIterator<Item = i32>,
+    ) -> impl Iterator<Item = AssignmentUnit> {
+        partitions
+            .into_iter()
+            .map(move |partition| AssignmentUnit { source: self.clone(), partition })
     }
 }
 
-impl Unit {
+impl AssignmentUnit {
     /// Groups sorted partitions or tasks by their topic or subtopology. Returns each of those with its partition indexes.
-    #[deprecated = "RN:pub:1198770:by_source:group_by_source"]
-    pub fn by_source<'a>(units: impl IntoIterator<Item = &'a Self>) -> Vec<(&'a Source, Vec<i32>)> {
-        let mut sources: Vec<(&Source, Vec<i32>)> = Vec::new();
+    pub fn group_by_source<'a>(
+        units: impl IntoIterator<Item = &'a Self>,
+    ) -> Vec<(&'a UnitSource, Vec<i32>)> {
+        let mut sources: Vec<(&UnitSource, Vec<i32>)> = Vec::new();
         for unit in units {
             match sources.last_mut() {
                 Some((source, partitions)) if **source == unit.source => {
@@ -84,7 +87,7 @@ impl Unit {
     }
 
     /// This task in another role; `None` for a partition of a topic.
-    pub(super) fn in_role(&self, role: fn(Arc<str>) -> Source) -> Option<Self> {
+    pub(super) fn in_role(&self, role: fn(Arc<str>) -> UnitSource) -> Option<Self> {
         let source = role(Arc::clone(self.source.subtopology()?));
         Some(Self { source, partition: self.partition })
     }
@@ -92,8 +95,7 @@ impl Unit {
 
 /// The settings and the subscription that a member has sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:6535265:Profile:MemberProfile"]
-pub struct Profile {
+pub struct MemberProfile {
     /// `group.instance.id` of a static member.
     pub instance_id: Option<Arc<str>>,
     /// Its rack.
@@ -109,7 +111,7 @@ pub struct Profile {
     /// The assignor that it prefers.
     pub assignor: Option<Arc<str>>,
     /// Set if it speaks the classic protocol.
-    pub classic: Option<Classic>,
+    pub classic: Option<ClassicMetadata>,
     /// Its process, in a streams group.
     pub process: Process,
 }
@@ -130,8 +132,7 @@ pub(super) fn sorted_names(names: impl IntoIterator<Item = Arc<str>>) -> Arc<[Ar
 
 /// The JoinGroup request of a classic member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:4734883:Classic:ClassicMetadata"]
-pub struct Classic {
+pub struct ClassicMetadata {
     /// Its own session timeout.
     pub session_timeout_ms: i32,
     /// Its protocols, in order of preference.
@@ -174,7 +175,7 @@ pub(super) struct CurrentAssignment {
 }
 
 impl CurrentAssignment {
-    pub(super) fn owned_units(&self) -> impl Iterator<Item = &Unit> {
+    pub(super) fn owned_units(&self) -> impl Iterator<Item = &AssignmentUnit> {
         self.assigned.keys().chain(self.revoking.keys())
     }
 }
@@ -182,8 +183,8 @@ impl CurrentAssignment {
 #[derive(Debug, Default)]
 pub(super) struct ManagedMember {
     pub(super) id: Arc<str>,
-    pub(super) profile: Profile,
-    pub(super) target_assignment: Units,
+    pub(super) profile: MemberProfile,
+    pub(super) target_assignment: AssignmentUnits,
     pub(super) current: CurrentAssignment,
     pub(super) session_timer: Timer,
     /// Runs while the group waits for the member to revoke, or for a classic one to join or sync.
@@ -215,4 +216,4 @@ impl ManagedMember {
 }
 
 /// Positions in the changelogs of tasks. The tasks have the active role.
-pub type TaskOffsets = Vec<(Unit, i64)>;
+pub type TaskOffsets = Vec<(AssignmentUnit, i64)>;

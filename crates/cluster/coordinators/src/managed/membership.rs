@@ -2,8 +2,8 @@
 //!
 //! The indexes cover profiles and progress. Change those only through the functions here.
 
-use super::kind::Kind;
-use super::member::{CurrentAssignment, ManagedMember, Profile, Source, Unit};
+use super::kind::GroupType;
+use super::member::{AssignmentUnit, CurrentAssignment, ManagedMember, MemberProfile, UnitSource};
 use super::schema;
 use crate::error::GroupError;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 /// A unit that only one member may hold: in the whole group, or in the named process.
-type ExclusiveClaim = (Unit, Option<Arc<str>>);
+type ExclusiveClaim = (AssignmentUnit, Option<Arc<str>>);
 
 #[derive(Debug)]
 pub(super) struct Membership {
@@ -21,7 +21,7 @@ pub(super) struct Membership {
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct MemberIndex {
-    group_type: Kind,
+    group_type: GroupType,
     /// Instance id to member id.
     pub(super) static_members: BTreeMap<Arc<str>, Arc<str>>,
     /// How many members subscribe to each topic by name.
@@ -38,7 +38,7 @@ pub(super) struct MemberIndex {
 }
 
 impl Membership {
-    pub(super) fn new(kind: Kind) -> Self {
+    pub(super) fn new(kind: GroupType) -> Self {
         Self {
             members: BTreeMap::new(),
             index: MemberIndex { group_type: kind, ..MemberIndex::default() },
@@ -90,13 +90,14 @@ impl Membership {
     }
 
     /// Whether `member` can take `unit`, a partition or task, because no other member has a conflicting claim. A claim is a unit that only one member may hold: in the whole group, or in one Kafka Streams process.
-    pub(super) fn is_available_to(&self, member: &ManagedMember, unit: &Unit) -> bool {
+    pub(super) fn is_available_to(&self, member: &ManagedMember, unit: &AssignmentUnit) -> bool {
         let CurrentAssignment { assigned, revoking, .. } = &member.current;
-        let holds = |unit: &Unit| assigned.contains_key(unit) || revoking.contains_key(unit);
+        let holds =
+            |unit: &AssignmentUnit| assigned.contains_key(unit) || revoking.contains_key(unit);
         claims_for_unit(self.index.group_type, &member.profile, unit).all(|claim| {
             let (claimed_unit, process) = &claim;
             // Within a process, the standby copy of a task makes the same claim as the active one.
-            let standby = process.as_ref().and_then(|_| unit.in_role(Source::Standby));
+            let standby = process.as_ref().and_then(|_| unit.in_role(UnitSource::Standby));
             let claims_by_member =
                 usize::from(holds(claimed_unit) || standby.as_ref().is_some_and(holds));
             self.index.claims.get(&claim).is_none_or(|&claim_count| claim_count <= claims_by_member)
@@ -143,7 +144,12 @@ impl MemberIndex {
         self.count_claims(profile, &member.current, delta);
     }
 
-    fn count_claims(&mut self, profile: &Profile, assignment: &CurrentAssignment, delta: isize) {
+    fn count_claims(
+        &mut self,
+        profile: &MemberProfile,
+        assignment: &CurrentAssignment,
+        delta: isize,
+    ) {
         let member_claims = assignment
             .owned_units()
             .flat_map(|unit| claims_for_unit(self.group_type, profile, unit));
@@ -154,14 +160,15 @@ impl MemberIndex {
 /// The claims that a member makes by holding `unit`: one in the group if the unit is exclusive, and one in its process if it is a
 /// task.
 fn claims_for_unit(
-    group_type: Kind,
-    profile: &Profile,
-    unit: &Unit,
+    group_type: GroupType,
+    profile: &MemberProfile,
+    unit: &AssignmentUnit,
 ) -> impl Iterator<Item = ExclusiveClaim> + use<> {
-    let is_exclusive = group_type != Kind::Share && !matches!(unit.source, Source::Standby(_));
+    let is_exclusive =
+        group_type != GroupType::Share && !matches!(unit.source, UnitSource::Standby(_));
     // The threads of a process share one state directory for each task.
     let process_claim =
-        unit.in_role(Source::Active).map(|task| (task, Some(profile.process.id.clone())));
+        unit.in_role(UnitSource::Active).map(|task| (task, Some(profile.process.id.clone())));
     is_exclusive.then(|| (unit.clone(), None)).into_iter().chain(process_claim)
 }
 

@@ -1,10 +1,11 @@
 //! The heartbeat of all three protocols, its reply, and the checks that need no group.
 
-use super::cluster::Rules;
-use super::error::Refused;
-use super::kind::Kind;
+use super::cluster::ManagedGroupConfig;
+use super::error::DetailedGroupError;
+use super::kind::GroupType;
 use super::member::{
-    Endpoint, JOIN_EPOCH, Profile, STATIC_LEAVE_EPOCH, TaskOffsets, Units, sorted_names,
+    AssignmentUnits, Endpoint, JOIN_EPOCH, MemberProfile, STATIC_LEAVE_EPOCH, TaskOffsets,
+    sorted_names,
 };
 use super::pattern::TopicPattern;
 use super::topology::{InternalTopic, Status, Topology};
@@ -18,7 +19,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The protocol.
-    pub kind: Kind,
+    pub kind: GroupType,
     /// The group.
     pub group_id: String,
     /// The member.
@@ -42,7 +43,7 @@ pub struct Heartbeat {
     /// The assignor that it prefers.
     pub assignor: Option<Arc<str>>,
     /// The units that it works on.
-    pub owned: Option<Units>,
+    pub owned: Option<AssignmentUnits>,
     /// The fields that only streams groups have.
     pub streams: StreamsHeartbeat,
 }
@@ -76,7 +77,7 @@ pub struct HeartbeatReply {
     /// The time until its next heartbeat.
     pub interval: Duration,
     /// The units that it may work on; `None` if it knows them.
-    pub assignment: Option<Units>,
+    pub assignment: Option<AssignmentUnits>,
     /// The fields that only streams groups have.
     pub streams: StreamsReply,
 }
@@ -87,9 +88,12 @@ impl Heartbeat {
     }
 
     /// Checks what needs no group state: the fields, the assignor's name, the regular expression and the topology.
-    pub(crate) fn validate(&self, group_config: &Rules) -> Result<(), Refused> {
+    pub(crate) fn validate(
+        &self,
+        group_config: &ManagedGroupConfig,
+    ) -> Result<(), DetailedGroupError> {
         if let Some(violation) = self.protocol_violation() {
-            return Err(GroupError::InvalidRequest.because(violation));
+            return Err(GroupError::InvalidRequest.with_message(violation));
         }
 
         let offered = || group_config.assignors.iter().map(|assignor| assignor.name());
@@ -100,7 +104,7 @@ impl Heartbeat {
         {
             let offered = offered().collect::<Vec<_>>().join(", ");
             let message = format!("there is no assignor {name:.100}; use one of: {offered}");
-            return Err(GroupError::UnsupportedAssignor.because(message));
+            return Err(GroupError::UnsupportedAssignor.with_message(message));
         }
 
         if let Some(regex) = self.regex.as_deref().filter(|regex| !regex.is_empty()) {
@@ -117,11 +121,11 @@ impl Heartbeat {
             ids.into_iter().flatten().map(|id| &**id).chain([&*self.group_id, &*self.member_id]);
         let is_join = self.is_join();
         // Members of a share group never have to revoke partitions.
-        let joins_with_revocation = is_join && self.kind != Kind::Share;
+        let joins_with_revocation = is_join && self.kind != GroupType::Share;
         let has_subscription = match self.kind {
-            Kind::Consumer => self.topics.is_some() || self.regex.is_some(),
-            Kind::Share => self.topics.as_ref().is_some_and(|topics| !topics.is_empty()),
-            Kind::Streams => streams.topology.is_some(),
+            GroupType::Consumer => self.topics.is_some() || self.regex.is_some(),
+            GroupType::Share => self.topics.as_ref().is_some_and(|topics| !topics.is_empty()),
+            GroupType::Streams => streams.topology.is_some(),
         };
         let violations = [
             (
@@ -143,7 +147,8 @@ impl Heartbeat {
                 "a member needs a rebalance timeout to join",
             ),
             (
-                joins_with_revocation && !self.owned.as_ref().is_some_and(Units::is_empty),
+                joins_with_revocation
+                    && !self.owned.as_ref().is_some_and(AssignmentUnits::is_empty),
                 "a member must join with an empty assignment",
             ),
             (
@@ -155,10 +160,13 @@ impl Heartbeat {
     }
 
     /// The member's profile (settings and subscription) after this heartbeat. A field that the heartbeat leaves out keeps its value from `current`.
-    pub(super) fn updated_profile(&self, current: Option<&Profile>) -> Profile {
+    pub(super) fn updated_profile(&self, current: Option<&MemberProfile>) -> MemberProfile {
         // A member that joins sends everything.
-        let old =
-            if self.is_join() { Profile::default() } else { current.cloned().unwrap_or_default() };
+        let old = if self.is_join() {
+            MemberProfile::default()
+        } else {
+            current.cloned().unwrap_or_default()
+        };
         let mut subscription = old.subscription;
         let mut process = old.process;
         if let Some(topics) = &self.topics {
@@ -174,7 +182,7 @@ impl Heartbeat {
         process.id = self.streams.process_id.clone().unwrap_or(process.id);
         process.endpoint = self.streams.endpoint.clone().or(process.endpoint);
         process.tags = self.streams.tags.clone().unwrap_or(process.tags);
-        Profile {
+        MemberProfile {
             instance_id: self.instance_id.clone().or(old.instance_id),
             rack_id: self.rack_id.clone().or(old.rack_id),
             client_id: Arc::clone(&self.client_id),

@@ -4,16 +4,16 @@
 //! for partitions that the member has held since that epoch (KIP-1251).
 
 use super::group::ManagedGroup;
-use super::kind::Kind;
-use super::member::{CurrentAssignment, ManagedMember, Source, Unit};
+use super::kind::GroupType;
+use super::member::{AssignmentUnit, CurrentAssignment, ManagedMember, UnitSource};
 use crate::error::GroupError;
 use crate::request::{CommitOffsets, CommitTopic};
 use std::sync::Arc;
 
-impl Kind {
+impl GroupType {
     /// Whether members commit offsets for the units of a source. Only those units have an epoch.
-    pub(super) fn commits_offsets_for(self, source: &Source) -> bool {
-        self != Self::Share && !matches!(source, Source::Standby(_))
+    pub(super) fn commits_offsets_for(self, source: &UnitSource) -> bool {
+        self != Self::Share && !matches!(source, UnitSource::Standby(_))
     }
 }
 
@@ -21,7 +21,7 @@ impl ManagedGroup {
     /// Checks that the sender may commit these offsets, by its membership and its member epoch. An older epoch is accepted for partitions that the member has owned since that epoch (KIP-1251).
     pub(crate) fn validate_commit(&self, request: &CommitOffsets) -> Result<(), GroupError> {
         // A share group has no committed offsets.
-        if self.group_type == Kind::Share {
+        if self.group_type == GroupType::Share {
             return Err(GroupError::GroupIdNotFound);
         }
 
@@ -58,11 +58,13 @@ impl ManagedGroup {
             self.streams.subtopologies_by_topic.get(topic.topic.as_str()).into_iter().flatten();
         let subtopologies =
             subtopologies.filter_map(|&index| self.streams.topology.subtopologies.get(index));
-        let tasks = subtopologies.map(|subtopology| Source::Active(Arc::clone(&subtopology.id)));
-        let sources: Vec<Source> = tasks.chain(topic.topic_id.map(Source::Topic)).collect();
+        let tasks =
+            subtopologies.map(|subtopology| UnitSource::Active(Arc::clone(&subtopology.id)));
+        let sources: Vec<UnitSource> = tasks.chain(topic.topic_id.map(UnitSource::Topic)).collect();
         topic.partitions.iter().all(|committed| {
             sources.iter().any(|source| {
-                let unit = Unit { source: source.clone(), partition: committed.partition };
+                let unit =
+                    AssignmentUnit { source: source.clone(), partition: committed.partition };
                 assigned
                     .get(&unit)
                     .or(revoking.get(&unit))

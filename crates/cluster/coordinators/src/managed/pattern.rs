@@ -4,7 +4,7 @@
 //! against each topic. The result has no record, because the next coordinator can compute it again.
 
 use super::cluster::Topics;
-use super::error::Refused;
+use super::error::DetailedGroupError;
 use crate::error::GroupError;
 use crate::limits;
 use regex_lite::{Regex, RegexBuilder};
@@ -21,10 +21,10 @@ pub(super) struct TopicPattern {
 
 impl TopicPattern {
     /// Compiles a subscription's regular expression so that it has to match a whole topic name. Fails if it is invalid or too large.
-    pub(super) fn new(text: &str) -> Result<Self, Refused> {
+    pub(super) fn new(text: &str) -> Result<Self, DetailedGroupError> {
         let invalid = |reason: String| {
             let message = format!("the regular expression `{text:.200}` is not valid: {reason}");
-            GroupError::InvalidRegularExpression.because(message)
+            GroupError::InvalidRegularExpression.with_message(message)
         };
         if text.len() > limits::REGEX_BYTES_MAX {
             return Err(invalid(format!("it is longer than {} bytes", limits::REGEX_BYTES_MAX)));
@@ -53,10 +53,10 @@ impl TopicPattern {
         {
             return;
         }
-        self.matched_topics.retain(|name| topics.shape(name).is_some());
+        self.matched_topics.retain(|name| topics.topic_info(name).is_some());
         let new_topics = topics
-            .names()
-            .filter(|name| last_topics.as_ref().is_none_or(|last| last.shape(name).is_none()));
+            .topic_names()
+            .filter(|name| last_topics.as_ref().is_none_or(|last| last.topic_info(name).is_none()));
         self.matched_topics
             .extend(new_topics.filter(|name| self.regex.is_match(name)).map(Arc::from));
     }

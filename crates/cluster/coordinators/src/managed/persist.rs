@@ -3,15 +3,15 @@
 //! Compaction keeps the last record of each key, so any record of a group or a member may come first. A
 //! replay therefore only stores values, and [`ManagedGroup::activate`] builds the indexes.
 
-use super::cluster::Rules;
+use super::cluster::ManagedGroupConfig;
 use super::codec::{Field, NO_TAGS, TaggedField, get, put};
 use super::group::ManagedGroup;
-use super::kind::Kind;
+use super::kind::GroupType;
 use super::member::{CurrentAssignment, ManagedMember};
 use super::schema::{self, RecordKey, RecordType};
 use crate::effects::record::CoordinatorRecord;
 use crate::group::context::Context;
-use crate::schema::cursor::Malformed;
+use crate::schema::cursor::MalformedRecord;
 use crate::timers::Timers;
 use records::Timestamp;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl ManagedGroup {
         let assignment_time: TaggedField<_> =
             TaggedField(self.target_time.is_some().then_some(self.target_time.0));
         let value = match (record_type, self.group_type) {
-            (RecordType::Epoch, Kind::Consumer) => {
+            (RecordType::Epoch, GroupType::Consumer) => {
                 schema::encode_value(|out| put!(out; self.epoch, NO_TAGS))
             }
             // The 0 stands for Kafka's hash of the subscribed topics, which this broker does not use.
@@ -46,7 +46,7 @@ impl ManagedGroup {
             (RecordType::TargetEpoch, _) => {
                 schema::encode_value(|out| put!(out; self.target_epoch, assignment_time))
             }
-            (_, Kind::Streams) => schema::encode_topology(&self.streams.topology),
+            (_, GroupType::Streams) => schema::encode_topology(&self.streams.topology),
             _ => schema::encode_share_topics(self.share_topics.values()),
         };
         self.build_record(record_type, "", Some(value))
@@ -76,7 +76,7 @@ impl ManagedGroup {
     /// The records that create the group as it is. A consumer group has no record of its topics.
     pub(crate) fn to_records(&self) -> Vec<CoordinatorRecord> {
         let group_record_types = RecordType::OF_GROUP.into_iter().filter(|record_type| {
-            (*record_type, self.group_type) != (RecordType::Topics, Kind::Consumer)
+            (*record_type, self.group_type) != (RecordType::Topics, GroupType::Consumer)
         });
         let members = self.membership.iter().flat_map(|member| {
             RecordType::OF_MEMBER.map(|record_type| self.member_record(record_type, member))
@@ -106,7 +106,7 @@ impl ManagedGroup {
         stored_group: &mut Option<Box<Self>>,
         key: &RecordKey<'_>,
         value: Option<&[u8]>,
-    ) -> Result<(), Malformed> {
+    ) -> Result<(), MalformedRecord> {
         match (stored_group.as_mut().filter(|group| group.group_type == key.group_type), value) {
             (Some(group), Some(value)) => group.replay_value(key, value)?,
             (None, Some(value)) => {
@@ -122,11 +122,11 @@ impl ManagedGroup {
     }
 
     /// Decodes a replayed record, and stores its value in the group or in one of its members.
-    fn replay_value(&mut self, key: &RecordKey<'_>, value: &[u8]) -> Result<(), Malformed> {
+    fn replay_value(&mut self, key: &RecordKey<'_>, value: &[u8]) -> Result<(), MalformedRecord> {
         let group_type = self.group_type;
         let reader = &mut schema::value_reader(value)?;
         match (key.record_type, group_type) {
-            (RecordType::Epoch, Kind::Streams) => {
+            (RecordType::Epoch, GroupType::Streams) => {
                 let (epoch, _, TaggedField(validated_topology_epoch)): (
                     i32,
                     i64,
@@ -141,14 +141,14 @@ impl ManagedGroup {
                 self.target_epoch = epoch;
                 self.target_time = assignment_time.map_or(Timestamp::NONE, Timestamp);
             }
-            (RecordType::Topics, Kind::Consumer) => {}
-            (RecordType::Topics, Kind::Share) => {
+            (RecordType::Topics, GroupType::Consumer) => {}
+            (RecordType::Topics, GroupType::Share) => {
                 self.share_topics = schema::decode_share_topics(reader)?
                     .into_iter()
                     .map(|topic| (topic.id, topic))
                     .collect();
             }
-            (RecordType::Topics, Kind::Streams) => self.streams.set_topology(get(reader)?),
+            (RecordType::Topics, GroupType::Streams) => self.streams.set_topology(get(reader)?),
             (RecordType::Profile, _) => {
                 self.replayed_member(key).profile = schema::decode_profile(group_type, reader)?;
             }
@@ -182,7 +182,11 @@ impl ManagedGroup {
     }
 
     /// Builds the indexes and starts the members' timers, after a replay or a conversion from a classic group.
-    pub(crate) fn activate(&mut self, context: &mut Context<'_>, group_config: &Rules) {
+    pub(crate) fn activate(
+        &mut self,
+        context: &mut Context<'_>,
+        group_config: &ManagedGroupConfig,
+    ) {
         self.membership.index = self.membership.build_index();
         // Damaged records may have been skipped. The order of the epochs has to hold anyway.
         self.target_epoch = self

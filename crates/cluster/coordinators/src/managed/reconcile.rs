@@ -5,8 +5,8 @@
 //! own units, not on the size of the group.
 
 use super::group::ManagedGroup;
-use super::kind::Kind;
-use super::member::{CurrentAssignment, ManagedMember, UnitEpochs, Units};
+use super::kind::GroupType;
+use super::member::{AssignmentUnits, CurrentAssignment, ManagedMember, UnitEpochs};
 use super::schema::RecordType;
 use crate::group::context::Context;
 
@@ -24,7 +24,7 @@ impl ManagedGroup {
         context: &mut Context<'_>,
         id: &str,
         reported_epoch: i32,
-        owned: Option<&Units>,
+        owned: Option<&AssignmentUnits>,
         target_change: TargetChange,
     ) -> bool {
         let Some(member) = self.membership.get(id) else { return false };
@@ -50,13 +50,17 @@ impl ManagedGroup {
     }
 
     /// Whether the group has to assume that a member still works on one of `units`.
-    fn may_still_own(&self, owned: Option<&Units>, units: &UnitEpochs) -> bool {
-        self.group_type != Kind::Share
+    fn may_still_own(&self, owned: Option<&AssignmentUnits>, units: &UnitEpochs) -> bool {
+        self.group_type != GroupType::Share
             && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
     }
 
     /// Computes a member's next assignment on the way to its target. While it may still own units (partitions or tasks) outside of its target, it has to revoke them. After that it enters the target epoch, and gets those units of its target that no other member holds.
-    fn next_assignment(&self, member: &ManagedMember, owned: Option<&Units>) -> CurrentAssignment {
+    fn next_assignment(
+        &self,
+        member: &ManagedMember,
+        owned: Option<&AssignmentUnits>,
+    ) -> CurrentAssignment {
         let CurrentAssignment { epoch, previous_epoch, .. } = member.current;
         let current_units = member.current.assigned.clone().into_iter();
         let (mut assigned, revoking): (UnitEpochs, UnitEpochs) =

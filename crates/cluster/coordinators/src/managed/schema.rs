@@ -4,16 +4,17 @@
 //! 16). Both can be computed from the metadata, so the hash is written as 0 and key 16 is skipped.
 
 use super::codec::{Field, NO_TAGS, TaggedField, get, put};
-use super::error::Refused;
-use super::kind::Kind;
+use super::error::DetailedGroupError;
+use super::kind::GroupType;
 use super::member::{
-    Classic, CurrentAssignment, Profile, Source, Unit, UnitEpochs, Units, sorted_names,
+    AssignmentUnit, AssignmentUnits, ClassicMetadata, CurrentAssignment, MemberProfile, UnitEpochs,
+    UnitSource, sorted_names,
 };
 use super::share_topics::ShareTopic;
 use super::topology::Topology;
 use crate::config::GroupConfig;
 use crate::error::GroupError;
-use crate::schema::cursor::{Malformed, Reader, put_string};
+use crate::schema::cursor::{MalformedRecord, Reader, put_string};
 use std::sync::Arc;
 
 /// What a record holds.
@@ -35,7 +36,7 @@ impl RecordType {
     pub(super) const OF_MEMBER: [Self; 3] = [Self::Profile, Self::Target, Self::Progress];
 
     /// The number with which Kafka begins the key of this record in `__consumer_offsets`. It differs by group type.
-    fn key_version(self, group_type: Kind) -> i16 {
+    fn key_version(self, group_type: GroupType) -> i16 {
         let (consumer, share, streams) = match self {
             Self::Epoch => (3, 11, 17),
             Self::TargetEpoch => (6, 12, 20),
@@ -45,15 +46,15 @@ impl RecordType {
             Self::Progress => (8, 14, 22),
         };
         match group_type {
-            Kind::Consumer => consumer,
-            Kind::Share => share,
-            Kind::Streams => streams,
+            GroupType::Consumer => consumer,
+            GroupType::Share => share,
+            GroupType::Streams => streams,
         }
     }
 }
 
 pub(crate) struct RecordKey<'a> {
-    pub(crate) group_type: Kind,
+    pub(crate) group_type: GroupType,
     pub(super) record_type: RecordType,
     pub(crate) group: &'a str,
     /// Empty in the records of the group itself.
@@ -62,12 +63,13 @@ pub(crate) struct RecordKey<'a> {
 
 impl<'a> RecordKey<'a> {
     /// Decodes the key of a record of a consumer, share or streams group. `None` for the keys of other records.
-    pub(crate) fn decode(bytes: &'a [u8]) -> Result<Option<Self>, Malformed> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Result<Option<Self>, MalformedRecord> {
         let mut reader = Reader::new(bytes);
         let key_version = reader.i16()?;
         let record_types = RecordType::OF_MEMBER.into_iter().chain(RecordType::OF_GROUP);
         let mut candidates = record_types.flat_map(|candidate| {
-            [Kind::Consumer, Kind::Share, Kind::Streams].map(|group_type| (group_type, candidate))
+            [GroupType::Consumer, GroupType::Share, GroupType::Streams]
+                .map(|group_type| (group_type, candidate))
         });
         let Some((group_type, record_type)) = candidates
             .find(|(group_type, record_type)| record_type.key_version(*group_type) == key_version)
@@ -96,18 +98,18 @@ pub(super) fn check_record_size(
     config: &GroupConfig,
     description: &str,
     bytes: usize,
-) -> Result<(), Refused> {
+) -> Result<(), DetailedGroupError> {
     let bytes_max = config.records_bytes_max / 3 * 2;
     if bytes <= bytes_max {
         return Ok(());
     }
     let message = format!("{description} takes {bytes} bytes; the limit is {bytes_max}");
-    Err(GroupError::InvalidRequest.because(message))
+    Err(GroupError::InvalidRequest.with_message(message))
 }
 
 /// An upper bound for the size of the current-assignment record of a member with these units. A source may be in two lists.
-pub(super) fn assignment_size_bound(units: &Units) -> usize {
-    let id_sizes = Unit::by_source(units)
+pub(super) fn assignment_size_bound(units: &AssignmentUnits) -> usize {
+    let id_sizes = AssignmentUnit::group_by_source(units)
         .into_iter()
         .map(|(source, _)| source.subtopology().map_or(16, |source| source.len()));
     32 + 8 * units.len() + id_sizes.map(|id_size| 2 * (id_size + 12)).sum::<usize>()
@@ -121,30 +123,30 @@ pub(super) fn encode_value(fill: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 /// A reader for the fields of a value.
-pub(super) fn value_reader(value: &[u8]) -> Result<Reader<'_>, Malformed> {
+pub(super) fn value_reader(value: &[u8]) -> Result<Reader<'_>, MalformedRecord> {
     let mut reader = Reader::new(value);
     match reader.i16()? {
         0 => Ok(reader),
-        version => Err(Malformed::UnknownVersion(version)),
+        version => Err(MalformedRecord::UnknownVersion(version)),
     }
 }
 
 /// Encodes the record value with a member's metadata and subscription. Its fields depend on the kind of group.
-pub(super) fn encode_profile(group_type: Kind, profile: &Profile) -> Vec<u8> {
-    let Profile { subscription, process, rebalance_timeout_ms, .. } = profile;
+pub(super) fn encode_profile(group_type: GroupType, profile: &MemberProfile) -> Vec<u8> {
+    let MemberProfile { subscription, process, rebalance_timeout_ms, .. } = profile;
     encode_value(|out| {
-        if group_type != Kind::Share {
+        if group_type != GroupType::Share {
             profile.instance_id.put(out);
         }
         put!(out; profile.rack_id, profile.client_id, profile.client_host);
         match group_type {
-            Kind::Consumer => {
+            GroupType::Consumer => {
                 put!(out; subscription.names, subscription.regex, rebalance_timeout_ms);
                 // The 1 says that the structure is not null.
                 put!(out; profile.assignor, TaggedField::<_>(profile.classic.clone().map(|classic| (1_u8, classic))));
             }
-            Kind::Share => put!(out; subscription.names, NO_TAGS),
-            Kind::Streams => {
+            GroupType::Share => put!(out; subscription.names, NO_TAGS),
+            GroupType::Streams => {
                 put!(out; rebalance_timeout_ms, process.topology_epoch, process.id);
                 put!(out; process.endpoint, process.tags, NO_TAGS);
             }
@@ -154,14 +156,14 @@ pub(super) fn encode_profile(group_type: Kind, profile: &Profile) -> Vec<u8> {
 
 /// Decodes the record value with a member's metadata and subscription. Its fields depend on the type of group.
 pub(super) fn decode_profile(
-    group_type: Kind,
+    group_type: GroupType,
     reader: &mut Reader<'_>,
-) -> Result<Profile, Malformed> {
-    let instance_id = if group_type == Kind::Share { None } else { get(reader)? };
+) -> Result<MemberProfile, MalformedRecord> {
+    let instance_id = if group_type == GroupType::Share { None } else { get(reader)? };
     let (rack_id, client_id, client_host) = get(reader)?;
     let mut profile =
-        Profile { instance_id, rack_id, client_id, client_host, ..Profile::default() };
-    if group_type == Kind::Streams {
+        MemberProfile { instance_id, rack_id, client_id, client_host, ..MemberProfile::default() };
+    if group_type == GroupType::Streams {
         let process = &mut profile.process;
         profile.rebalance_timeout_ms = get(reader)?;
         (process.topology_epoch, process.id, process.endpoint, process.tags) = get(reader)?;
@@ -169,11 +171,12 @@ pub(super) fn decode_profile(
         profile.subscription.names = sorted_names(get::<Vec<_>>(reader)?);
     }
 
-    if group_type == Kind::Consumer {
+    if group_type == GroupType::Consumer {
         profile.subscription.regex =
             get::<Option<Arc<str>>>(reader)?.filter(|regex| !regex.is_empty());
         (profile.rebalance_timeout_ms, profile.assignor) = get(reader)?;
-        profile.classic = get::<TaggedField<(u8, Classic)>>(reader)?.0.map(|(_, classic)| classic);
+        profile.classic =
+            get::<TaggedField<(u8, ClassicMetadata)>>(reader)?.0.map(|(_, classic)| classic);
     }
     Ok(profile)
 }
@@ -184,40 +187,40 @@ type PartitionLists<Id> = Vec<(Id, Vec<i32>, TaggedField<Vec<i32>>)>;
 /// Encodes an assignment: one list of partitions by topic, or for a streams group the lists of active, standby and warm-up tasks. `unit_epochs` has the epoch in which each of `units` was assigned, in the same order; a target assignment has none.
 fn put_units<'a>(
     out: &mut Vec<u8>,
-    group_type: Kind,
-    units: impl Iterator<Item = &'a Unit>,
+    group_type: GroupType,
+    units: impl Iterator<Item = &'a AssignmentUnit>,
     unit_epochs: Option<&UnitEpochs>,
 ) {
     let mut topics = PartitionLists::new();
     let mut active = PartitionLists::new();
     let mut standby = PartitionLists::new();
     let mut epochs = unit_epochs.map(|unit_epochs| unit_epochs.values().copied());
-    for (source, partitions) in Unit::by_source(units) {
+    for (source, partitions) in AssignmentUnit::group_by_source(units) {
         let epochs = epochs.as_mut().map(|epochs| epochs.take(partitions.len()).collect());
         let epochs: TaggedField<_> =
             TaggedField(epochs.filter(|_| group_type.commits_offsets_for(source)));
         match source.clone() {
-            Source::Topic(id) => topics.push((id, partitions, epochs)),
-            Source::Active(id) => active.push((id, partitions, epochs)),
-            Source::Standby(id) => standby.push((id, partitions, epochs)),
+            UnitSource::Topic(id) => topics.push((id, partitions, epochs)),
+            UnitSource::Active(id) => active.push((id, partitions, epochs)),
+            UnitSource::Standby(id) => standby.push((id, partitions, epochs)),
         }
     }
 
     match group_type {
-        Kind::Consumer | Kind::Share => topics.put(out),
+        GroupType::Consumer | GroupType::Share => topics.put(out),
         // This coordinator assigns no warm-up tasks.
-        Kind::Streams => put!(out; active, standby, PartitionLists::<Arc<str>>::new()),
+        GroupType::Streams => put!(out; active, standby, PartitionLists::<Arc<str>>::new()),
     }
 }
 
 /// Decodes an assignment: partitions by topic, or for a streams group the active, standby and warm-up tasks. Returns each unit with the epoch in which it was assigned, which is `default_epoch` if none is stored. Warm-up tasks become standby tasks.
 fn get_units(
     reader: &mut Reader<'_>,
-    group_type: Kind,
+    group_type: GroupType,
     default_epoch: i32,
-) -> Result<UnitEpochs, Malformed> {
+) -> Result<UnitEpochs, MalformedRecord> {
     let mut unit_epochs = UnitEpochs::new();
-    let mut add = |source: Source, partitions: Vec<i32>, epochs: TaggedField<Vec<i32>>| {
+    let mut add = |source: UnitSource, partitions: Vec<i32>, epochs: TaggedField<Vec<i32>>| {
         let default_epochs = std::iter::repeat(if group_type.commits_offsets_for(&source) {
             default_epoch.max(0)
         } else {
@@ -228,39 +231,42 @@ fn get_units(
         );
     };
 
-    if group_type == Kind::Streams {
-        for role in [Source::Active, Source::Standby, Source::Standby] {
+    if group_type == GroupType::Streams {
+        for role in [UnitSource::Active, UnitSource::Standby, UnitSource::Standby] {
             for (id, partitions, epochs) in get::<PartitionLists<_>>(reader)? {
                 add(role(id), partitions, epochs);
             }
         }
     } else {
         for (id, partitions, epochs) in get::<PartitionLists<_>>(reader)? {
-            add(Source::Topic(id), partitions, epochs);
+            add(UnitSource::Topic(id), partitions, epochs);
         }
     }
     Ok(unit_epochs)
 }
 
-pub(super) fn encode_target(kind: Kind, target: &Units) -> Vec<u8> {
+pub(super) fn encode_target(kind: GroupType, target: &AssignmentUnits) -> Vec<u8> {
     encode_value(|out| {
         put_units(out, kind, target.iter(), None);
         NO_TAGS.put(out);
     })
 }
 
-pub(super) fn decode_target(kind: Kind, reader: &mut Reader<'_>) -> Result<Units, Malformed> {
+pub(super) fn decode_target(
+    kind: GroupType,
+    reader: &mut Reader<'_>,
+) -> Result<AssignmentUnits, MalformedRecord> {
     Ok(get_units(reader, kind, 0)?.into_keys().collect())
 }
 
 /// The numbers of the states stable, revoking and waiting.
-fn member_state_codes(group_type: Kind) -> [i8; 3] {
-    if group_type == Kind::Streams { [1, 2, 3] } else { [0, 1, 2] }
+fn member_state_codes(group_type: GroupType) -> [i8; 3] {
+    if group_type == GroupType::Streams { [1, 2, 3] } else { [0, 1, 2] }
 }
 
 /// Encodes the record value with a member's current assignment: its epochs, its state, and what it owns or has to revoke.
 pub(super) fn encode_current_assignment(
-    group_type: Kind,
+    group_type: GroupType,
     assignment: &CurrentAssignment,
 ) -> Vec<u8> {
     let [stable, revoking, waiting] = member_state_codes(group_type);
@@ -272,7 +278,7 @@ pub(super) fn encode_current_assignment(
     encode_value(|out| {
         put!(out; assignment.epoch, assignment.previous_epoch, state);
         put_units(out, group_type, assignment.assigned.keys(), Some(&assignment.assigned));
-        if group_type != Kind::Share {
+        if group_type != GroupType::Share {
             put_units(out, group_type, assignment.revoking.keys(), Some(&assignment.revoking));
         }
         NO_TAGS.put(out);
@@ -281,12 +287,12 @@ pub(super) fn encode_current_assignment(
 
 /// Decodes the record value with a member's current assignment. A share group stores nothing to revoke.
 pub(super) fn decode_current_assignment(
-    group_type: Kind,
+    group_type: GroupType,
     reader: &mut Reader<'_>,
-) -> Result<CurrentAssignment, Malformed> {
+) -> Result<CurrentAssignment, MalformedRecord> {
     let (epoch, previous_epoch, state): (i32, i32, i8) = get(reader)?;
     let assigned = get_units(reader, group_type, epoch)?;
-    let revoking = if group_type == Kind::Share {
+    let revoking = if group_type == GroupType::Share {
         UnitEpochs::new()
     } else {
         get_units(reader, group_type, epoch)?
@@ -300,13 +306,14 @@ pub(super) fn encode_topology(topology: &Topology) -> Vec<u8> {
     encode_value(|out| topology.put(out))
 }
 
-/// The tagged field is our own, and Kafka skips it: [`ShareTopic::state_recovery`].
+/// The tagged field is our own, and Kafka skips it: [`ShareTopic::state_recovery_epoch`].
 type UsedTopics = Vec<([u8; 16], Arc<str>, Vec<i32>, TaggedField<i32, 100>)>;
 
 /// Writes all topics as initialized, and none as initializing or deleting.
 pub(super) fn encode_share_topics<'a>(topics: impl Iterator<Item = &'a ShareTopic>) -> Vec<u8> {
-    let recovery =
-        |topic: &ShareTopic| TaggedField(Some(topic.state_recovery.0).filter(|epoch| *epoch > 0));
+    let recovery = |topic: &ShareTopic| {
+        TaggedField(Some(topic.state_recovery_epoch.0).filter(|epoch| *epoch > 0))
+    };
     let topics: UsedTopics = topics
         .map(|topic| {
             (topic.id, topic.name.clone(), (0..topic.partitions).collect(), recovery(topic))
@@ -316,15 +323,22 @@ pub(super) fn encode_share_topics<'a>(topics: impl Iterator<Item = &'a ShareTopi
 }
 
 /// Decodes the topics that a share group has used. A topic that is gaining partitions appears twice, the larger entry last.
-pub(super) fn decode_share_topics(reader: &mut Reader<'_>) -> Result<Vec<ShareTopic>, Malformed> {
+pub(super) fn decode_share_topics(
+    reader: &mut Reader<'_>,
+) -> Result<Vec<ShareTopic>, MalformedRecord> {
     let (initializing, initialized): (UsedTopics, UsedTopics) = get(reader)?;
     let topics = initialized.into_iter().chain(initializing).map(|(id, name, partitions, tag)| {
         let state_recovery = records::LeaderEpoch(tag.0.unwrap_or(0));
         let last_partition = partitions.into_iter().max().unwrap_or(-1);
         let is_plausible = last_partition < crate::limits::SHARE_PARTITIONS_MAX;
         is_plausible
-            .then(|| ShareTopic { id, name, partitions: last_partition + 1, state_recovery })
-            .ok_or(Malformed::OutOfRange)
+            .then(|| ShareTopic {
+                id,
+                name,
+                partitions: last_partition + 1,
+                state_recovery_epoch: state_recovery,
+            })
+            .ok_or(MalformedRecord::OutOfRange)
     });
     topics.collect()
 }

@@ -4,7 +4,7 @@
 //! described or deleted. A topic is recorded before any member gets one of its partitions.
 
 use super::cluster::{ClusterView, TopicInfos};
-use super::error::Refused;
+use super::error::DetailedGroupError;
 use super::group::ManagedGroup;
 use super::schema::{self, RecordType};
 use super::share_topics::{ShareChange, ShareTopic, ShareTopics};
@@ -20,7 +20,7 @@ impl ManagedGroup {
         context: &mut Context<'_>,
         view: &ClusterView,
         change: ShareChange,
-    ) -> Result<ShareTopics, Refused> {
+    ) -> Result<ShareTopics, DetailedGroupError> {
         match change {
             ShareChange::None => {}
             _ if !self.is_empty() => return Err(GroupError::NonEmptyGroup.into()),
@@ -37,7 +37,7 @@ impl ManagedGroup {
         }
 
         let topics =
-            self.share_topics.values().filter(|topic| view.topics.name(topic.id).is_some());
+            self.share_topics.values().filter(|topic| view.topics.topic_name(topic.id).is_some());
         let topics = topics.cloned().collect();
         Ok(ShareTopics { epoch: self.epoch, is_empty: self.is_empty(), topics })
     }
@@ -48,7 +48,7 @@ impl ManagedGroup {
         context: &mut Context<'_>,
         view: &ClusterView,
         topic_infos: &TopicInfos,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), DetailedGroupError> {
         let topics = topic_infos
             .iter()
             .map(|(name, info)| ShareTopic::new(info.id, Arc::clone(name), info.partitions));
@@ -61,14 +61,14 @@ impl ManagedGroup {
         context: &mut Context<'_>,
         view: &ClusterView,
         topics: Vec<ShareTopic>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), DetailedGroupError> {
         let mut share_topics = self.share_topics.clone();
-        share_topics.retain(|id, _| view.topics.name(*id).is_some());
-        let state_recovery_epoch = view.topics.last_state_recovery(&self.id);
+        share_topics.retain(|id, _| view.topics.topic_name(*id).is_some());
+        let state_recovery_epoch = view.topics.last_share_state_recovery_epoch(&self.id);
         for topic @ ShareTopic { partitions, .. } in topics {
             let entry = share_topics
                 .entry(topic.id)
-                .or_insert(ShareTopic { state_recovery: state_recovery_epoch, ..topic });
+                .or_insert(ShareTopic { state_recovery_epoch, ..topic });
             entry.partitions = entry.partitions.max(partitions);
         }
 

@@ -15,15 +15,14 @@ pub struct ShareTopic {
     pub partitions: i32,
     /// The epoch of the last recovery of the group's queue state, as of when the group began to use the topic. After a later
     /// recovery, a queue that has no state may have lost it. The group sets this field.
-    #[deprecated = "RN:pub:2339117:state_recovery:state_recovery_epoch"]
-    pub state_recovery: LeaderEpoch,
+    pub state_recovery_epoch: LeaderEpoch,
 }
 
 impl ShareTopic {
     /// A topic to add.
     #[must_use]
     pub fn new(id: [u8; 16], name: Arc<str>, partitions: i32) -> ShareTopic {
-        ShareTopic { id, name, partitions, state_recovery: LeaderEpoch::ZERO }
+        ShareTopic { id, name, partitions, state_recovery_epoch: LeaderEpoch::ZERO }
     }
 }
 

@@ -2,9 +2,9 @@
 
 use super::application::sort_subtopologies;
 use super::cluster::ClusterView;
-use super::error::Refused;
+use super::error::DetailedGroupError;
 use super::group::ManagedGroup;
-use super::kind::Kind;
+use super::kind::GroupType;
 use super::messages::{Heartbeat, StreamsReply};
 use super::schema::{self, RecordType};
 use super::topology::{Status, Topology};
@@ -19,7 +19,7 @@ impl ManagedGroup {
         &mut self,
         context: &mut Context<'_>,
         topology: &Topology,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), DetailedGroupError> {
         let topology = sort_subtopologies(topology.clone());
         let is_stale = topology.epoch < self.streams.topology.epoch && !self.is_empty();
         if is_stale || topology == self.streams.topology {
@@ -27,7 +27,7 @@ impl ManagedGroup {
         }
         if !self.is_empty() {
             let message = "the group runs another topology; stop all its members to change that";
-            return Err(GroupError::InvalidRequest.because(message));
+            return Err(GroupError::InvalidRequest.with_message(message));
         }
 
         let value = schema::encode_topology(&topology);
@@ -45,7 +45,7 @@ impl ManagedGroup {
     ) {
         let streams = &mut self.streams;
         let version = view.topics.version();
-        if self.group_type != Kind::Streams {
+        if self.group_type != GroupType::Streams {
             return;
         }
         let previous_version = streams.layout_version.replace(version);
@@ -87,7 +87,7 @@ impl ManagedGroup {
         request: &Heartbeat,
     ) -> StreamsReply {
         let mut reply = StreamsReply::default();
-        if self.group_type != Kind::Streams {
+        if self.group_type != GroupType::Streams {
             return reply;
         }
 

@@ -8,11 +8,11 @@
 
 use super::assignors;
 use super::assignors::pool::TopicPool;
-use super::cluster::{Assignor, AssignorInputs, ClusterView, Rules, TopicInfos};
-use super::error::Refused;
+use super::cluster::{Assignor, AssignorInputs, ClusterView, ManagedGroupConfig, TopicInfos};
+use super::error::DetailedGroupError;
 use super::group::ManagedGroup;
-use super::kind::Kind;
-use super::member::{ManagedMember, Source, Subscription, Units};
+use super::kind::GroupType;
+use super::member::{AssignmentUnits, ManagedMember, Subscription, UnitSource};
 use super::schema::{self, RecordType};
 use crate::group::context::Context;
 use crate::limits;
@@ -25,7 +25,7 @@ impl ManagedGroup {
         &mut self,
         context: &mut Context<'_>,
         view: &ClusterView,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), DetailedGroupError> {
         self.refresh_topology_layout(context, view);
         let version = view.topics.version();
         let is_current = self.epoch == self.target_epoch
@@ -70,7 +70,7 @@ impl ManagedGroup {
             .keys()
             .chain(matched)
             .chain(self.streams.subtopologies_by_topic.keys());
-        names.filter_map(|name| Some((Arc::clone(name), view.topics.shape(name)?))).collect()
+        names.filter_map(|name| Some((Arc::clone(name), view.topics.topic_info(name)?))).collect()
     }
 
     /// Runs the group's assignor over the topics in `topic_infos`, and writes a record for each member whose target assignment has changed.
@@ -79,16 +79,18 @@ impl ManagedGroup {
         context: &mut Context<'_>,
         view: &ClusterView,
         topic_infos: &TopicInfos,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), DetailedGroupError> {
         let mut members: Vec<&ManagedMember> = self.membership.iter().collect();
         // Sort by instance id, so that a static member keeps its position when it returns with another member id.
         members.sort_by_key(|member| member.profile.instance_id.as_ref().unwrap_or(&member.id));
         let pools = self.pool_topics_by_subscribers(&members, topic_infos);
         let targets = match (self.group_type, self.preferred_assignor(&view.group_config)) {
-            (Kind::Consumer, Assignor::Uniform) => assignors::assign_uniform(&members, &pools),
-            (Kind::Consumer, Assignor::Range) => assignors::assign_range(members.len(), &pools),
-            (Kind::Share, _) => assignors::assign_simple(&members, &pools),
-            (Kind::Streams, _) => assignors::assign_sticky(
+            (GroupType::Consumer, Assignor::Uniform) => assignors::assign_uniform(&members, &pools),
+            (GroupType::Consumer, Assignor::Range) => {
+                assignors::assign_range(members.len(), &pools)
+            }
+            (GroupType::Share, _) => assignors::assign_simple(&members, &pools),
+            (GroupType::Streams, _) => assignors::assign_sticky(
                 &members,
                 &self.streams.tasks_to_assign(),
                 &view.group_config,
@@ -99,7 +101,7 @@ impl ManagedGroup {
             .iter()
             .zip(targets)
             .filter(|(member, new_target)| member.target_assignment != *new_target);
-        let changed: Vec<(Arc<str>, Units)> =
+        let changed: Vec<(Arc<str>, AssignmentUnits)> =
             changed.map(|(member, new_target)| (member.id.clone(), new_target)).collect();
         for (_, target) in &changed {
             schema::check_record_size(
@@ -109,7 +111,7 @@ impl ManagedGroup {
             )?;
         }
 
-        if self.group_type == Kind::Share {
+        if self.group_type == GroupType::Share {
             self.add_subscribed_share_topics(context, view, topic_infos)?;
         }
 
@@ -144,7 +146,7 @@ impl ManagedGroup {
     }
 
     /// The assignor that most members prefer. The order of the setting breaks a tie.
-    pub(super) fn preferred_assignor(&self, group_config: &Rules) -> Assignor {
+    pub(super) fn preferred_assignor(&self, group_config: &ManagedGroupConfig) -> Assignor {
         let votes = |assignor: &Assignor| {
             let name = Some(assignor.name());
             self.membership
@@ -176,10 +178,13 @@ impl ManagedGroup {
             }
         }
 
-        let mut topics: BTreeMap<BTreeSet<usize>, Vec<(Source, i32)>> = BTreeMap::new();
+        let mut topics: BTreeMap<BTreeSet<usize>, Vec<(UnitSource, i32)>> = BTreeMap::new();
         for (name, classes) in classes_by_topic {
             if let Some(info) = topic_infos.get(name) {
-                topics.entry(classes).or_default().push((Source::Topic(info.id), info.partitions));
+                topics
+                    .entry(classes)
+                    .or_default()
+                    .push((UnitSource::Topic(info.id), info.partitions));
             }
         }
 

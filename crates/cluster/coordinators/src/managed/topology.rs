@@ -5,7 +5,7 @@
 //! size.
 
 use super::cluster::Topics;
-use super::error::Refused;
+use super::error::DetailedGroupError;
 use crate::error::GroupError;
 use crate::limits;
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,12 +138,13 @@ impl Topology {
     }
 
     /// Rejects a topology that reads topics by pattern, is too large, or contradicts itself.
-    pub(super) fn validate(&self) -> Result<(), Refused> {
-        let invalid = |message: String| Err(GroupError::StreamsInvalidTopology.because(message));
+    pub(super) fn validate(&self) -> Result<(), DetailedGroupError> {
+        let invalid =
+            |message: String| Err(GroupError::StreamsInvalidTopology.with_message(message));
         if self.subtopologies.iter().any(|subtopology| !subtopology.source_regexes.is_empty()) {
             let message =
                 "a streams group cannot read topics by pattern; use group.protocol=classic";
-            return Err(GroupError::InvalidRequest.because(message));
+            return Err(GroupError::InvalidRequest.with_message(message));
         }
 
         if self.topic_names().count() > limits::TOPOLOGY_TOPICS_MAX {
@@ -224,7 +225,7 @@ impl Topology {
             ..TopologyLayout::default()
         };
         let missing_sources: BTreeSet<_> =
-            self.source_topics().filter(|name| topics.shape(name).is_none()).collect();
+            self.source_topics().filter(|name| topics.topic_info(name).is_none()).collect();
         if !missing_sources.is_empty() {
             let detail = format!(
                 "these source topics do not exist: {}",
@@ -239,7 +240,7 @@ impl Topology {
     /// Computes the partition counts of all topics, and finds the internal topics that are missing. The source topics must exist.
     /// Fails with a message if a topic has the wrong number of partitions, or if there are too many tasks.
     fn compute_layout(&self, topics: &dyn Topics) -> Result<TopologyLayout, String> {
-        let actual_count = |name: &str| topics.shape(name).map(|info| info.partitions);
+        let actual_count = |name: &str| topics.topic_info(name).map(|info| info.partitions);
         let sources =
             self.source_topics().filter_map(|name| Some((Arc::clone(name), actual_count(name)?)));
         let mut partition_counts = self.propagate_partition_counts(sources.collect());

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 /// A topic and a partition.
-#[deprecated = "RN:pub:9115122:Queue:RocketMqQueue"]
-pub type Queue = (Arc<str>, i32);
+pub type RocketMqQueue = (Arc<str>, i32);
 
 /// Topics, each with some partitions.
 pub type Queues = Vec<(Arc<str>, Vec<i32>)>;
@@ -19,11 +18,9 @@ pub type Filters = Vec<(Arc<str>, Filter)>;
 
 /// A request about the member list of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:8942919:Call:MemberListRequest"]
-pub enum Call {
+pub enum MemberListRequest {
     /// Adds a member, or renews its membership.
-    #[deprecated = "RN:pub:318084:Attend:Register"]
-    Attend(Attendance),
+    Register(MemberRegistration),
     /// Removes the member with this id and this connection.
     Leave(Arc<str>, u64),
     /// Reads the members.
@@ -31,20 +28,18 @@ pub enum Call {
     /// Reads the filters.
     Filters,
     /// Takes or renews locks for a client.
-    Lock(Arc<str>, Vec<Queue>),
+    Lock(Arc<str>, Vec<RocketMqQueue>),
     /// Ends locks of a client.
-    Unlock(Arc<str>, Vec<Queue>),
+    Unlock(Arc<str>, Vec<RocketMqQueue>),
     /// Commits offsets, also while the group has members.
     Commit(Vec<Commit>),
-    /// Reads the observers, as [`Answer::members`]. It needs `Level::FRAMES`.
-    #[deprecated = "RN:pub:3392958:Guests:Observers"]
-    Guests,
+    /// Reads the observers, as [`MemberListResponse::members`]. It needs `Level::FRAMES`.
+    Observers,
 }
 
 /// A node's report that one of its clients is in the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2244076:Attendance:MemberRegistration"]
-pub struct Attendance {
+pub struct MemberRegistration {
     /// The client.
     pub member: Member,
     /// The partitions that it reads, for tools.
@@ -56,8 +51,7 @@ pub struct Attendance {
     /// The node only repeats what the client has said before.
     pub is_renewal: bool,
     /// The client consumes the queues of a share group, and only appears in descriptions.
-    #[deprecated = "RN:pub:2614972:is_guest:is_observer"]
-    pub is_guest: bool,
+    pub is_observer: bool,
 }
 
 /// A client in a group.
@@ -84,7 +78,7 @@ pub struct Filter {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commit {
     /// Its partition.
-    pub queue: Queue,
+    pub queue: RocketMqQueue,
     /// The id of the topic.
     pub topic_id: [u8; 16],
     /// The next offset to read.
@@ -93,9 +87,8 @@ pub struct Commit {
 
 /// The response to any request. Only the fields that the request asks for are filled in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9369414:Answer:MemberListResponse"]
-pub struct Answer {
-    /// After [`Call::Attend`] and [`Call::Leave`], a number that changes with the set of members.
+pub struct MemberListResponse {
+    /// After [`MemberListRequest::Register`] and [`MemberListRequest::Leave`], a number that changes with the set of members.
     pub fingerprint: u64,
     /// The call has changed that set.
     pub is_changed: bool,
@@ -104,5 +97,5 @@ pub struct Answer {
     /// The filters of the members. A topic occurs again if they disagree.
     pub filters: Filters,
     /// The locks that were granted.
-    pub locked: Vec<Queue>,
+    pub locked: Vec<RocketMqQueue>,
 }

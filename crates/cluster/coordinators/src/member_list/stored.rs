@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::calls::Queue;
+use super::calls::RocketMqQueue;
 use crate::effects::record::CoordinatorRecord;
-use crate::schema::cursor::Malformed;
+use crate::schema::cursor::MalformedRecord;
 
 /// The type of the keys. It is far from Kafka's, whose tools skip it.
 const KEY_TYPE: [u8; 2] = 20_000_i16.to_be_bytes();
@@ -16,7 +16,7 @@ const KEY_TYPE: [u8; 2] = 20_000_i16.to_be_bytes();
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Entry {
     Member(Arc<str>),
-    Lock(Queue),
+    Lock(RocketMqQueue),
 }
 
 pub(crate) struct MemberListKey<'a> {
@@ -26,15 +26,15 @@ pub(crate) struct MemberListKey<'a> {
 
 impl MemberListKey<'_> {
     /// `None` for a key of another type.
-    pub(crate) fn decode(key: &[u8]) -> Result<Option<MemberListKey<'_>>, Malformed> {
+    pub(crate) fn decode(key: &[u8]) -> Result<Option<MemberListKey<'_>>, MalformedRecord> {
         let Some(rest) = key.strip_prefix(&KEY_TYPE) else { return Ok(None) };
-        let (group, entry) = postcard::from_bytes(rest).map_err(|_| Malformed::Truncated)?;
+        let (group, entry) = postcard::from_bytes(rest).map_err(|_| MalformedRecord::Truncated)?;
         Ok(Some(MemberListKey { group, entry }))
     }
 }
 
-pub(super) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
-    postcard::from_bytes(bytes).map_err(|_| Malformed::Truncated)
+pub(super) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, MalformedRecord> {
+    postcard::from_bytes(bytes).map_err(|_| MalformedRecord::Truncated)
 }
 
 pub(super) fn entry_record(

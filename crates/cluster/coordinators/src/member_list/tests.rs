@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use records::Timestamp;
 
-use super::{Answer, Attendance, Call, Commit, Filter, Member, Queue};
+use super::{
+    Commit, Filter, Member, MemberListRequest, MemberListResponse, MemberRegistration,
+    RocketMqQueue,
+};
 use crate::schema::{GroupMetadata, group_key};
 use crate::{
     CoordinatorRecord, GroupConfig, GroupError, GroupReply, GroupRequest, GroupShard, ListFilter,
-    SubscriptionMismatch, Token,
+    RequestToken, SubscriptionMismatch,
 };
 
 /// A shard with its log.
@@ -36,8 +39,8 @@ impl Coordinator {
         for record in &self.log {
             self.shard.replay(&record.key, record.value.as_deref(), None);
         }
-        assert_eq!(self.shard.replayed().applied, self.log.len() as u64);
-        self.shard.loaded(self.now);
+        assert_eq!(self.shard.replay_counts().applied, self.log.len() as u64);
+        self.shard.finish_loading(self.now);
     }
 
     fn wait(&mut self, seconds: u64) {
@@ -48,60 +51,70 @@ impl Coordinator {
     }
 
     fn ask(&mut self, request: GroupRequest) -> GroupReply {
-        let mut effects = self.shard.handle(self.now, self.wall, Token(1), request);
+        let mut effects = self.shard.handle(self.now, self.wall, RequestToken(1), request);
         self.log.append(&mut effects.records);
         effects.replies.pop().unwrap().1
     }
 
-    fn try_call(&mut self, call: Call) -> Result<Answer, GroupError> {
+    fn try_call(&mut self, call: MemberListRequest) -> Result<MemberListResponse, GroupError> {
         match self.ask(GroupRequest::MemberList { group_id: "g".into(), call: Box::new(call) }) {
             GroupReply::MemberList(outcome) => outcome,
             other => panic!("{other:?}"),
         }
     }
 
-    fn call(&mut self, call: Call) -> Answer {
+    fn call(&mut self, call: MemberListRequest) -> MemberListResponse {
         self.try_call(call).unwrap()
     }
 
     fn members(&mut self) -> Vec<String> {
-        self.call(Call::Members).members.iter().map(|it| it.id.to_string()).collect()
+        self.call(MemberListRequest::Members).members.iter().map(|it| it.id.to_string()).collect()
     }
 
     fn locks(&mut self, client: &str) -> bool {
-        self.call(Call::Lock(client.into(), vec![queue()])).locked == [queue()]
+        self.call(MemberListRequest::Lock(client.into(), vec![queue()])).locked == [queue()]
     }
 }
 
-fn queue() -> Queue {
+fn queue() -> RocketMqQueue {
     ("t".into(), 3)
 }
 
-fn attendance(id: &str, connection: u64) -> Attendance {
+fn attendance(id: &str, connection: u64) -> MemberRegistration {
     let member = Member { id: id.into(), host: "h".into(), profile: "p".into() };
     let filter = Filter { is_sql: false, text: id.into() };
     let filters = vec![("t".into(), filter)];
-    Attendance { member, queues: vec![], filters, connection, is_renewal: false, is_guest: false }
+    MemberRegistration {
+        member,
+        queues: vec![],
+        filters,
+        connection,
+        is_renewal: false,
+        is_observer: false,
+    }
 }
 
 #[test]
 fn members_and_their_filters_outlive_a_failover_until_nobody_vouches_for_them() {
     let mut coordinator = Coordinator::new();
-    assert!(coordinator.call(Call::Attend(attendance("b", 2))).is_changed);
-    coordinator.call(Call::Attend(attendance("a", 1)));
+    assert!(coordinator.call(MemberListRequest::Register(attendance("b", 2))).is_changed);
+    coordinator.call(MemberListRequest::Register(attendance("a", 1)));
     coordinator.wait(39);
     coordinator.fail_over();
     coordinator.wait(30);
     assert_eq!(coordinator.members(), ["a", "b"]);
     assert_eq!(
-        coordinator.call(Call::Filters).filters,
+        coordinator.call(MemberListRequest::Filters).filters,
         [attendance("a", 1).filters, attendance("b", 2).filters].concat()
     );
 
     let written = coordinator.log.len();
     assert!(
         !coordinator
-            .call(Call::Attend(Attendance { is_renewal: true, ..attendance("a", 1) }))
+            .call(MemberListRequest::Register(MemberRegistration {
+                is_renewal: true,
+                ..attendance("a", 1)
+            }))
             .is_changed
     );
     assert_eq!(coordinator.log.len(), written, "a renewal writes nothing");
@@ -116,18 +129,21 @@ fn members_and_their_filters_outlive_a_failover_until_nobody_vouches_for_them() 
 #[test]
 fn an_old_connection_neither_removes_a_member_nor_takes_it_back() {
     let mut coordinator = Coordinator::new();
-    coordinator.call(Call::Attend(attendance("a", 1)));
-    coordinator.call(Call::Attend(attendance("a", 2)));
-    coordinator.call(Call::Attend(Attendance { is_renewal: true, ..attendance("a", 1) }));
-    assert!(!coordinator.call(Call::Leave("a".into(), 1)).is_changed);
-    assert!(coordinator.call(Call::Leave("a".into(), 2)).is_changed);
+    coordinator.call(MemberListRequest::Register(attendance("a", 1)));
+    coordinator.call(MemberListRequest::Register(attendance("a", 2)));
+    coordinator.call(MemberListRequest::Register(MemberRegistration {
+        is_renewal: true,
+        ..attendance("a", 1)
+    }));
+    assert!(!coordinator.call(MemberListRequest::Leave("a".into(), 1)).is_changed);
+    assert!(coordinator.call(MemberListRequest::Leave("a".into(), 2)).is_changed);
 }
 
 #[test]
 fn a_lock_has_one_holder_through_a_failover() {
     let mut coordinator = Coordinator::new();
     assert!(coordinator.locks("a"));
-    coordinator.call(Call::Unlock("b".into(), vec![queue()]));
+    coordinator.call(MemberListRequest::Unlock("b".into(), vec![queue()]));
     coordinator.wait(59);
     coordinator.fail_over();
     coordinator.wait(59);
@@ -138,7 +154,7 @@ fn a_lock_has_one_holder_through_a_failover() {
     coordinator.fail_over();
     assert!(!coordinator.locks("a"));
 
-    coordinator.call(Call::Unlock("b".into(), vec![queue()]));
+    coordinator.call(MemberListRequest::Unlock("b".into(), vec![queue()]));
     assert!(coordinator.locks("a"));
 }
 
@@ -146,13 +162,17 @@ fn a_lock_has_one_holder_through_a_failover() {
 fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
     let mut coordinator = Coordinator::new();
     let delete = || GroupRequest::Delete { group_id: "g".into() };
-    coordinator.call(Call::Attend(attendance("a", 1)));
-    coordinator.call(Call::Commit(vec![Commit { queue: queue(), topic_id: [1; 16], offset: 5 }]));
+    coordinator.call(MemberListRequest::Register(attendance("a", 1)));
+    coordinator.call(MemberListRequest::Commit(vec![Commit {
+        queue: queue(),
+        topic_id: [1; 16],
+        offset: 5,
+    }]));
     assert!(coordinator.locks("a"));
     assert_eq!(coordinator.shard.offset_count(), 1);
     assert_eq!(coordinator.ask(delete()), GroupReply::Delete(Err(GroupError::NonEmptyGroup)));
 
-    coordinator.call(Call::Leave("a".into(), 1));
+    coordinator.call(MemberListRequest::Leave("a".into(), 1));
     assert_eq!(coordinator.ask(delete()), GroupReply::Delete(Ok(())));
     coordinator.fail_over();
     assert_eq!(coordinator.shard.group_count(), 0);
@@ -161,41 +181,54 @@ fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
 #[test]
 fn a_guest_creates_no_group_and_gets_no_partition_of_the_members() {
     let mut coordinator = Coordinator::new();
-    let guest = Attendance { is_guest: true, ..attendance("a", 1) };
-    assert_eq!(coordinator.try_call(Call::Attend(guest.clone())), Err(GroupError::GroupIdNotFound));
+    let guest = MemberRegistration { is_observer: true, ..attendance("a", 1) };
+    assert_eq!(
+        coordinator.try_call(MemberListRequest::Register(guest.clone())),
+        Err(GroupError::GroupIdNotFound)
+    );
 
-    let joined = coordinator.call(Call::Attend(attendance("b", 2)));
-    let filters = coordinator.call(Call::Filters);
+    let joined = coordinator.call(MemberListRequest::Register(attendance("b", 2)));
+    let filters = coordinator.call(MemberListRequest::Filters);
     let stored = coordinator.log.len();
-    assert_eq!(coordinator.call(Call::Attend(guest)), Answer { is_changed: false, ..joined });
+    assert_eq!(
+        coordinator.call(MemberListRequest::Register(guest)),
+        MemberListResponse { is_changed: false, ..joined }
+    );
     assert_eq!(coordinator.members(), ["b"]);
-    assert_eq!((coordinator.call(Call::Filters), coordinator.log.len()), (filters, stored));
-    assert_eq!(&*coordinator.call(Call::Guests).members[0].id, "a");
+    assert_eq!(
+        (coordinator.call(MemberListRequest::Filters), coordinator.log.len()),
+        (filters, stored)
+    );
+    assert_eq!(&*coordinator.call(MemberListRequest::Observers).members[0].id, "a");
 
-    let same_id = Call::Attend(Attendance { is_guest: true, ..attendance("b", 3) });
+    let same_id =
+        MemberListRequest::Register(MemberRegistration { is_observer: true, ..attendance("b", 3) });
     assert_eq!(coordinator.try_call(same_id), Err(GroupError::InconsistentGroupProtocol));
 }
 
 #[test]
 fn a_list_says_how_the_members_differ() {
     let first = attendance("a", 1);
-    let second = Attendance { filters: first.filters.clone(), ..attendance("b", 2) };
+    let second = MemberRegistration { filters: first.filters.clone(), ..attendance("b", 2) };
     let elsewhere = vec![("u".into(), first.filters[0].1.clone())];
     for (second, expected) in [
         (second.clone(), None),
         (attendance("b", 2), Some(SubscriptionMismatch::Filters)),
         (
-            Attendance { filters: elsewhere, ..second.clone() },
+            MemberRegistration { filters: elsewhere, ..second.clone() },
             Some(SubscriptionMismatch::UnassignedTopics),
         ),
-        (Attendance { is_guest: true, ..second }, Some(SubscriptionMismatch::Protocols)),
+        (MemberRegistration { is_observer: true, ..second }, Some(SubscriptionMismatch::Protocols)),
     ] {
         let mut coordinator = Coordinator::new();
-        coordinator.call(Call::Attend(first.clone()));
-        coordinator.call(Call::Attend(second));
-        let list = GroupRequest::List(ListFilter { has_interests: true, ..ListFilter::default() });
+        coordinator.call(MemberListRequest::Register(first.clone()));
+        coordinator.call(MemberListRequest::Register(second));
+        let list = GroupRequest::List(ListFilter {
+            includes_subscriptions: true,
+            ..ListFilter::default()
+        });
         let GroupReply::List(Ok(groups)) = coordinator.ask(list) else { panic!("no list") };
-        assert_eq!(groups[0].interests.mixture, expected);
+        assert_eq!(groups[0].subscriptions.mismatch, expected);
     }
 }
 
@@ -215,9 +248,13 @@ fn fresh_offsets_stay_in_a_group_that_kafka_consumers_have_left_long_ago() {
     coordinator.log.push(CoordinatorRecord { key: group_key("g"), value: Some(left.encode()) });
     coordinator.fail_over();
     coordinator.wall = Timestamp(i64::try_from(retention.as_millis()).unwrap() + 2);
-    coordinator.call(Call::Attend(attendance("a", 1)));
-    coordinator.call(Call::Commit(vec![Commit { queue: queue(), topic_id: [1; 16], offset: 5 }]));
-    coordinator.call(Call::Leave("a".into(), 1));
+    coordinator.call(MemberListRequest::Register(attendance("a", 1)));
+    coordinator.call(MemberListRequest::Commit(vec![Commit {
+        queue: queue(),
+        topic_id: [1; 16],
+        offset: 5,
+    }]));
+    coordinator.call(MemberListRequest::Leave("a".into(), 1));
     coordinator.fail_over();
     coordinator.wait(2 * GroupConfig::default().offsets_check_interval.as_secs());
     assert_eq!(coordinator.shard.offset_count(), 1);
@@ -226,7 +263,7 @@ fn fresh_offsets_stay_in_a_group_that_kafka_consumers_have_left_long_ago() {
 #[test]
 fn the_stored_bytes_stay_as_they_are() {
     let mut coordinator = Coordinator::new();
-    coordinator.call(Call::Attend(attendance("a", 1)));
+    coordinator.call(MemberListRequest::Register(attendance("a", 1)));
     coordinator.locks("a");
     let stored: Vec<_> =
         coordinator.log.iter().map(|it| (&*it.key, it.value.as_deref().unwrap())).collect();

@@ -10,15 +10,13 @@ const PREFIX: &str = "$share\u{1e}";
 
 /// The name of a queue. `id` is random, so that no client can name the queue as its group.
 #[must_use]
-#[deprecated = "RN:pub:7282599:name:queue_name"]
-pub fn name(id: u64, start: i64) -> Arc<str> {
+pub fn queue_name(id: u64, start: i64) -> Arc<str> {
     format!("{PREFIX}{id:016x}/{start}").into()
 }
 
 /// Where a queue begins, if it is anchored.
 #[must_use]
-#[deprecated = "RN:pub:2153367:start_of:start_offset_of"]
-pub fn start_of(name: &str) -> Option<Offset> {
+pub fn start_offset_of(name: &str) -> Option<Offset> {
     name.strip_prefix(PREFIX)?
         .split_once('/')?
         .1

@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use records::batch::HEADER_LEN;
-use records::id::{FIRST_ID, derived_id, full_id, is_id};
+use records::id::{ORIGINAL_ID_HEADER, derived_id, full_id, is_id_header};
 use records::stamps::{DEAD_LETTER_SOURCES, dead_letter_sources};
 use records::{Batch, BatchBuilder, BatchError, Codec, Offset, Record, Timestamp};
 
-use super::terms::{Cause, DeadRange};
+use super::terms::{DeadLetterCause, DeadRange};
 use crate::delay::stored::HIDDEN_HEADER;
 
 /// A batch takes no further dead letter once it has this size.
@@ -77,8 +77,7 @@ impl DeadLetterBatch {
 
     /// The offset of the next record that needs a dead letter. `None` if the batch is complete.
     #[must_use]
-    #[deprecated = "RN:pub:3957409:wanted:next_offset"]
-    pub fn wanted(&self) -> Option<Offset> {
+    pub fn next_offset(&self) -> Option<Offset> {
         self.remaining.front().map(|range| range.offsets.start)
     }
 
@@ -96,14 +95,14 @@ impl DeadLetterBatch {
             |record: &Record<'_>| batch.header.base_offset + i64::from(record.offset_delta);
 
         let mut records = batch.records(&section).map_while(Result::ok).peekable();
-        let mut next = self.wanted();
+        let mut next = self.next_offset();
         while let Some(dead_offset) = next {
             while records.next_if(|record| offset_of(record) < dead_offset).is_some() {}
             let record = records.next_if(|record| offset_of(record) == dead_offset);
             // A record without a message id header gets the id that its position in the source log gives it.
             let message_id = record
                 .as_ref()
-                .filter(|original| !{ original.headers }.any(is_id))
+                .filter(|original| !{ original.headers }.any(is_id_header))
                 .map(|original| {
                     let time = original.timestamp(&batch.header).0;
                     full_id(
@@ -113,7 +112,8 @@ impl DeadLetterBatch {
                     )
                 });
             self.add_with_message_id(record.as_ref(), message_id.as_deref());
-            next = self.wanted().filter(|dead_offset| *dead_offset < batch.header.next_offset());
+            next =
+                self.next_offset().filter(|dead_offset| *dead_offset < batch.header.next_offset());
         }
         Ok(())
     }
@@ -137,9 +137,9 @@ impl DeadLetterBatch {
 
         // Applications compare these texts with Kafka's.
         let message = match dead_range.cause {
-            Cause::Rejected => "Offset rejected by client.",
-            Cause::Exhausted => "Offset delivery count exceeded the threshold.",
-            Cause::Unresolved => "No producer resolved the transaction.",
+            DeadLetterCause::Rejected => "Offset rejected by client.",
+            DeadLetterCause::Exhausted => "Offset delivery count exceeded the threshold.",
+            DeadLetterCause::Unresolved => "No producer resolved the transaction.",
         };
         let dlq_headers = [
             ("__dlq.errors.topic", topic.to_string()),
@@ -160,7 +160,7 @@ impl DeadLetterBatch {
             .map(|(name, value)| (String::from_utf8_lossy(name), value))
             .collect();
         let mut headers: Vec<_> = copied.iter().map(|(name, value)| (&**name, *value)).collect();
-        headers.extend(message_id.map(|id| (FIRST_ID, Some(id.as_bytes()))));
+        headers.extend(message_id.map(|id| (ORIGINAL_ID_HEADER, Some(id.as_bytes()))));
         headers.extend(dlq_headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
         headers.extend(sources.as_ref().map(|list| (DEAD_LETTER_SOURCES, Some(list.as_bytes()))));
 

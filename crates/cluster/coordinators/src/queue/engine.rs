@@ -10,21 +10,21 @@ use std::ops::Range;
 use std::time::Duration;
 
 use records::Offset;
-use records::delivery::{Progress, StateRange};
+use records::delivery::{RecordDeliveryState, StateRange};
 
 use super::in_flight::{DeliveryState, InFlightRange, InFlightRecords};
 use super::key_order::KeyOrder;
 use super::limits::{HOLD_MAX, OPEN_RECORDS_MAX};
 use super::progress::ProgressRanges;
 use super::terms::{
-    Allowance, Cause, DeadRange, Delivery, Holder, Lease, NotHeld, OpenRecordState, QueueExcerpt,
-    RELEASED_TOKEN, Rules, Settlement, Tally, Verdict,
+    AcknowledgeType, AcknowledgedRange, ConsumerId, DeadLetterCause, DeadRange, Delivery,
+    FetchBudget, InFlightCounts, InFlightSnapshot, InFlightState, Lease, NotAcquired, QueueConfig,
+    RELEASED_TOKEN,
 };
 
 /// Decides which consumer gets which record, and when a record is discarded or dead-lettered.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:87989:Queue:SharePartition"]
-pub struct Queue {
+pub struct SharePartition {
     end_offset: Offset,
     in_flight: InFlightRecords,
     key_order: KeyOrder,
@@ -36,15 +36,15 @@ pub struct Queue {
     exhausted_count: i64,
 }
 
-impl Queue {
+impl SharePartition {
     /// Rebuilds a share group's delivery state for one partition from its stored start offset and `ranges`, which are in order. Offsets between the ranges are available. A stored hold is a lease or a retry delay, and stays in effect.
     #[must_use]
     pub fn restore(
         start_offset: Offset,
         ranges: &[StateRange],
         now: Duration,
-        config: &Rules,
-    ) -> Queue {
+        config: &QueueConfig,
+    ) -> SharePartition {
         let mut in_flight = InFlightRecords::default();
         let mut key_order = KeyOrder::default();
         let mut end_offset = start_offset;
@@ -57,9 +57,9 @@ impl Queue {
             });
             end_offset = end_offset.max(offsets.end);
             let (deliveries, phase) = match range.progress {
-                Progress::Done => continue,
+                RecordDeliveryState::Done => continue,
                 // No queue holds more, and each leased record takes memory.
-                Progress::Failed(count, Some(hold))
+                RecordDeliveryState::Failed(count, Some(hold))
                     if offsets.end - offsets.start
                         <= OPEN_RECORDS_MAX - in_flight.acquired_count() =>
                 {
@@ -78,24 +78,32 @@ impl Queue {
                         )
                     }
                 }
-                Progress::Failed(count, _) => (count, DeliveryState::Available),
+                RecordDeliveryState::Failed(count, _) => (count, DeliveryState::Available),
                 // The stored state does not have the cause, so infer it from the delivery count.
-                Progress::Dead(count) if count < config.deliveries_max => {
-                    (count, DeliveryState::Dead(Cause::Rejected))
+                RecordDeliveryState::Dead(count) if count < config.deliveries_max => {
+                    (count, DeliveryState::Dead(DeadLetterCause::Rejected))
                 }
-                Progress::Dead(count) => (count, DeliveryState::Dead(Cause::Exhausted)),
+                RecordDeliveryState::Dead(count) => {
+                    (count, DeliveryState::Dead(DeadLetterCause::Exhausted))
+                }
             };
             in_flight.insert(InFlightRange { offsets, delivery_count: deliveries, state: phase });
         }
 
         let unstored_changes = ProgressRanges::default();
-        Queue { end_offset, in_flight, key_order, unstored_changes, version: 0, exhausted_count: 0 }
+        SharePartition {
+            end_offset,
+            in_flight,
+            key_order,
+            unstored_changes,
+            version: 0,
+            exhausted_count: 0,
+        }
     }
 
     /// Every record below this offset is done.
     #[must_use]
-    #[deprecated = "RN:pub:4040049:start:start_offset"]
-    pub fn start(&self) -> Offset {
+    pub fn start_offset(&self) -> Offset {
         self.in_flight
             .ranges_from(Offset::ZERO)
             .next()
@@ -104,27 +112,24 @@ impl Queue {
 
     /// No record from this offset on was delivered.
     #[must_use]
-    #[deprecated = "RN:pub:1791762:end:end_offset"]
-    pub fn end(&self) -> Offset {
+    pub fn end_offset(&self) -> Offset {
         self.end_offset
     }
 
     /// The offsets that are not done, in order.
-    #[deprecated = "RN:pub:8951403:unfinished:unfinished_ranges"]
-    pub fn unfinished(&self) -> impl Iterator<Item = Range<Offset>> {
+    pub fn unfinished_ranges(&self) -> impl Iterator<Item = Range<Offset>> {
         let open = self.in_flight.ranges_from(Offset::ZERO).map(|run| run.offsets.clone());
         open.chain([self.end_offset..Offset::MAX])
     }
 
-    /// Counts the records from `from` to [`Queue::end_offset`] that are not done, by their delivery state. Those that wait for the dead-letter topic are left out.
+    /// Counts the records from `from` to [`SharePartition::end_offset`] that are not done, by their delivery state. Those that wait for the dead-letter topic are left out.
     #[must_use]
-    #[deprecated = "RN:pub:6491396:tally:count_in_flight"]
-    pub fn tally(&self, from: Offset) -> Tally {
-        let mut counts = Tally::default();
+    pub fn count_in_flight(&self, from: Offset) -> InFlightCounts {
+        let mut counts = InFlightCounts::default();
         for run in self.in_flight.ranges_from(from) {
             let count = match run.state {
                 DeliveryState::Available | DeliveryState::Blocked => &mut counts.ready,
-                DeliveryState::Acquired { .. } => &mut counts.held,
+                DeliveryState::Acquired { .. } => &mut counts.acquired,
                 DeliveryState::Waiting { .. } => &mut counts.waiting,
                 DeliveryState::Dead(_) => continue,
             };
@@ -135,27 +140,30 @@ impl Queue {
 
     /// Describes the unfinished records at or after `from` for an operator, as at most `ranges_max` ranges of records in the same delivery state.
     #[must_use]
-    #[deprecated = "RN:pub:756738:excerpt:describe_in_flight"]
-    pub fn excerpt(&self, from: Offset, ranges_max: usize) -> QueueExcerpt {
+    pub fn describe_in_flight(&self, from: Offset, ranges_max: usize) -> InFlightSnapshot {
         let ranges = self.in_flight.ranges_from(from).take(ranges_max).map(|range| {
             let state = match &range.state {
-                DeliveryState::Available => OpenRecordState::Ready,
-                DeliveryState::Blocked => OpenRecordState::Blocked,
+                DeliveryState::Available => InFlightState::Ready,
+                DeliveryState::Blocked => InFlightState::Blocked,
                 DeliveryState::Acquired { holder: acquirer, .. } => {
-                    OpenRecordState::Held(acquirer.clone())
+                    InFlightState::Held(acquirer.clone())
                 }
-                DeliveryState::Waiting { .. } => OpenRecordState::Retrying,
-                DeliveryState::Dead(_) => OpenRecordState::Dead,
+                DeliveryState::Waiting { .. } => InFlightState::Retrying,
+                DeliveryState::Dead(_) => InFlightState::Dead,
             };
             (range.offsets.clone(), range.delivery_count, state)
         });
-        QueueExcerpt { end: self.end_offset, open: ranges.collect() }
+        InFlightSnapshot { end: self.end_offset, in_flight: ranges.collect() }
     }
 
     /// The first offset at or after `from` that a fetch within `budget` can acquire, if the log has a record there.
     #[must_use]
-    #[deprecated = "RN:pub:2550336:next:next_acquirable_offset"]
-    pub fn next(&self, from: Offset, budget: &Allowance, config: &Rules) -> Option<Offset> {
+    pub fn next_acquirable_offset(
+        &self,
+        from: Offset,
+        budget: &FetchBudget,
+        config: &QueueConfig,
+    ) -> Option<Offset> {
         if budget.remaining <= 0 {
             return None;
         }
@@ -164,7 +172,12 @@ impl Queue {
     }
 
     /// The first records at or after `from` that one fetch can acquire together: a range that is available for redelivery, or else new records. `None` if the limits on in-flight records allow none.
-    fn next_delivery(&self, from: Offset, budget: &Allowance, config: &Rules) -> Option<Delivery> {
+    fn next_delivery(
+        &self,
+        from: Offset,
+        budget: &FetchBudget,
+        config: &QueueConfig,
+    ) -> Option<Delivery> {
         // A record's last retry must be alone in its response, so that its failure does not count against other records.
         let fits = |range: &&InFlightRange| {
             budget.is_unused || !is_last_retry(range.delivery_count.saturating_add(1), config)
@@ -191,7 +204,7 @@ impl Queue {
             len = len.min(budget.remaining);
         }
 
-        let len = len.min(config.held_max - self.in_flight.acquired_count());
+        let len = len.min(config.acquired_max - self.in_flight.acquired_count());
         (len > 0)
             .then(|| Delivery { offsets: first_offset..first_offset + len, count: delivery_count })
     }
@@ -199,11 +212,11 @@ impl Queue {
     /// Acquires for the consumer `holder` the available records of one `batch`, within the fetch's `budget`, and adds them to `deliveries`. Returns whether it acquired any.
     pub fn acquire(
         &mut self,
-        holder: &Holder,
+        holder: &ConsumerId,
         batch: Range<Offset>,
-        budget: &mut Allowance,
+        budget: &mut FetchBudget,
         deliveries: &mut Vec<Delivery>,
-        (now, config): (Duration, &Rules),
+        (now, config): (Duration, &QueueConfig),
     ) -> bool {
         let remaining_before = budget.remaining;
         while remaining_before > 0
@@ -214,7 +227,7 @@ impl Queue {
             let offsets = offsets.start..offsets.end.min(batch.end);
             let state = DeliveryState::Acquired {
                 holder: holder.clone(),
-                until: now.saturating_add(config.lock),
+                until: now.saturating_add(config.lock_duration),
             };
             self.in_flight.take(&offsets);
             let stored_count = budget.last_attempt.stored_delivery_count(delivery_count, config);
@@ -258,29 +271,28 @@ impl Queue {
             }
             self.in_flight.take(&overlap);
             skipped += overlap.end - overlap.start;
-            self.record_progress(overlap, Progress::Done);
+            self.record_progress(overlap, RecordDeliveryState::Done);
         }
 
         if offsets.contains(&self.end_offset) {
             skipped += offsets.end - self.end_offset;
-            self.record_progress(self.end_offset..offsets.end, Progress::Done);
+            self.record_progress(self.end_offset..offsets.end, RecordDeliveryState::Done);
             self.end_offset = offsets.end;
         }
         skipped
     }
 
     /// Applies a consumer's acknowledgements: all of them, or none if one names a record that `holder` has not acquired. They have to be in the order of their offsets.
-    #[deprecated = "RN:pub:6788055:settle:acknowledge"]
-    pub fn settle(
+    pub fn acknowledge(
         &mut self,
-        holder: &Holder,
-        acknowledgements: &[Settlement],
-        (now, config): (Duration, &Rules),
-    ) -> Result<(), NotHeld> {
+        holder: &ConsumerId,
+        acknowledgements: &[AcknowledgedRange],
+        (now, config): (Duration, &QueueConfig),
+    ) -> Result<(), NotAcquired> {
         let mut checked_end = Offset::ZERO;
         for (offsets, _) in acknowledgements {
             if offsets.start < checked_end || offsets.is_empty() {
-                return Err(NotHeld(offsets.start));
+                return Err(NotAcquired(offsets.start));
             }
             let mut offset = offsets.start;
             let mut ranges = self.in_flight.ranges_from(offsets.start);
@@ -288,7 +300,7 @@ impl Queue {
                 let range = ranges
                     .next()
                     .filter(|range| range.offsets.start <= offset && is_acquired_by(holder, range));
-                offset = range.ok_or(NotHeld(offset))?.offsets.end;
+                offset = range.ok_or(NotAcquired(offset))?.offsets.end;
             }
             checked_end = offsets.end;
         }
@@ -296,11 +308,15 @@ impl Queue {
         for (offsets, ack_type) in acknowledgements {
             for range in self.in_flight.take(offsets) {
                 match ack_type {
-                    Verdict::Accept => self.record_progress(range.offsets, Progress::Done),
-                    Verdict::Release => self.fail_delivery(range, now, config),
-                    Verdict::Reject => self.give_up(range, Cause::Rejected, config),
-                    Verdict::Renew => {
-                        let until = now.saturating_add(config.lock);
+                    AcknowledgeType::Accept => {
+                        self.record_progress(range.offsets, RecordDeliveryState::Done)
+                    }
+                    AcknowledgeType::Release => self.fail_delivery(range, now, config),
+                    AcknowledgeType::Reject => {
+                        self.give_up(range, DeadLetterCause::Rejected, config)
+                    }
+                    AcknowledgeType::Renew => {
+                        let until = now.saturating_add(config.lock_duration);
                         self.in_flight.insert(InFlightRange {
                             state: DeliveryState::Acquired { holder: holder.clone(), until },
                             ..range
@@ -313,8 +329,7 @@ impl Queue {
     }
 
     /// Releases the records of a consumer that has gone.
-    #[deprecated = "RN:pub:158508:abandon:release_all"]
-    pub fn abandon(&mut self, holder: &Holder, now: Duration, config: &Rules) {
+    pub fn release_all(&mut self, holder: &ConsumerId, now: Duration, config: &QueueConfig) {
         let acquired =
             self.in_flight.ranges_from(Offset::ZERO).filter(|range| is_acquired_by(holder, range));
         for range in acquired.cloned().collect::<Vec<_>>() {
@@ -323,14 +338,14 @@ impl Queue {
         }
     }
 
-    /// When [`Queue::tick`] has something to do.
+    /// When [`SharePartition::tick`] has something to do.
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
         self.in_flight.next_timer().map(|(until, _)| until)
     }
 
     /// Expires the acquisition locks and retry delays that have ended by `now`. An expired lock counts as a failed delivery.
-    pub fn tick(&mut self, now: Duration, config: &Rules) {
+    pub fn tick(&mut self, now: Duration, config: &QueueConfig) {
         while let Some((_, offsets)) =
             self.in_flight.next_timer().filter(|(until, _)| *until <= now)
         {
@@ -347,8 +362,7 @@ impl Queue {
 
     /// The records that wait for the dead-letter topic. The driver stores the current version before it writes
     /// them there. Otherwise the next leader could deliver a record that has a dead letter.
-    #[deprecated = "RN:pub:6555669:dead:dead_ranges"]
-    pub fn dead(&self) -> impl Iterator<Item = DeadRange> {
+    pub fn dead_ranges(&self) -> impl Iterator<Item = DeadRange> {
         self.in_flight.dead().filter_map(|range| match range.state {
             DeliveryState::Dead(cause) => Some(DeadRange {
                 offsets: range.offsets.clone(),
@@ -360,11 +374,12 @@ impl Queue {
     }
 
     /// Marks the records that waited for the dead-letter topic as done, once that topic has acknowledged them. Other records among `offsets` do not change.
-    #[deprecated = "RN:pub:3273471:dead_lettered:mark_dead_lettered"]
-    pub fn dead_lettered(&mut self, offsets: &Range<Offset>) {
+    pub fn mark_dead_lettered(&mut self, offsets: &Range<Offset>) {
         for range in self.in_flight.take(offsets) {
             match range.state {
-                DeliveryState::Dead(_) => self.record_progress(range.offsets, Progress::Done),
+                DeliveryState::Dead(_) => {
+                    self.record_progress(range.offsets, RecordDeliveryState::Done)
+                }
                 _ => self.in_flight.insert(range),
             }
         }
@@ -378,35 +393,32 @@ impl Queue {
 
     /// Raises the version to force a write although nothing has changed. The write fails if the stored state no longer belongs to
     /// this queue.
-    #[deprecated = "RN:pub:2001516:touch:force_write"]
-    pub fn touch(&mut self) {
+    pub fn force_write(&mut self) {
         self.version += 1;
     }
 
     /// Takes the start offset and the progress since the last call. Once they are stored, so is the current version.
     pub fn take_changes(&mut self) -> (Offset, Vec<StateRange>) {
-        let start = self.start();
+        let start = self.start_offset();
         let mut changes = std::mem::take(&mut self.unstored_changes);
         changes.merge(Some(start), &[]);
         (start, changes.ranges())
     }
 
     /// How many records were discarded after their last delivery since the last call.
-    #[deprecated = "RN:pub:374985:take_exhausted:take_exhausted_count"]
-    pub fn take_exhausted(&mut self) -> i64 {
+    pub fn take_exhausted_count(&mut self) -> i64 {
         std::mem::take(&mut self.exhausted_count)
     }
 
-    /// Puts back changes from [`Queue::take_changes`] whose write may have failed, so that the next write repeats them.
-    #[deprecated = "RN:pub:3543304:keep_changes:restore_changes"]
-    pub fn keep_changes(&mut self, ranges: &[StateRange]) {
+    /// Puts back changes from [`SharePartition::take_changes`] whose write may have failed, so that the next write repeats them.
+    pub fn restore_changes(&mut self, ranges: &[StateRange]) {
         self.unstored_changes.merge(None, ranges);
     }
 
     /// Handles a failed delivery of the records in `range`: schedules a retry after the backoff, or gives the records up after their last delivery.
-    fn fail_delivery(&mut self, range: InFlightRange, now: Duration, config: &Rules) {
+    fn fail_delivery(&mut self, range: InFlightRange, now: Duration, config: &QueueConfig) {
         if range.delivery_count >= config.deliveries_max {
-            return self.give_up(range, Cause::Exhausted, config);
+            return self.give_up(range, DeadLetterCause::Exhausted, config);
         }
         let retry_at = now.saturating_add(config.backoff_after(range.delivery_count));
         // The token 0 marks a retry delay rather than a consumer's lease.
@@ -415,26 +427,29 @@ impl Queue {
             .map_or(DeliveryState::Available, |_| DeliveryState::Waiting { until: retry_at });
         self.record_progress(
             range.offsets.clone(),
-            Progress::Failed(range.delivery_count, stored_delay),
+            RecordDeliveryState::Failed(range.delivery_count, stored_delay),
         );
         self.in_flight.insert(InFlightRange { state, ..range });
     }
 
     /// Stops delivering the records in `range`. They wait for the dead-letter topic if the group has one, and are discarded otherwise.
-    fn give_up(&mut self, range: InFlightRange, cause: Cause, config: &Rules) {
-        if !config.has_dead_letters {
-            if cause == Cause::Exhausted {
+    fn give_up(&mut self, range: InFlightRange, cause: DeadLetterCause, config: &QueueConfig) {
+        if !config.has_dead_letter_topic {
+            if cause == DeadLetterCause::Exhausted {
                 self.exhausted_count += range.offsets.end - range.offsets.start;
             }
-            return self.record_progress(range.offsets, Progress::Done);
+            return self.record_progress(range.offsets, RecordDeliveryState::Done);
         }
-        self.record_progress(range.offsets.clone(), Progress::Dead(range.delivery_count));
+        self.record_progress(
+            range.offsets.clone(),
+            RecordDeliveryState::Dead(range.delivery_count),
+        );
         self.in_flight.insert(InFlightRange { state: DeliveryState::Dead(cause), ..range });
     }
 
     /// Records progress for the next write. Records that are done unblock the next records with their ordering keys.
-    fn record_progress(&mut self, offsets: Range<Offset>, progress: Progress) {
-        if progress == Progress::Done {
+    fn record_progress(&mut self, offsets: Range<Offset>, progress: RecordDeliveryState) {
+        if progress == RecordDeliveryState::Done {
             self.key_order.remove_range(&offsets).into_iter().for_each(|head| self.unblock(head));
         }
         self.unstored_changes.add(offsets, progress);
@@ -444,10 +459,10 @@ impl Queue {
 
 /// Whether delivery number `delivery` is a last retry, which must be the only record of its response. A record that crashes its
 /// consumer fails all records of the same response, and only the culprit should be discarded.
-fn is_last_retry(delivery: i16, config: &Rules) -> bool {
+fn is_last_retry(delivery: i16, config: &QueueConfig) -> bool {
     delivery > 1 && delivery >= config.deliveries_max
 }
 
-fn is_acquired_by(holder: &Holder, range: &InFlightRange) -> bool {
+fn is_acquired_by(holder: &ConsumerId, range: &InFlightRange) -> bool {
     matches!(&range.state, DeliveryState::Acquired { holder: acquirer, .. } if acquirer == holder)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use records::Offset;
 
-use super::terms::{Cause, Holder};
+use super::terms::{ConsumerId, DeadLetterCause};
 
 /// The delivery state of open records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,13 +17,13 @@ pub(super) enum DeliveryState {
     /// Any consumer may acquire them.
     Available,
     /// A consumer has them.
-    Acquired { holder: Holder, until: Duration },
+    Acquired { holder: ConsumerId, until: Duration },
     /// They wait for their next delivery.
     Waiting { until: Duration },
     /// They wait for earlier records with their ordering keys.
     Blocked,
     /// They wait for the dead-letter topic.
-    Dead(Cause),
+    Dead(DeadLetterCause),
 }
 
 /// Consecutive records in the same state.

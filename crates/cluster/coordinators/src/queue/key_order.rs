@@ -8,21 +8,20 @@ use std::ops::Range;
 use records::Offset;
 
 /// The hash of an ordering key. Keys that collide count as one key, which only costs concurrency.
-#[deprecated = "RN:pub:6276304:Line:OrderingKeyHash"]
-pub type Line = u64;
+pub type OrderingKeyHash = u64;
 
 /// The open records that have an ordering key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyOrder {
-    by_offset: BTreeMap<Offset, Line>,
-    by_key: BTreeSet<(Line, Offset)>,
+    by_offset: BTreeMap<Offset, OrderingKeyHash>,
+    by_key: BTreeSet<(OrderingKeyHash, Offset)>,
     /// Records that an earlier leader has leased, whose keys are not known yet.
     pub(super) unknown_keys: BTreeSet<Offset>,
 }
 
 impl KeyOrder {
     /// Adds a record, unless it has an ordering key already.
-    pub(super) fn insert(&mut self, offset: Offset, key_hash: Line) {
+    pub(super) fn insert(&mut self, offset: Offset, key_hash: OrderingKeyHash) {
         self.by_key.insert((*self.by_offset.entry(offset).or_insert(key_hash), offset));
     }
 

@@ -13,15 +13,13 @@ const SEPARATOR: char = '\u{1f}';
 
 /// The name of a group's queues for a key.
 #[must_use]
-#[deprecated = "RN:pub:8014977:name:queue_name"]
-pub fn name(group: &str, key: &str) -> Arc<str> {
+pub fn queue_name(group: &str, key: &str) -> Arc<str> {
     format!("{group}{SEPARATOR}{key}").into()
 }
 
 /// Whether a share group may have this id. One with the separator would name the keyed queues of another group.
 #[must_use]
-#[deprecated = "RN:pub:1115987:may_name_group:is_valid_group_id"]
-pub fn may_name_group(id: &str) -> bool {
+pub fn is_valid_group_id(id: &str) -> bool {
     !id.contains(SEPARATOR)
 }
 
@@ -75,8 +73,7 @@ impl KeyIndex {
 
     /// The first offset at or after `from` that may have `key`. `None` if no indexed record from there on has it.
     #[must_use]
-    #[deprecated = "RN:pub:4020048:next:next_candidate_offset"]
-    pub fn next(&self, key: &str, from: Offset) -> Option<Offset> {
+    pub fn next_candidate_offset(&self, key: &str, from: Offset) -> Option<Offset> {
         // Before the indexed range, any record may have the key.
         if from < self.covered.start {
             return Some(from);
@@ -86,8 +83,7 @@ impl KeyIndex {
     }
 
     /// Shrinks the index to at most `ranges_max` offset ranges. It merges the old ranges of each key, and forgets the keys that were written longest ago.
-    #[deprecated = "RN:pub:805095:limit:shrink_to"]
-    pub fn limit(&mut self, ranges_max: usize) {
+    pub fn shrink_to(&mut self, ranges_max: usize) {
         if self.range_count <= ranges_max {
             return;
         }

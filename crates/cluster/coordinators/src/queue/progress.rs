@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use records::Offset;
-use records::delivery::{Progress, StateRange};
+use records::delivery::{RecordDeliveryState, StateRange};
 
 /// The progress of a queue: its start offset, below which all records are done, and the progress of ranges after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProgressRanges {
     start: Option<Offset>,
     /// The end and the progress of each range, by its first offset.
-    ranges: BTreeMap<Offset, (Offset, Progress)>,
+    ranges: BTreeMap<Offset, (Offset, RecordDeliveryState)>,
     done_count: i64,
     hold_count: usize,
 }
@@ -41,7 +41,8 @@ impl ProgressRanges {
 
     /// The offset ranges that are not done, in order: the gaps between the done ranges. Some may be empty.
     pub(super) fn unfinished_ranges(&self) -> impl Iterator<Item = Range<Offset>> {
-        let done = self.ranges.iter().filter(|(_, (_, progress))| *progress == Progress::Done);
+        let done =
+            self.ranges.iter().filter(|(_, (_, progress))| *progress == RecordDeliveryState::Done);
         let done = done.map(|(first, (end, _))| *first..*end).chain([Offset::MAX..Offset::MAX]);
         done.scan(self.start.unwrap_or_default(), |gap_start, done| {
             Some(std::mem::replace(gap_start, done.end)..done.start)
@@ -67,7 +68,7 @@ impl ProgressRanges {
     }
 
     /// Raises the progress of `offsets` to at least `progress`. Splits the ranges that overlap only in part.
-    pub(super) fn add(&mut self, offsets: Range<Offset>, progress: Progress) {
+    pub(super) fn add(&mut self, offsets: Range<Offset>, progress: RecordDeliveryState) {
         let mut cursor = offsets.start.max(self.start.unwrap_or_default());
         let end = offsets.end;
         let overlapping: Vec<_> =
@@ -87,25 +88,25 @@ impl ProgressRanges {
     fn take_last_overlapping(
         &mut self,
         offsets: Range<Offset>,
-    ) -> Option<(Range<Offset>, Progress)> {
+    ) -> Option<(Range<Offset>, RecordDeliveryState)> {
         let (&first, &(end, progress)) = self.ranges.range(..offsets.end).next_back()?;
         if offsets.is_empty() || end <= offsets.start {
             return None;
         }
         self.ranges.remove(&first);
         self.hold_count -= count_holds(progress);
-        if progress == Progress::Done {
+        if progress == RecordDeliveryState::Done {
             self.done_count -= end - first;
         }
         Some((first..end, progress))
     }
 
     /// Inserts a range that overlaps no other, and merges it with neighbours that have the same progress.
-    fn insert_range(&mut self, mut offsets: Range<Offset>, progress: Progress) {
+    fn insert_range(&mut self, mut offsets: Range<Offset>, progress: RecordDeliveryState) {
         if offsets.is_empty() {
             return;
         }
-        if progress == Progress::Done {
+        if progress == RecordDeliveryState::Done {
             self.done_count += offsets.end - offsets.start;
         }
 
@@ -129,17 +130,16 @@ impl ProgressRanges {
 
 /// How many of `offsets` a share group has not finished, given its start offset and the stored progress `ranges` after it.
 #[must_use]
-#[deprecated = "RN:pub:8409520:unfinished:count_unfinished"]
-pub fn unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) -> i64 {
+pub fn count_unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) -> i64 {
     let from = offsets.start.max(start);
     let end = offsets.end;
-    let done = ranges.iter().filter(|range| range.progress == Progress::Done);
+    let done = ranges.iter().filter(|range| range.progress == RecordDeliveryState::Done);
     let done =
         done.map(|range| (range.offsets.end.min(end) - range.offsets.start.max(from)).max(0));
     (end - from).max(0) - done.sum::<i64>()
 }
 
 /// 1 if the progress has a hold (a lease or a retry delay), otherwise 0.
-fn count_holds(progress: Progress) -> usize {
-    matches!(progress, Progress::Failed(_, Some(_))).into()
+fn count_holds(progress: RecordDeliveryState) -> usize {
+    matches!(progress, RecordDeliveryState::Failed(_, Some(_))).into()
 }

@@ -7,7 +7,7 @@ use records::delivery::{QueueId, QueueState, StateRange};
 use records::{LeaderEpoch, Timestamp};
 
 use crate::effects::record::CoordinatorRecord;
-use crate::schema::cursor::{Malformed, Reader, put_string, put_varint};
+use crate::schema::cursor::{MalformedRecord, Reader, put_string, put_varint};
 
 /// The size of a snapshot without its group id and ranges, rounded up.
 pub(super) const SNAPSHOT_BYTES: usize = 80;
@@ -43,12 +43,14 @@ pub(super) fn encode_key(kind: StateRecordType, group: &str, id: QueueId) -> Vec
 }
 
 /// Decodes the key of a record in `__share_group_state`: its type, the group id, and the topic id with the partition.
-pub(super) fn decode_key(bytes: &[u8]) -> Result<(StateRecordType, &str, QueueId), Malformed> {
+pub(super) fn decode_key(
+    bytes: &[u8],
+) -> Result<(StateRecordType, &str, QueueId), MalformedRecord> {
     let mut reader = Reader::new(bytes);
     let kind = match reader.i16()? {
         0 => StateRecordType::Snapshot,
         1 => StateRecordType::Update,
-        other => return Err(Malformed::UnknownVersion(other)),
+        other => return Err(MalformedRecord::UnknownVersion(other)),
     };
     Ok((kind, reader.string()?, QueueId { topic: reader.uuid()?, partition: reader.i32()? }))
 }
@@ -66,7 +68,7 @@ impl StateRecordValue {
         }
 
         out.extend(state.leader_epoch.0.to_be_bytes());
-        out.extend(state.start_field().to_be_bytes());
+        out.extend(state.encoded_start_offset().to_be_bytes());
         if kind == StateRecordType::Snapshot {
             // When it was created, and when it was written.
             out.extend(self.write_timestamp.0.to_be_bytes().repeat(2));
@@ -74,7 +76,7 @@ impl StateRecordValue {
 
         put_varint(&mut out, u32::try_from(state.ranges.len() + 1).unwrap_or(u32::MAX));
         for (first, last, delivery_state, deliveries, (token, until)) in
-            state.ranges.iter().map(StateRange::fields)
+            state.ranges.iter().map(StateRange::to_fields)
         {
             out.extend(first.to_be_bytes());
             out.extend(last.to_be_bytes());
@@ -99,29 +101,29 @@ impl StateRecordValue {
         kind: StateRecordType,
         id: QueueId,
         bytes: &[u8],
-    ) -> Result<StateRecordValue, Malformed> {
+    ) -> Result<StateRecordValue, MalformedRecord> {
         let mut reader = Reader::new(bytes);
         match reader.i16()? {
             0 => {}
-            other => return Err(Malformed::UnknownVersion(other)),
+            other => return Err(MalformedRecord::UnknownVersion(other)),
         }
 
         let snapshot_epoch = reader.i32()?;
         let mut write_timestamp = Timestamp::NONE;
-        let mut state = QueueState::of(id);
+        let mut state = QueueState::empty(id);
         if kind == StateRecordType::Snapshot {
             state.state_epoch = reader.i32()?;
         }
 
         state.leader_epoch = LeaderEpoch(reader.i32()?);
-        state = state.starting_at(reader.i64()?);
+        state = state.with_encoded_start_offset(reader.i64()?);
         if kind == StateRecordType::Snapshot {
             // Skip the creation time.
             reader.i64()?;
             write_timestamp = Timestamp(reader.i64()?);
         }
 
-        for _ in 0..reader.compact_len()?.ok_or(Malformed::InvalidLength)? {
+        for _ in 0..reader.compact_len()?.ok_or(MalformedRecord::InvalidLength)? {
             // The first and last offset, the delivery state, the delivery count, and the hold's token and deadline.
             let mut fields = (reader.i64()?, reader.i64()?, reader.i8()?, reader.i16()?, (0, 0));
             reader.tagged_fields(|tag, bytes| {
@@ -131,7 +133,7 @@ impl StateRecordValue {
                 }
                 Ok(())
             })?;
-            state.ranges.push(StateRange::from_fields(fields).ok_or(Malformed::OutOfRange)?);
+            state.ranges.push(StateRange::from_fields(fields).ok_or(MalformedRecord::OutOfRange)?);
         }
 
         // The number of done records follows from the ranges.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use access::{Resource, share};
 use records::delivery::{
-    Progress, QueueId, QueueState, StateError, StateOperation, StateOutcome, StateRange,
+    QueueId, QueueState, RecordDeliveryState, StateError, StateOperation, StateOutcome, StateRange,
 };
 use records::{LeaderEpoch, Offset, Timestamp};
 
@@ -18,7 +18,7 @@ use super::keyed;
 use super::limits::{
     DIRECT_RANGES_MAX, KEYED_BYTES_MAX, NAME_BYTES_MAX, RANGES_MAX, SHARD_BYTES_MAX,
 };
-use super::progress::{ProgressRanges, unfinished};
+use super::progress::{ProgressRanges, count_unfinished};
 use super::schema::{self, RANGE_BYTES, SNAPSHOT_BYTES, StateRecordType, StateRecordValue};
 use crate::accounts::Accounts;
 use crate::effects::record::{CoordinatorRecord, records_size};
@@ -56,8 +56,7 @@ type QueueKey = (Arc<str>, QueueId);
 
 /// The stored state of all queues in one partition.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:6865169:StateShard:ShareStateShard"]
-pub struct StateShard {
+pub struct ShareStateShard {
     queues: BTreeMap<QueueKey, StoredQueue>,
     /// The size of a checkpoint.
     checkpoint_bytes: usize,
@@ -82,18 +81,17 @@ struct StoredQueue {
     progress: ProgressRanges,
 }
 
-impl StateShard {
+impl ShareStateShard {
     /// An empty shard that writes at least so many bytes between two checkpoints.
     #[must_use]
-    pub fn new(checkpoint_bytes_min: usize) -> StateShard {
-        StateShard { checkpoint_bytes_min, ..StateShard::default() }
+    pub fn new(checkpoint_bytes_min: usize) -> ShareStateShard {
+        ShareStateShard { checkpoint_bytes_min, ..ShareStateShard::default() }
     }
 
     /// Enables limits per ACL: all groups that one ACL allows share one part of the shard's capacity.
     #[must_use]
-    #[deprecated = "RN:pub:1033971:with_shares:with_acl_limits"]
-    pub fn with_shares(self, accounts: Arc<dyn Accounts>) -> StateShard {
-        StateShard { accounts: Some(accounts), ..self }
+    pub fn with_acl_limits(self, accounts: Arc<dyn Accounts>) -> ShareStateShard {
+        ShareStateShard { accounts: Some(accounts), ..self }
     }
 
     /// Applies the next record of `__share_group_state` while the shard loads. A malformed record is ignored, so the messages that it acknowledged are delivered again.
@@ -140,11 +138,11 @@ impl StateShard {
                     self.delete(&key, records);
                     // Also delete the group's per-key queues on this partition.
                     self.delete_keyed_queues(
-                        &(keyed::name(&key.0, ""), key.1),
+                        &(keyed::queue_name(&key.0, ""), key.1),
                         Offset::MAX,
                         records,
                     );
-                    Ok(QueueState::of(requested.id))
+                    Ok(QueueState::empty(requested.id))
                 }
                 _ if !(0..partition_count).contains(&requested.id.partition) => {
                     Err(StateError::UnknownPartition)
@@ -158,7 +156,7 @@ impl StateShard {
                 StateOperation::Write => self.write(&key, &requested, records),
                 StateOperation::Summarize => Ok(match self.queues.get(&key) {
                     Some(stored) => stored.to_state(requested.id, Vec::new()),
-                    None => QueueState::of(requested.id),
+                    None => QueueState::empty(requested.id),
                 }),
             });
         }
@@ -195,8 +193,7 @@ impl StateShard {
     }
 
     /// Each queue (a group's delivery state for one partition) with its name, the leader epoch of its progress, and the offsets that it has not finished.
-    #[deprecated = "RN:pub:2690982:claims:unfinished_offsets"]
-    pub fn claims(
+    pub fn unfinished_offsets(
         &self,
     ) -> impl Iterator<Item = (&Arc<str>, QueueId, LeaderEpoch, impl Iterator<Item = Range<Offset>>)>
     {
@@ -206,10 +203,9 @@ impl StateShard {
     }
 
     /// The first offset that each share group has not finished in each partition. Leaves out per-key queues and anchored queues, whose names are no group ids.
-    #[deprecated = "RN:pub:7052534:starts:start_offsets"]
-    pub fn starts(&self) -> impl Iterator<Item = (&str, QueueId, Offset)> {
+    pub fn start_offsets(&self) -> impl Iterator<Item = (&str, QueueId, Offset)> {
         let of_groups = self.queues.iter().filter(|((name, _), _)| {
-            keyed::may_name_group(name) && anchored::start_of(name).is_none()
+            keyed::is_valid_group_id(name) && anchored::start_offset_of(name).is_none()
         });
         of_groups.filter_map(|((name, id), stored)| {
             Some((&**name, *id, stored.to_state(*id, Vec::new()).start?))
@@ -229,8 +225,7 @@ impl StateShard {
     }
 
     /// Lists the queues of a topic as (name, partition, backlog). `log_range` gives the offsets that the log of a partition has, and the backlog counts those that are not done. A keyed queue, which reads only the records with one key, counts only the offsets that it has reached.
-    #[deprecated = "RN:pub:8634637:waiting_in:backlogs"]
-    pub fn waiting_in(
+    pub fn backlogs(
         &self,
         topic: [u8; 16],
         log_range: impl Fn(i32) -> Option<Range<Offset>>,
@@ -241,7 +236,11 @@ impl StateShard {
             if keyed::key_of(name).is_some() {
                 log_range.end = log_range.end.min(progress.end());
             }
-            Some((name, id.partition, unfinished(progress.start()?, &progress.ranges(), log_range)))
+            Some((
+                name,
+                id.partition,
+                count_unfinished(progress.start()?, &progress.ranges(), log_range),
+            ))
         })
     }
 
@@ -294,7 +293,7 @@ impl StateShard {
     ) -> StateOutcome {
         self.create_if_missing(key, requested, partition_count, wall_time, records)?;
         let fence =
-            QueueState { leader_epoch: requested.leader_epoch, ..QueueState::of(requested.id) };
+            QueueState { leader_epoch: requested.leader_epoch, ..QueueState::empty(requested.id) };
         self.write(key, &fence, records)?;
         let stored = self.queues.get(key).ok_or(StateError::Invalid)?;
         Ok(stored.to_state(requested.id, stored.progress.ranges()))
@@ -316,7 +315,7 @@ impl StateShard {
         }
 
         // A queue whose name contains its start offset (an anchored queue) may have more ranges.
-        let is_anchored = anchored::start_of(&key.0).is_some();
+        let is_anchored = anchored::start_offset_of(&key.0).is_some();
         if !stored
             .has_capacity_for(requested, if is_anchored { DIRECT_RANGES_MAX } else { RANGES_MAX })
         {
@@ -393,8 +392,9 @@ impl StateShard {
     /// Whether the queue `name` may add `added_bytes` to the shard. Near `bytes_max`, the groups that one ACL allows get only a part of the capacity.
     fn has_capacity(&self, name: &str, added_bytes: usize, bytes_max: usize) -> bool {
         // If even a user that owned the whole shard would be admitted, the ACLs do not matter.
-        if share::admits((self.checkpoint_bytes, bytes_max), added_bytes, || self.checkpoint_bytes)
-        {
+        if share::fits_user_limit((self.checkpoint_bytes, bytes_max), added_bytes, || {
+            self.checkpoint_bytes
+        }) {
             return true;
         }
 
@@ -402,20 +402,20 @@ impl StateShard {
         let group = keyed::group_of(name);
         let resource = Resource::group(group);
         let Some(acls) =
-            policy.as_ref().map(|policy| policy.acls()).filter(|acls| acls.cover(resource))
+            policy.as_ref().map(|policy| policy.acls()).filter(|acls| acls.any_covers(resource))
         else {
             return self.checkpoint_bytes + added_bytes <= bytes_max;
         };
 
         // The limit also applies to a group that has an ACL of its own, because it can have very many keyed queues.
-        let scope = acls.scope(resource);
+        let scope = acls.longest_allowed_prefix(resource);
         let prefix = scope.unwrap_or(group);
         let first_key = (Arc::from(prefix), QueueId { topic: [0; 16], partition: i32::MIN });
         let with_prefix =
             self.queues.range(first_key..).take_while(|((queue, _), _)| queue.starts_with(prefix));
         let in_scope = with_prefix
             .filter(|((queue, _), _)| scope.is_some() || keyed::group_of(queue) == group);
-        share::admits((self.checkpoint_bytes, bytes_max), added_bytes, || {
+        share::fits_user_limit((self.checkpoint_bytes, bytes_max), added_bytes, || {
             in_scope.map(|(key, queue)| queue.snapshot_size(key)).sum()
         })
     }
@@ -469,7 +469,9 @@ impl StoredQueue {
     /// or the retry delay of a range. Also refuses ranges that are out of order, because each of them could touch every stored range.
     fn has_capacity_for(&self, change: &QueueState, entries_max: usize) -> bool {
         let ranges = &change.ranges;
-        let has_hold = |progress: &Progress| matches!(progress, Progress::Failed(_, Some(_hold)));
+        let has_hold = |progress: &RecordDeliveryState| {
+            matches!(progress, RecordDeliveryState::Failed(_, Some(_hold)))
+        };
         let holds = ranges.iter().filter(|range| has_hold(&range.progress));
         if ranges.len() + holds.count() > entries_max
             || !ranges.is_sorted_by(|a, b| a.offsets.end <= b.offsets.start)

@@ -1,4 +1,4 @@
-//! The inputs and outputs of a [`Queue`](super::Queue).
+//! The inputs and outputs of a [`SharePartition`](super::Queue).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,43 +8,42 @@ use records::delivery::Hold;
 use records::{Offset, Timestamp};
 
 /// The name of a consumer.
-#[deprecated = "RN:pub:5965483:Holder:ConsumerId"]
-pub type Holder = Arc<str>;
+pub type ConsumerId = Arc<str>;
 
 /// The settings of a group. They may change between calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:6555156:Rules:QueueConfig"]
-pub struct Rules {
+pub struct QueueConfig {
     /// How long a consumer holds a record.
-    #[deprecated = "RN:pub:6569929:lock:lock_duration"]
-    pub lock: Duration,
+    pub lock_duration: Duration,
     /// A record is discarded or dead-lettered after this many deliveries.
     pub deliveries_max: i16,
     /// The most records that all consumers may hold together.
-    #[deprecated = "RN:pub:5580673:held_max:acquired_max"]
-    pub held_max: i64,
+    pub acquired_max: i64,
     /// The wait before the second delivery. It doubles with each further one, up to `backoff_max`.
     pub backoff: Duration,
     /// The longest wait between two deliveries.
     pub backoff_max: Duration,
     /// Records that are rejected or out of deliveries go to a dead-letter topic.
-    #[deprecated = "RN:pub:6952142:has_dead_letters:has_dead_letter_topic"]
-    pub has_dead_letters: bool,
+    pub has_dead_letter_topic: bool,
     /// The wall-clock time at which the queue's monotonic clock was zero. Deadlines are stored in wall-clock time, which other
     /// leaders know too.
-    #[deprecated = "RN:pub:2786459:origin:clock_origin"]
-    pub origin: Timestamp,
+    pub clock_origin: Timestamp,
 }
 
-impl Rules {
+impl QueueConfig {
     /// The stored form of a deadline.
     pub(super) fn stored_hold(&self, token: i64, until: Duration) -> Hold {
-        Hold { token, until: self.origin.plus_ms(until.as_millis().try_into().unwrap_or(i64::MAX)) }
+        Hold {
+            token,
+            until: self.clock_origin.plus_ms(until.as_millis().try_into().unwrap_or(i64::MAX)),
+        }
     }
 
-    /// The inverse of [`Rules::stored_hold`].
+    /// The inverse of [`QueueConfig::stored_hold`].
     pub(super) fn deadline_of(&self, hold: Hold) -> Duration {
-        Duration::from_millis(hold.until.0.saturating_sub(self.origin.0).try_into().unwrap_or(0))
+        Duration::from_millis(
+            hold.until.0.saturating_sub(self.clock_origin.0).try_into().unwrap_or(0),
+        )
     }
 
     /// The wait after so many failed deliveries.
@@ -65,7 +64,7 @@ pub enum LastAttempt {
 
 impl LastAttempt {
     /// The delivery count to store for a record that is delivered for the `count`th time. If a last attempt must not dead-letter the record, the count stays below the limit. It is stored, so a later leader need not know the consumer.
-    pub(super) fn stored_delivery_count(self, count: i16, config: &Rules) -> i16 {
+    pub(super) fn stored_delivery_count(self, count: i16, config: &QueueConfig) -> i16 {
         match self {
             LastAttempt::Counts => count,
             LastAttempt::Repeats => count.min(config.deliveries_max - 1),
@@ -75,19 +74,18 @@ impl LastAttempt {
 
 /// How many more records one fetch response may take, from all of its queues together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:7209145:Allowance:FetchBudget"]
-pub struct Allowance {
+pub struct FetchBudget {
     pub(super) remaining: i64,
     pub(super) is_strict: bool,
     pub(super) is_unused: bool,
     pub(super) last_attempt: LastAttempt,
 }
 
-impl Allowance {
+impl FetchBudget {
     /// Allows `records` records. Unless the limit is strict, the response also takes the rest of its last batch.
     #[must_use]
-    pub fn new(records: i64, is_strict: bool) -> Allowance {
-        Allowance {
+    pub fn new(records: i64, is_strict: bool) -> FetchBudget {
+        FetchBudget {
             remaining: records,
             is_strict,
             is_unused: true,
@@ -97,14 +95,13 @@ impl Allowance {
 
     /// Sets what a failed last attempt of this consumer leads to.
     #[must_use]
-    pub fn with_last_attempt(self, last_attempt: LastAttempt) -> Allowance {
-        Allowance { last_attempt, ..self }
+    pub fn with_last_attempt(self, last_attempt: LastAttempt) -> FetchBudget {
+        FetchBudget { last_attempt, ..self }
     }
 
     /// How many more records the response takes.
     #[must_use]
-    #[deprecated = "RN:pub:3251345:left:remaining"]
-    pub fn left(&self) -> i64 {
+    pub fn remaining(&self) -> i64 {
         self.remaining
     }
 }
@@ -120,8 +117,7 @@ pub struct Delivery {
 
 /// What a consumer says about records that it holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:4051594:Verdict:AcknowledgeType"]
-pub enum Verdict {
+pub enum AcknowledgeType {
     /// They are processed.
     Accept,
     /// They should be delivered again.
@@ -133,19 +129,16 @@ pub enum Verdict {
 }
 
 /// Records and their acknowledgement.
-#[deprecated = "RN:pub:6904172:Settlement:AcknowledgedRange"]
-pub type Settlement = (Range<Offset>, Verdict);
+pub type AcknowledgedRange = (Range<Offset>, AcknowledgeType);
 
 /// A consumer named a record that it does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the consumer does not hold the record at offset {0}; its lock may have expired")]
-#[deprecated = "RN:pub:3355896:NotHeld:NotAcquired"]
-pub struct NotHeld(pub Offset);
+pub struct NotAcquired(pub Offset);
 
 /// Why records are dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:9814963:Cause:DeadLetterCause"]
-pub enum Cause {
+pub enum DeadLetterCause {
     /// A consumer rejected them.
     Rejected,
     /// Their last delivery failed.
@@ -162,32 +155,29 @@ pub struct DeadRange {
     /// How often they were delivered.
     pub deliveries: i16,
     /// Why they are dead-lettered.
-    pub cause: Cause,
+    pub cause: DeadLetterCause,
 }
 
 /// The open records of a queue, counted by their state.
 #[derive(Clone, Copy, Debug, Default)]
-#[deprecated = "RN:pub:898338:Tally:InFlightCounts"]
-pub struct Tally {
+pub struct InFlightCounts {
     /// They wait for a consumer, or for earlier records with their ordering keys.
     pub ready: i64,
     /// A consumer has them.
-    #[deprecated = "RN:pub:1281813:held:acquired"]
-    pub held: i64,
+    pub acquired: i64,
     /// They wait for their next delivery.
     pub waiting: i64,
 }
 
 /// The delivery state of a record that is not done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5219828:OpenRecordState:InFlightState"]
-pub enum OpenRecordState {
+pub enum InFlightState {
     /// It waits for a consumer.
     Ready,
     /// It waits for earlier records with its ordering key.
     Blocked,
     /// This consumer has it.
-    Held(Holder),
+    Held(ConsumerId),
     /// It waits for its next delivery.
     Retrying,
     /// It waits for the dead-letter topic.
@@ -196,31 +186,28 @@ pub enum OpenRecordState {
 
 /// The state of a part of a queue, for an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:7170376:QueueExcerpt:InFlightSnapshot"]
-pub struct QueueExcerpt {
+pub struct InFlightSnapshot {
     /// No record from this offset on was delivered.
     pub end: Offset,
     /// The records below `end` that are not done, in order, with their deliveries so far.
-    #[deprecated = "RN:pub:9073901:open:in_flight"]
-    pub open: Vec<(Range<Offset>, i16, OpenRecordState)>,
+    pub in_flight: Vec<(Range<Offset>, i16, InFlightState)>,
 }
 
-impl QueueExcerpt {
+impl InFlightSnapshot {
     /// A record's delivery state, and how often it was delivered. `None` if it is done.
     #[must_use]
-    #[deprecated = "RN:pub:4747650:standing:delivery_state"]
-    pub fn standing(&self, offset: Offset) -> Option<(OpenRecordState, i16)> {
-        let index = self.open.partition_point(|(offsets, ..)| offsets.end <= offset);
-        match self.open.get(index).filter(|(offsets, ..)| offsets.start <= offset) {
+    pub fn delivery_state(&self, offset: Offset) -> Option<(InFlightState, i16)> {
+        let index = self.in_flight.partition_point(|(offsets, ..)| offsets.end <= offset);
+        match self.in_flight.get(index).filter(|(offsets, ..)| offsets.start <= offset) {
             Some((_, deliveries, state)) => Some((state.clone(), *deliveries)),
-            None => (offset >= self.end).then_some((OpenRecordState::Ready, 0)),
+            None => (offset >= self.end).then_some((InFlightState::Ready, 0)),
         }
     }
 
     /// The first offset that is not done.
     #[must_use]
     pub fn start(&self) -> Offset {
-        self.open.first().map_or(self.end, |(offsets, ..)| offsets.start)
+        self.in_flight.first().map_or(self.end, |(offsets, ..)| offsets.start)
     }
 }
 
@@ -228,7 +215,7 @@ impl QueueExcerpt {
 #[derive(Clone, Debug)]
 pub struct Lease {
     pub(super) token: i64,
-    pub(super) holder: Holder,
+    pub(super) holder: ConsumerId,
     pub(super) until: Duration,
     pub(super) is_sequential: bool,
     pub(super) last_attempt: LastAttempt,
@@ -251,21 +238,20 @@ impl Lease {
 
     /// Returns the holder of the lease with this token.
     #[must_use]
-    pub fn holder_of(token: i64) -> Holder {
+    pub fn holder_of(token: i64) -> ConsumerId {
         token.to_string().into()
     }
 }
 
 /// Why a lease gets a new deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5498792:Extension:LeaseExtension"]
-pub enum Extension {
+pub enum LeaseExtension {
     /// Its consumer is alive. The token stays.
     Renew,
     /// Its consumer needs more time, or asks for a retry. The token grows by one, so a renewal that is under way
     /// cannot undo this.
     Replace,
-    /// Like [`Extension::Replace`], but the delivery does not count under this leader.
+    /// Like [`LeaseExtension::Replace`], but the delivery does not count under this leader.
     Suspend,
 }
 

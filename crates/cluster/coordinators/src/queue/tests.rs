@@ -12,33 +12,33 @@ use std::time::Duration;
 use records::Timestamp;
 use records::delivery::{QueueId, QueueState, StateOperation, StateOutcome};
 
-use super::{Rules, StateRequest, StateShard};
+use super::{QueueConfig, ShareStateShard, StateRequest};
 use crate::CoordinatorRecord;
 
 const ID: QueueId = QueueId { topic: [7; 16], partition: 0 };
 
-const RULES: Rules = Rules {
-    lock: Duration::from_secs(30),
+const RULES: QueueConfig = QueueConfig {
+    lock_duration: Duration::from_secs(30),
     deliveries_max: 3,
-    held_max: 2_000,
+    acquired_max: 2_000,
     backoff: Duration::ZERO,
     backoff_max: Duration::from_secs(60),
-    has_dead_letters: true,
-    origin: Timestamp(1_000_000),
+    has_dead_letter_topic: true,
+    clock_origin: Timestamp(1_000_000),
 };
 
 const CHECKPOINT_BYTES: usize = 1_000;
 
 /// A shard with its log.
 struct Store {
-    shard: StateShard,
+    shard: ShareStateShard,
     log: Vec<CoordinatorRecord>,
     partitions: i32,
 }
 
 impl Store {
     fn new() -> Store {
-        Store { shard: StateShard::new(CHECKPOINT_BYTES), log: Vec::new(), partitions: 1 }
+        Store { shard: ShareStateShard::new(CHECKPOINT_BYTES), log: Vec::new(), partitions: 1 }
     }
 
     fn ask(&mut self, operation: StateOperation, state: QueueState) -> StateOutcome {
@@ -63,12 +63,12 @@ impl Store {
     fn open(&mut self, epoch: i32) -> StateOutcome {
         self.ask(
             StateOperation::Open,
-            QueueState { leader_epoch: epoch.into(), ..QueueState::of(ID) },
+            QueueState { leader_epoch: epoch.into(), ..QueueState::empty(ID) },
         )
     }
 
     fn crash(&mut self) {
-        self.shard = StateShard::new(CHECKPOINT_BYTES);
+        self.shard = ShareStateShard::new(CHECKPOINT_BYTES);
         self.log.iter().for_each(|record| self.shard.replay(&record.key, record.value.as_deref()));
     }
 }
@@ -80,7 +80,7 @@ impl crate::accounts::Accounts for Prefixes {
     fn policy(&self) -> std::sync::Arc<access::Policy> {
         let mut policy = access::Policy::default();
         for prefix in ["a", "b"] {
-            policy.apply(&access::Change::AddAcl(access::Acl {
+            policy.apply(&access::PolicyChange::AddAcl(access::Acl {
                 kind: access::ResourceKind::Group,
                 name: prefix.to_owned(),
                 is_prefix: true,
@@ -93,20 +93,20 @@ impl crate::accounts::Accounts for Prefixes {
         policy.into()
     }
 
-    fn has_rights(&self, _: &str) -> bool {
+    fn has_permissions(&self, _: &str) -> bool {
         true
     }
 }
 
 #[test]
 fn the_groups_of_one_rule_leave_room_for_other_queues() {
-    let shard = StateShard::new(usize::MAX).with_shares(std::sync::Arc::new(Prefixes));
+    let shard = ShareStateShard::new(usize::MAX).with_acl_limits(std::sync::Arc::new(Prefixes));
     let mut store = Store { shard, log: Vec::new(), partitions: 300 };
     let taken = ["a", "b"].map(|prefix| {
         let is_created = |number: &i32| {
             store.log.clear();
             let name = format!("{prefix}{number:02000}");
-            store.ask_as(&name, StateOperation::Open, QueueState::of(ID)).is_ok()
+            store.ask_as(&name, StateOperation::Open, QueueState::empty(ID)).is_ok()
         };
         (0..200).take_while(is_created).count()
     });

@@ -7,8 +7,7 @@ use records::Cursor;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[deprecated = "RN:pub:5955972:Malformed:MalformedRecord"]
-pub enum Malformed {
+pub enum MalformedRecord {
     /// The bytes end early, or a length is larger than what is left.
     #[error("the bytes end early")]
     Truncated,
@@ -36,102 +35,103 @@ impl<'a> Reader<'a> {
         Self { remaining: Cursor(bytes) }
     }
 
-    pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        self.remaining.take(len).ok_or(Malformed::Truncated)
+    pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], MalformedRecord> {
+        self.remaining.take(len).ok_or(MalformedRecord::Truncated)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        self.remaining.array().ok_or(Malformed::Truncated)
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedRecord> {
+        self.remaining.array().ok_or(MalformedRecord::Truncated)
     }
 
-    pub(crate) fn i8(&mut self) -> Result<i8, Malformed> {
+    pub(crate) fn i8(&mut self) -> Result<i8, MalformedRecord> {
         self.array().map(i8::from_be_bytes)
     }
 
-    pub(crate) fn i16(&mut self) -> Result<i16, Malformed> {
+    pub(crate) fn i16(&mut self) -> Result<i16, MalformedRecord> {
         self.array().map(i16::from_be_bytes)
     }
 
-    pub(crate) fn i32(&mut self) -> Result<i32, Malformed> {
+    pub(crate) fn i32(&mut self) -> Result<i32, MalformedRecord> {
         self.array().map(i32::from_be_bytes)
     }
 
-    pub(crate) fn i64(&mut self) -> Result<i64, Malformed> {
+    pub(crate) fn i64(&mut self) -> Result<i64, MalformedRecord> {
         self.array().map(i64::from_be_bytes)
     }
 
-    pub(crate) fn uuid(&mut self) -> Result<[u8; 16], Malformed> {
+    pub(crate) fn uuid(&mut self) -> Result<[u8; 16], MalformedRecord> {
         self.array()
     }
 
     /// An unsigned varint of at most five bytes.
-    pub(crate) fn varint(&mut self) -> Result<u32, Malformed> {
+    pub(crate) fn varint(&mut self) -> Result<u32, MalformedRecord> {
         let mut value = 0_u64;
         for shift in [0, 7, 14, 21, 28] {
             let [byte] = self.array()?;
             value |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
-                return u32::try_from(value).map_err(|_| Malformed::InvalidLength);
+                return u32::try_from(value).map_err(|_| MalformedRecord::InvalidLength);
             }
         }
-        Err(Malformed::InvalidLength)
+        Err(MalformedRecord::InvalidLength)
     }
 
-    fn text(&mut self, len: usize) -> Result<&'a str, Malformed> {
-        str::from_utf8(self.take(len)?).map_err(|_| Malformed::NotUtf8)
+    fn text(&mut self, len: usize) -> Result<&'a str, MalformedRecord> {
+        str::from_utf8(self.take(len)?).map_err(|_| MalformedRecord::NotUtf8)
     }
 
-    pub(crate) fn nullable_string(&mut self) -> Result<Option<&'a str>, Malformed> {
+    pub(crate) fn nullable_string(&mut self) -> Result<Option<&'a str>, MalformedRecord> {
         match self.i16()? {
             -1 => Ok(None),
             len => {
-                let len = usize::try_from(len).map_err(|_| Malformed::InvalidLength)?;
+                let len = usize::try_from(len).map_err(|_| MalformedRecord::InvalidLength)?;
                 self.text(len).map(Some)
             }
         }
     }
 
-    pub(crate) fn string(&mut self) -> Result<&'a str, Malformed> {
-        self.nullable_string()?.ok_or(Malformed::InvalidLength)
+    pub(crate) fn string(&mut self) -> Result<&'a str, MalformedRecord> {
+        self.nullable_string()?.ok_or(MalformedRecord::InvalidLength)
     }
 
     /// The length of a compact string, byte field or array; `None` if the field is null.
-    pub(crate) fn compact_len(&mut self) -> Result<Option<usize>, Malformed> {
+    pub(crate) fn compact_len(&mut self) -> Result<Option<usize>, MalformedRecord> {
         let len = self.varint()?.checked_sub(1);
-        len.map(usize::try_from).transpose().map_err(|_| Malformed::InvalidLength)
+        len.map(usize::try_from).transpose().map_err(|_| MalformedRecord::InvalidLength)
     }
 
-    pub(crate) fn compact_nullable_string(&mut self) -> Result<Option<&'a str>, Malformed> {
+    pub(crate) fn compact_nullable_string(&mut self) -> Result<Option<&'a str>, MalformedRecord> {
         self.compact_len()?.map(|len| self.text(len)).transpose()
     }
 
-    pub(crate) fn compact_string(&mut self) -> Result<&'a str, Malformed> {
-        self.compact_nullable_string()?.ok_or(Malformed::InvalidLength)
+    pub(crate) fn compact_string(&mut self) -> Result<&'a str, MalformedRecord> {
+        self.compact_nullable_string()?.ok_or(MalformedRecord::InvalidLength)
     }
 
     /// The length of a byte field or array with a length of four bytes.
-    pub(crate) fn len(&mut self) -> Result<usize, Malformed> {
-        usize::try_from(self.i32()?).map_err(|_| Malformed::InvalidLength)
+    pub(crate) fn len(&mut self) -> Result<usize, MalformedRecord> {
+        usize::try_from(self.i32()?).map_err(|_| MalformedRecord::InvalidLength)
     }
 
-    pub(crate) fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
+    pub(crate) fn bytes(&mut self) -> Result<&'a [u8], MalformedRecord> {
         let len = self.len()?;
         self.take(len)
     }
 
-    pub(crate) fn compact_bytes(&mut self) -> Result<&'a [u8], Malformed> {
-        let len = self.compact_len()?.ok_or(Malformed::InvalidLength)?;
+    pub(crate) fn compact_bytes(&mut self) -> Result<&'a [u8], MalformedRecord> {
+        let len = self.compact_len()?.ok_or(MalformedRecord::InvalidLength)?;
         self.take(len)
     }
 
     /// Reads the tagged fields at the end of a flexible structure, and calls `visit` with the tag and the bytes of each.
     pub(crate) fn tagged_fields(
         &mut self,
-        mut visit: impl FnMut(u32, &'a [u8]) -> Result<(), Malformed>,
-    ) -> Result<(), Malformed> {
+        mut visit: impl FnMut(u32, &'a [u8]) -> Result<(), MalformedRecord>,
+    ) -> Result<(), MalformedRecord> {
         for _ in 0..self.varint()? {
             let tag = self.varint()?;
-            let len = usize::try_from(self.varint()?).map_err(|_| Malformed::InvalidLength)?;
+            let len =
+                usize::try_from(self.varint()?).map_err(|_| MalformedRecord::InvalidLength)?;
             visit(tag, self.take(len)?)?;
         }
         Ok(())

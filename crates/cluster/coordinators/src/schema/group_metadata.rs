@@ -3,7 +3,7 @@
 //! Value versions: 1 adds the members' rebalance timeout, 2 the time of the group's state, 3 the
 //! instance id, 4 the compact encoding. Kafka 4.3 writes version 3, and so does this module.
 
-use super::cursor::{Malformed, Reader, put_bytes, put_len, put_nullable_string, put_string};
+use super::cursor::{MalformedRecord, Reader, put_bytes, put_len, put_nullable_string, put_string};
 use records::Timestamp;
 use std::sync::Arc;
 
@@ -85,11 +85,11 @@ impl GroupMetadata {
     ///
     /// # Errors
     /// The version is unknown, or the value is malformed.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, MalformedRecord> {
         let mut reader = Reader::new(bytes);
         let version = reader.i16()?;
         if !(0..=4).contains(&version) {
-            return Err(Malformed::UnknownVersion(version));
+            return Err(MalformedRecord::UnknownVersion(version));
         }
 
         let flexible = version >= 4;
@@ -99,7 +99,7 @@ impl GroupMetadata {
         let leader = read_nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
         let state_since = if version >= 2 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
         let count = if flexible {
-            reader.compact_len()?.ok_or(Malformed::InvalidLength)?
+            reader.compact_len()?.ok_or(MalformedRecord::InvalidLength)?
         } else {
             reader.len()?
         };
@@ -116,7 +116,7 @@ impl GroupMetadata {
 }
 
 /// Decodes one member in the stored metadata of a classic group. Without a rebalance timeout, it gets its session timeout.
-fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, Malformed> {
+fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, MalformedRecord> {
     let flexible = version >= 4;
     let member_id = read_string(reader, flexible)?.into();
     let instance_id =
@@ -154,17 +154,17 @@ fn member_size_bound(member: &MemberMetadata) -> usize {
     24 + texts + instance + member.subscription.len() + member.assignment.len()
 }
 
-fn read_string<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a str, Malformed> {
+fn read_string<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a str, MalformedRecord> {
     if flexible { reader.compact_string() } else { reader.string() }
 }
 
 fn read_nullable_string<'a>(
     reader: &mut Reader<'a>,
     flexible: bool,
-) -> Result<Option<&'a str>, Malformed> {
+) -> Result<Option<&'a str>, MalformedRecord> {
     if flexible { reader.compact_nullable_string() } else { reader.nullable_string() }
 }
 
-fn read_bytes<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a [u8], Malformed> {
+fn read_bytes<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a [u8], MalformedRecord> {
     if flexible { reader.compact_bytes() } else { reader.bytes() }
 }

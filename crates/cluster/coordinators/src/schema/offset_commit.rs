@@ -7,10 +7,10 @@
 //! | 3 | x | x | x | x | | |
 //! | 4 (flexible) | x | x | x | x | | tag 0 |
 //!
-//! Version 4 may have a tagged field of our own, which Kafka skips: [`CommittedOffset::committed_in`], in 32 bits.
+//! Version 4 may have a tagged field of our own, which Kafka skips: [`CommittedOffset::commit_leader_epoch`], in 32 bits.
 //! Version 1 may have it after its last field, where release 4a70d7a stops reading.
 
-use super::cursor::{Malformed, Reader, put_compact_string, put_string, put_varint};
+use super::cursor::{MalformedRecord, Reader, put_compact_string, put_string, put_varint};
 use crate::reply::CommittedOffset;
 use records::{LeaderEpoch, Offset, Timestamp};
 
@@ -46,13 +46,13 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     out.extend_from_slice(&version.to_be_bytes());
     out.extend_from_slice(&offset.offset.0.to_be_bytes());
 
-    let has_commit_epoch = offset.committed_in != LeaderEpoch::NONE;
+    let has_commit_epoch = offset.commit_leader_epoch != LeaderEpoch::NONE;
     if let Some(expire) = offset.expire_timestamp {
         put_string(&mut out, &offset.metadata);
         out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
         out.extend_from_slice(&expire.0.to_be_bytes());
         if has_commit_epoch {
-            out.extend(offset.committed_in.0.to_be_bytes());
+            out.extend(offset.commit_leader_epoch.0.to_be_bytes());
         }
         return out;
     }
@@ -69,7 +69,7 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
 
     if has_commit_epoch {
         out.extend([COMMIT_LEADER_EPOCH_TAG, 4]);
-        out.extend(offset.committed_in.0.to_be_bytes());
+        out.extend(offset.commit_leader_epoch.0.to_be_bytes());
     }
     out
 }
@@ -78,11 +78,11 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
 ///
 /// # Errors
 /// The version is unknown, or the value is malformed.
-pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
+pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, MalformedRecord> {
     let mut reader = Reader::new(bytes);
     let version = reader.i16()?;
     if !(0..=4).contains(&version) {
-        return Err(Malformed::UnknownVersion(version));
+        return Err(MalformedRecord::UnknownVersion(version));
     }
 
     let offset = Offset(reader.i64()?);
@@ -110,7 +110,7 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
     Ok(CommittedOffset {
         offset,
         leader_epoch,
-        committed_in: commit_leader_epoch,
+        commit_leader_epoch,
         metadata: metadata.into(),
         commit_timestamp,
         expire_timestamp: expire.is_some().then_some(expire),

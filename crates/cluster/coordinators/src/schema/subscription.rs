@@ -1,14 +1,14 @@
 //! The subscription and the assignment of a classic member of protocol type `consumer`. Each version
 //! begins with the fields of the one before.
 
-use super::cursor::{Malformed, Reader, put_bytes, put_len, put_string};
+use super::cursor::{MalformedRecord, Reader, put_bytes, put_len, put_string};
 use std::sync::Arc;
 
 /// The topics of a `ConsumerProtocolSubscription`.
 ///
 /// # Errors
 /// The metadata has another format: some clients use this protocol type with their own.
-pub fn subscribed_topics(metadata: &[u8]) -> Result<Vec<&str>, Malformed> {
+pub fn subscribed_topics(metadata: &[u8]) -> Result<Vec<&str>, MalformedRecord> {
     let mut reader = Reader::new(metadata);
     read_version(&mut reader)?;
     (0..reader.len()?).map(|_| reader.string()).collect()
@@ -26,7 +26,9 @@ pub(crate) struct ConsumerSubscription {
 }
 
 /// Decodes the subscription that a classic consumer sends with JoinGroup: its topics, the partitions that it owns, and its rack.
-pub(crate) fn decode_subscription(metadata: &[u8]) -> Result<ConsumerSubscription, Malformed> {
+pub(crate) fn decode_subscription(
+    metadata: &[u8],
+) -> Result<ConsumerSubscription, MalformedRecord> {
     let reader = &mut Reader::new(metadata);
     let version = read_version(reader)?;
     let topics = (0..reader.len()?).map(|_| reader.string().map(Arc::from));
@@ -45,7 +47,9 @@ pub(crate) fn decode_subscription(metadata: &[u8]) -> Result<ConsumerSubscriptio
 }
 
 /// The partitions of a `ConsumerProtocolAssignment`, and whether it has user data.
-pub(crate) fn decode_assignment(bytes: &[u8]) -> Result<(PartitionsByTopic, bool), Malformed> {
+pub(crate) fn decode_assignment(
+    bytes: &[u8],
+) -> Result<(PartitionsByTopic, bool), MalformedRecord> {
     if bytes.is_empty() {
         return Ok((Vec::new(), false));
     }
@@ -77,17 +81,17 @@ pub(crate) fn encode_assignment(topics: &PartitionsByTopic) -> Vec<u8> {
     out
 }
 
-fn read_version(reader: &mut Reader<'_>) -> Result<i16, Malformed> {
+fn read_version(reader: &mut Reader<'_>) -> Result<i16, MalformedRecord> {
     let version = reader.i16()?;
-    if version < 0 { Err(Malformed::UnknownVersion(version)) } else { Ok(version) }
+    if version < 0 { Err(MalformedRecord::UnknownVersion(version)) } else { Ok(version) }
 }
 
-fn read_user_data<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
+fn read_user_data<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], MalformedRecord> {
     let len = usize::try_from(reader.i32()?).unwrap_or(0);
     reader.take(len)
 }
 
-fn read_partitions(reader: &mut Reader<'_>) -> Result<PartitionsByTopic, Malformed> {
+fn read_partitions(reader: &mut Reader<'_>) -> Result<PartitionsByTopic, MalformedRecord> {
     let topics = (0..reader.len()?).map(|_| {
         let name = reader.string()?.into();
         Ok((name, (0..reader.len()?).map(|_| reader.i32()).collect::<Result<_, _>>()?))

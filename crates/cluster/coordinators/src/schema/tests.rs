@@ -1,7 +1,7 @@
 //! The formats against bytes that Kafka 4.3.1's own generated classes wrote, and against nonsense.
 
 use super::{
-    GroupMetadata, Key, Malformed, MemberMetadata, OffsetKey, decode_key, decode_offset,
+    GroupMetadata, Key, MalformedRecord, MemberMetadata, OffsetKey, decode_key, decode_offset,
     encode_offset, group_key, offset_key, subscribed_topics,
 };
 use crate::CommittedOffset;
@@ -57,7 +57,7 @@ fn offset(version: usize) -> CommittedOffset {
     CommittedOffset {
         offset: Offset(1_234_567_890_123),
         leader_epoch: if version >= 3 { LeaderEpoch(5) } else { LeaderEpoch::NONE },
-        committed_in: LeaderEpoch::NONE,
+        commit_leader_epoch: LeaderEpoch::NONE,
         metadata: "note".into(),
         commit_timestamp: Timestamp(1_700_000_000_000),
         expire_timestamp: (version == 1).then_some(Timestamp(1_700_000_999_999)),
@@ -125,7 +125,7 @@ fn offset_values_are_kafkas() {
     let plain = CommittedOffset {
         offset: Offset(1),
         leader_epoch: LeaderEpoch::NONE,
-        committed_in: LeaderEpoch::NONE,
+        commit_leader_epoch: LeaderEpoch::NONE,
         metadata: "".into(),
         commit_timestamp: Timestamp(2),
         expire_timestamp: None,
@@ -159,11 +159,11 @@ fn topics_of_every_version_of_a_subscription() {
     for (version, hex) in SUBSCRIPTIONS.iter().enumerate() {
         assert_eq!(subscribed_topics(&bytes(hex)), Ok(vec!["t1", "t2"]), "version {version}");
     }
-    assert_eq!(subscribed_topics(b"anything"), Err(Malformed::Truncated));
-    assert_eq!(subscribed_topics(&[]), Err(Malformed::Truncated));
-    assert_eq!(subscribed_topics(&[0xff; 8]), Err(Malformed::UnknownVersion(-1)));
+    assert_eq!(subscribed_topics(b"anything"), Err(MalformedRecord::Truncated));
+    assert_eq!(subscribed_topics(&[]), Err(MalformedRecord::Truncated));
+    assert_eq!(subscribed_topics(&[0xff; 8]), Err(MalformedRecord::UnknownVersion(-1)));
     // A billion topics in four bytes.
-    assert_eq!(subscribed_topics(&[0, 0, 0x3b, 0x9a, 0xca, 0]), Err(Malformed::Truncated));
+    assert_eq!(subscribed_topics(&[0, 0, 0x3b, 0x9a, 0xca, 0]), Err(MalformedRecord::Truncated));
 }
 
 #[test]
@@ -188,9 +188,9 @@ fn every_truncation_is_an_error() {
 
 #[test]
 fn versions_of_the_future_are_named() {
-    assert_eq!(decode_offset(&[0, 5]), Err(Malformed::UnknownVersion(5)));
-    assert_eq!(GroupMetadata::decode(&[0, 5]), Err(Malformed::UnknownVersion(5)));
-    assert_eq!(GroupMetadata::decode(&[0xff, 0xff]), Err(Malformed::UnknownVersion(-1)));
+    assert_eq!(decode_offset(&[0, 5]), Err(MalformedRecord::UnknownVersion(5)));
+    assert_eq!(GroupMetadata::decode(&[0, 5]), Err(MalformedRecord::UnknownVersion(5)));
+    assert_eq!(GroupMetadata::decode(&[0xff, 0xff]), Err(MalformedRecord::UnknownVersion(-1)));
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn a_billion_members_are_not_allocated() {
     let mut value = bytes(GROUP_VALUE_EMPTY);
     let at = value.len() - 4;
     value.splice(at.., 1_000_000_000_i32.to_be_bytes());
-    assert_eq!(GroupMetadata::decode(&value), Err(Malformed::Truncated));
+    assert_eq!(GroupMetadata::decode(&value), Err(MalformedRecord::Truncated));
 }
 
 #[test]
@@ -235,7 +235,7 @@ proptest! {
         let offset = CommittedOffset {
             offset: Offset(offset),
             leader_epoch: LeaderEpoch(epoch),
-            committed_in: LeaderEpoch(committed_in),
+            commit_leader_epoch: LeaderEpoch(committed_in),
             metadata: metadata.into(),
             commit_timestamp: Timestamp(commit),
             expire_timestamp: None,

@@ -1,14 +1,14 @@
 //! Requests about groups: finds or creates the group, and handles what concerns several groups.
 
 use super::GroupShard;
-use crate::effects::{Effects, Token};
+use crate::effects::{Effects, RequestToken};
 use crate::error::GroupError;
 use crate::group::Group;
 use crate::group::context::Context;
 use crate::group::join::reject_join as refuse_join;
 use crate::group::state::GroupState;
 use crate::managed::cluster::ClusterView;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::reply::{GroupDescription, GroupReply, LeftMember, ListedGroup};
 use crate::request::{HeartbeatRequest, JoinRequest, LeaveRequest, ListFilter, SyncRequest};
 use crate::timers::TimerKey;
@@ -22,7 +22,7 @@ impl GroupShard {
         &mut self,
         now: Duration,
         wall_time: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: JoinRequest,
         effects: &mut Effects,
     ) {
@@ -49,7 +49,7 @@ impl GroupShard {
             if let Some(managed) = &mut group.managed {
                 let view = ClusterView::for_group(&*self.cluster, &group.id, managed.group_type);
                 // An empty consumer or streams group becomes a classic one for a classic member.
-                if managed.is_empty() && managed.group_type != Kind::Share {
+                if managed.is_empty() && managed.group_type != GroupType::Share {
                     group.downgrade_to_classic(context, &view);
                 }
                 if let Some(managed) = &mut group.managed {
@@ -86,7 +86,7 @@ impl GroupShard {
         &mut self,
         now: Duration,
         wall_time: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: SyncRequest,
         effects: &mut Effects,
     ) {
@@ -165,7 +165,9 @@ impl GroupShard {
         }
         match self.groups.get(group_id.as_str()) {
             Some(group @ Group { managed: None, .. }) => group.describe(),
-            Some(Group { managed: Some(managed), .. }) if managed.group_type == Kind::Consumer => {
+            Some(Group { managed: Some(managed), .. })
+                if managed.group_type == GroupType::Consumer =>
+            {
                 managed.describe_as_classic(&ClusterView::for_group(
                     &*self.cluster,
                     &group_id,
@@ -191,9 +193,9 @@ impl GroupShard {
         self.groups
             .values()
             .map(|group| {
-                if filter.has_interests {
+                if filter.includes_subscriptions {
                     ListedGroup {
-                        interests: group.summarize_subscriptions(),
+                        subscriptions: group.summarize_subscriptions(),
                         ..group.to_listed_group()
                     }
                 } else {

@@ -7,10 +7,10 @@ use crate::group::Group;
 use crate::group::context::Context;
 use crate::limits;
 use crate::managed::cluster::ClusterView;
-use crate::managed::description::Description;
-use crate::managed::error::Refused;
+use crate::managed::description::ManagedGroupDescription;
+use crate::managed::error::DetailedGroupError;
 use crate::managed::group::ManagedGroup;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::managed::messages::{Heartbeat, HeartbeatReply};
 use crate::managed::share_topics::{ShareChange, ShareTopics};
 use crate::queue::keyed;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The group that a request is for, and whether the request may create it.
 struct GroupLookup<'a> {
     id: &'a str,
-    group_type: Kind,
+    group_type: GroupType,
     may_create: bool,
 }
 
@@ -32,7 +32,7 @@ impl GroupShard {
         time: (Duration, Timestamp),
         request: &Heartbeat,
         effects: &mut Effects,
-    ) -> Result<HeartbeatReply, Refused> {
+    ) -> Result<HeartbeatReply, DetailedGroupError> {
         let lookup = GroupLookup {
             id: &request.group_id,
             group_type: request.kind,
@@ -41,9 +41,9 @@ impl GroupShard {
         let view = ClusterView::for_group(&*self.cluster, lookup.id, lookup.group_type);
         request.validate(&view.group_config)?;
         // That byte separates the group id from the key in the names of per-key queues.
-        if lookup.group_type == Kind::Share && !keyed::may_name_group(lookup.id) {
+        if lookup.group_type == GroupType::Share && !keyed::is_valid_group_id(lookup.id) {
             return Err(GroupError::InvalidGroupId
-                .because("the id of a share group cannot have the byte 0x1F"));
+                .with_message("the id of a share group cannot have the byte 0x1F"));
         }
 
         if request.epoch > 0
@@ -67,12 +67,12 @@ impl GroupShard {
         change: ShareChange,
         effects: &mut Effects,
     ) -> Result<ShareTopics, GroupError> {
-        if id.is_empty() || id.len() > limits::ID_BYTES_MAX || !keyed::may_name_group(id) {
+        if id.is_empty() || id.len() > limits::ID_BYTES_MAX || !keyed::is_valid_group_id(id) {
             return Err(GroupError::InvalidGroupId);
         }
         let lookup = GroupLookup {
             id,
-            group_type: Kind::Share,
+            group_type: GroupType::Share,
             may_create: matches!(change, ShareChange::Add(_)),
         };
         let view = ClusterView::for_group(&*self.cluster, id, lookup.group_type);
@@ -86,8 +86,8 @@ impl GroupShard {
     pub(super) fn describe_managed(
         &self,
         id: &str,
-        group_type: Kind,
-    ) -> Result<Description, Refused> {
+        group_type: GroupType,
+    ) -> Result<ManagedGroupDescription, DetailedGroupError> {
         if id.is_empty() {
             return Err(GroupError::InvalidGroupId.into());
         }
@@ -99,7 +99,7 @@ impl GroupShard {
         let managed = managed.ok_or_else(|| wrong_group_type(id, group_type))?;
         let mut description =
             managed.describe(&ClusterView::for_group(&*self.cluster, id, group_type));
-        if group_type == Kind::Share
+        if group_type == GroupType::Share
             && let Some(member_list) = &group.rocketmq_members
         {
             description.members.extend(self.describe_observers(member_list));
@@ -114,8 +114,8 @@ impl GroupShard {
         view: &ClusterView,
         &GroupLookup { id, group_type, may_create }: &GroupLookup<'_>,
         effects: &mut Effects,
-        change: impl FnOnce(&mut ManagedGroup, &mut Context<'_>) -> Result<T, Refused>,
-    ) -> Result<T, Refused> {
+        change: impl FnOnce(&mut ManagedGroup, &mut Context<'_>) -> Result<T, DetailedGroupError>,
+    ) -> Result<T, DetailedGroupError> {
         // The tombstones of unfinished group conversions must not follow the records of a new group with the same id.
         effects.records.append(&mut self.pending_tombstones);
         let has_capacity = self.has_capacity_for_group(id);
@@ -124,7 +124,7 @@ impl GroupShard {
         let context = &mut Context { config, timers, now, wall_time, effects };
 
         if let Some(group) = self.groups.get_mut(id) {
-            if group.managed.is_none() && may_create && group_type != Kind::Share {
+            if group.managed.is_none() && may_create && group_type != GroupType::Share {
                 group.upgrade_to_managed(context, view, group_type)?;
             }
             let managed = group.managed.as_mut().filter(|managed| managed.group_type == group_type);
@@ -137,7 +137,7 @@ impl GroupShard {
             return Err(group_not_found(id));
         }
         if !has_capacity {
-            return Err(GroupError::GroupMaxSizeReached.because("there are too many groups"));
+            return Err(GroupError::GroupMaxSizeReached.with_message("there are too many groups"));
         }
 
         let mut group = Group::new(id.into(), wall_time);
@@ -152,10 +152,11 @@ impl GroupShard {
     }
 }
 
-fn group_not_found(id: &str) -> Refused {
-    GroupError::GroupIdNotFound.because(format!("Group {id:.1024} not found."))
+fn group_not_found(id: &str) -> DetailedGroupError {
+    GroupError::GroupIdNotFound.with_message(format!("Group {id:.1024} not found."))
 }
 
-fn wrong_group_type(id: &str, kind: Kind) -> Refused {
-    GroupError::GroupIdNotFound.because(format!("Group {id} is not a {} group.", kind.as_str()))
+fn wrong_group_type(id: &str, kind: GroupType) -> DetailedGroupError {
+    GroupError::GroupIdNotFound
+        .with_message(format!("Group {id} is not a {} group.", kind.as_str()))
 }

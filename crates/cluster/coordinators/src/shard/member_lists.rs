@@ -12,9 +12,11 @@ use crate::group::Group;
 use crate::group::state::{CONSUMER_PROTOCOL_TYPE, GroupState};
 use crate::limits;
 use crate::managed::description::MemberDescription;
-use crate::managed::kind::Kind;
-use crate::managed::member::{Profile, Source, Unit};
-use crate::member_list::{Answer, Call, Commit, MemberRole, RocketMqMembers, SWEEP_PERIOD};
+use crate::managed::kind::GroupType;
+use crate::managed::member::{AssignmentUnit, MemberProfile, UnitSource};
+use crate::member_list::{
+    Commit, MemberListRequest, MemberListResponse, MemberRole, RocketMqMembers, SWEEP_PERIOD,
+};
 use crate::reply::{DescribedMember, GroupDescription};
 use crate::request::{CommitOffsets, CommitPartition, CommitTopic, GroupRequest};
 use crate::schema::subscription::{encode_assignment, encode_subscription};
@@ -42,25 +44,25 @@ impl GroupShard {
         now: Duration,
         wall_time: Timestamp,
         id: &str,
-        request: Call,
+        request: MemberListRequest,
         effects: &mut Effects,
-    ) -> Result<Answer, GroupError> {
+    ) -> Result<MemberListResponse, GroupError> {
         if id.is_empty() || id.len() > limits::ID_BYTES_MAX {
             return Err(GroupError::InvalidGroupId);
         }
 
-        if let Call::Commit(commits) = request {
+        if let MemberListRequest::Commit(commits) = request {
             let outcomes = self.commit(now, wall_time, &commit_request(id, commits), effects);
             let error = outcomes
                 .iter()
                 .flat_map(|topic| &topic.partitions)
                 .find_map(|partition| partition.error);
-            return error.map_or(Ok(Answer::default()), Err);
+            return error.map_or(Ok(MemberListResponse::default()), Err);
         }
 
         self.prepare_group_for(id, &request, now, wall_time)?;
-        let Some(group) = self.groups.get_mut(id) else { return Ok(Answer::default()) };
-        if matches!(&request, Call::Attend(registration) if !registration.is_guest)
+        let Some(group) = self.groups.get_mut(id) else { return Ok(MemberListResponse::default()) };
+        if matches!(&request, MemberListRequest::Register(registration) if !registration.is_observer)
             && group.protocol_type.is_some()
         {
             // Reset the classic state. Otherwise the offsets would expire counting from when the last Kafka consumer left.
@@ -84,19 +86,21 @@ impl GroupShard {
     fn prepare_group_for(
         &mut self,
         id: &str,
-        request: &Call,
+        request: &MemberListRequest,
         now: Duration,
         wall_time: Timestamp,
     ) -> Result<(), GroupError> {
         let is_observer = match request {
-            Call::Attend(registration) => registration.is_guest,
-            Call::Lock(..) => false,
+            MemberListRequest::Register(registration) => registration.is_observer,
+            MemberListRequest::Lock(..) => false,
             _ => return Ok(()),
         };
         match self.groups.get(id) {
             Some(group) => {
-                let is_share =
-                    group.managed.as_ref().is_some_and(|managed| managed.group_type == Kind::Share);
+                let is_share = group
+                    .managed
+                    .as_ref()
+                    .is_some_and(|managed| managed.group_type == GroupType::Share);
                 let is_compatible = is_observer || (!is_share && !group.has_kafka_members());
                 is_compatible.then_some(()).ok_or(GroupError::InconsistentGroupProtocol)
             }
@@ -147,28 +151,38 @@ fn apply_member_list_request(
     member_list: &mut RocketMqMembers,
     group: &str,
     now: Duration,
-    request: Call,
+    request: MemberListRequest,
     effects: &mut Effects,
-) -> Result<Answer, GroupError> {
+) -> Result<MemberListResponse, GroupError> {
     let records = &mut effects.records;
     let count_before = member_list.regular_members().count();
-    let mut response = Answer::default();
-    let is_about_members = matches!(request, Call::Attend(_) | Call::Leave(..));
+    let mut response = MemberListResponse::default();
+    let is_about_members =
+        matches!(request, MemberListRequest::Register(_) | MemberListRequest::Leave(..));
     match request {
-        Call::Attend(registration) => member_list.register(group, now, registration, records)?,
-        Call::Leave(id, connection) => member_list.leave(group, &id, connection, records),
-        Call::Members | Call::Guests => {
-            let role =
-                if request == Call::Guests { MemberRole::Observer } else { MemberRole::Regular };
+        MemberListRequest::Register(registration) => {
+            member_list.register(group, now, registration, records)?
+        }
+        MemberListRequest::Leave(id, connection) => {
+            member_list.leave(group, &id, connection, records)
+        }
+        MemberListRequest::Members | MemberListRequest::Observers => {
+            let role = if request == MemberListRequest::Observers {
+                MemberRole::Observer
+            } else {
+                MemberRole::Regular
+            };
             let selected = member_list.with_role(role);
             response.members = selected.map(|(member, _)| member.clone()).collect();
         }
-        Call::Filters => response.filters = member_list.filters(),
-        Call::Lock(client, queues) => {
+        MemberListRequest::Filters => response.filters = member_list.filters(),
+        MemberListRequest::Lock(client, queues) => {
             response.locked = member_list.lock(group, now, &client, queues, records);
         }
-        Call::Unlock(client, queues) => member_list.unlock(group, &client, queues, records),
-        Call::Commit(_) => {}
+        MemberListRequest::Unlock(client, queues) => {
+            member_list.unlock(group, &client, queues, records)
+        }
+        MemberListRequest::Commit(_) => {}
     }
 
     if is_about_members {
@@ -234,18 +248,18 @@ impl GroupShard {
         let topics = self.cluster.topics();
         member_list.members_and_observers().map(move |(member, queues)| {
             let to_partitions = |(name, partitions): &(Arc<str>, Vec<i32>)| {
-                let source = Source::Topic(topics.shape(name)?.id);
+                let source = UnitSource::Topic(topics.topic_info(name)?.id);
                 Some(
                     partitions
                         .iter()
-                        .map(|&partition| Unit { source: source.clone(), partition })
+                        .map(|&partition| AssignmentUnit { source: source.clone(), partition })
                         .collect::<Vec<_>>(),
                 )
             };
 
             let client_id = member.id.clone();
             let client_host = member.host.clone();
-            let mut profile = Profile { client_id, client_host, ..Profile::default() };
+            let mut profile = MemberProfile { client_id, client_host, ..MemberProfile::default() };
             profile.subscription.names = queues.iter().map(|(topic, _)| topic.clone()).collect();
             MemberDescription {
                 id: member.id.clone(),

@@ -17,7 +17,7 @@ use crate::group::Group;
 use crate::group::context::Context;
 use crate::group::state::GroupState;
 use crate::limits;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::offsets::{offset_record, offset_tombstone, topic_ids_differ};
 use crate::reply::{CommittedOffset, FetchedPartition, FetchedTopic, PartitionResult, TopicResult};
 use crate::request::{
@@ -66,11 +66,11 @@ impl GroupShard {
                 // the epoch of its first commit.
                 let previous =
                     existing.and_then(|group| group.offsets.get(&topic.topic, partition));
-                offset.committed_in = previous
+                offset.commit_leader_epoch = previous
                     .filter(|stored| {
                         (stored.offset, stored.topic_id) == (offset.offset, offset.topic_id)
                     })
-                    .map(|stored| stored.committed_in)
+                    .map(|stored| stored.commit_leader_epoch)
                     .or_else(|| topics.leader_epoch(&topic.topic, partition))
                     .unwrap_or(LeaderEpoch::NONE);
 
@@ -285,8 +285,7 @@ impl GroupShard {
 
     /// Removes the offsets of deleted topics. Keeps offsets that were committed under another topic id:
     /// they belong to another topic of the same name.
-    #[deprecated = "RN:pub:1525405:topics_deleted:remove_deleted_topics"]
-    pub fn topics_deleted(&mut self, topics: &[(&str, Option<[u8; 16]>)]) -> Effects {
+    pub fn remove_deleted_topics(&mut self, topics: &[(&str, Option<[u8; 16]>)]) -> Effects {
         let mut effects = Effects::default();
         let is_deleted = |name: &str, offset: &CommittedOffset| {
             topics.iter().any(|&(deleted_name, id)| {
@@ -339,7 +338,7 @@ impl GroupShard {
 
         // A share group has its positions elsewhere, and stays until it is deleted.
         let is_share =
-            group.managed.as_ref().is_some_and(|managed| managed.group_type == Kind::Share);
+            group.managed.as_ref().is_some_and(|managed| managed.group_type == GroupType::Share);
         if group.is_empty() && is_unused && !is_share {
             return self.delete_empty_group(group_id, effects);
         }
@@ -418,7 +417,7 @@ fn to_committed_offset(
     CommittedOffset {
         offset: partition.offset,
         leader_epoch: if has_default_expiry { partition.leader_epoch } else { LeaderEpoch::NONE },
-        committed_in: LeaderEpoch::NONE,
+        commit_leader_epoch: LeaderEpoch::NONE,
         metadata: partition.metadata.as_str().into(),
         commit_timestamp: wall_time,
         expire_timestamp,

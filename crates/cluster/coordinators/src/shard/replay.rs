@@ -8,7 +8,7 @@ use crate::hash;
 use crate::managed::group::ManagedGroup;
 use crate::managed::schema::RecordKey;
 use crate::member_list::{MemberListKey, SWEEP_PERIOD};
-use crate::schema::cursor::Malformed;
+use crate::schema::cursor::MalformedRecord;
 use crate::schema::group_metadata::GroupMetadata;
 use crate::schema::{self, Key, offset_commit};
 use crate::timers::TimerKey;
@@ -31,8 +31,7 @@ impl GroupShard {
 
     /// The counts so far.
     #[must_use]
-    #[deprecated = "RN:pub:2661222:replayed:replay_counts"]
-    pub fn replayed(&self) -> ReplayCounts {
+    pub fn replay_counts(&self) -> ReplayCounts {
         self.replayed
     }
 
@@ -42,7 +41,7 @@ impl GroupShard {
         key: &[u8],
         value: Option<&[u8]>,
         producer: Option<ProducerId>,
-    ) -> Result<bool, Malformed> {
+    ) -> Result<bool, MalformedRecord> {
         match schema::decode_key(key)? {
             Key::Offset(key) => {
                 let group = key.group.as_str();
@@ -120,8 +119,7 @@ impl GroupShard {
 
     /// Ends the replay. From now on the shard takes requests. All members get a new session, as nobody
     /// received their heartbeats meanwhile.
-    #[deprecated = "RN:pub:9217208:loaded:finish_loading"]
-    pub fn loaded(&mut self, now: Duration) {
+    pub fn finish_loading(&mut self, now: Duration) {
         let interval = self.config.offsets_check_interval;
         let spread_ms = u32::try_from(interval.as_millis()).unwrap_or(u32::MAX);
         // There are no replies, as no request is parked yet, and no records: a rebalance writes none until
@@ -140,7 +138,7 @@ impl GroupShard {
                 self.pending_tombstones.extend(managed.into_tombstones(context.timers));
             }
             if let Some(managed) = &mut group.managed {
-                managed.activate(context, &self.cluster.rules(id, managed.group_type));
+                managed.activate(context, &self.cluster.group_config(id, managed.group_type));
             }
 
             if let Some(member_list) = &mut group.rocketmq_members {

@@ -1,7 +1,7 @@
 //! Settings for all transactional ids. `limits` has the defaults and their reasons.
 
 use super::limits;
-use super::request::is_of_gateway;
+use super::request::is_gateway_id;
 use std::time::Duration;
 
 /// Settings of the transaction coordinator.
@@ -20,7 +20,7 @@ pub struct TransactionConfig {
 impl TransactionConfig {
     /// How long an idle transactional id is kept.
     pub(super) fn expiration_of(&self, id: &str) -> Duration {
-        if is_of_gateway(id) { limits::GATEWAY_ID_EXPIRATION } else { self.id_expiration }
+        if is_gateway_id(id) { limits::GATEWAY_ID_EXPIRATION } else { self.id_expiration }
     }
 }
 

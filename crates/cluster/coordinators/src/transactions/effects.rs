@@ -1,8 +1,8 @@
 //! What the driver has to do after a transition.
 
 use super::reply::TransactionReply;
-use super::state::{Starts, TopicPartition};
-use crate::effects::Token;
+use super::state::{TopicPartition, TransactionStarts};
+use crate::effects::RequestToken;
 use crate::effects::record::CoordinatorRecord;
 use records::{ProducerEpoch, ProducerId};
 use std::sync::Arc;
@@ -11,29 +11,27 @@ use std::sync::Arc;
 ///
 /// The driver appends `records` in order as one batch. Once that batch is committed, it releases `replies`
 /// and begins with `endings`. If the append fails, it drops the endings, converts the replies with
-/// [`TransactionReply::replaced_by`], closes the shard with
-/// [`TransactionShard::failed`](super::TransactionShard::failed), and loads a new shard from the log.
+/// [`TransactionReply::into_error`], closes the shard with
+/// [`TransactionShard::close_after_failure`](super::TransactionShard::failed), and loads a new shard from the log.
 #[derive(Debug, Default, PartialEq)]
 #[must_use = "dropped effects are lost records and unanswered requests"]
 pub struct TransactionEffects {
     /// Records to append, in order.
     pub records: Vec<CoordinatorRecord>,
     /// Replies to release once `records` are committed; at once if there are no records and `awaits_earlier_appends` is false.
-    pub replies: Vec<(Token, TransactionReply)>,
+    pub replies: Vec<(RequestToken, TransactionReply)>,
     /// The replies or endings depend on earlier records. Hold them until all earlier appends of this shard
     /// are committed: a partition would take records for a transaction that a crash makes unknown.
-    #[deprecated = "RN:pub:4561277:barrier:awaits_earlier_appends"]
-    pub barrier: bool,
+    pub awaits_earlier_appends: bool,
     /// Transactions whose markers are to be written.
-    #[deprecated = "RN:pub:6688784:endings:marker_writes"]
-    pub endings: Vec<Ending>,
+    pub marker_writes: Vec<MarkerWrite>,
 }
 
 impl TransactionEffects {
     /// Whether there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty() && self.replies.is_empty() && self.endings.is_empty()
+        self.records.is_empty() && self.replies.is_empty() && self.marker_writes.is_empty()
     }
 }
 
@@ -44,11 +42,9 @@ impl TransactionEffects {
 /// [`TransactionRequest::MarkersWritten`](super::TransactionRequest::MarkersWritten). When it replaces the
 /// shard, it forgets the endings of the old one: the new shard gives them again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:8108098:Ending:MarkerWrite"]
-pub struct Ending {
+pub struct MarkerWrite {
     /// Distinguishes the marker writes of a shard. Older clients use one epoch for many transactions.
-    #[deprecated = "RN:pub:3355506:number:sequence"]
-    pub number: u64,
+    pub sequence: u64,
     /// The transactional id.
     pub transactional_id: Arc<str>,
     /// The producer id of the markers.
@@ -61,10 +57,9 @@ pub struct Ending {
     pub version: i8,
     /// A recovery may have lost the record that the markers were written. Writing them again could then commit a later
     /// transaction.
-    #[deprecated = "RN:pub:7551133:may_be_over:may_be_complete"]
-    pub may_be_over: bool,
+    pub may_be_complete: bool,
     /// See [`EndRequest::starts`](super::EndRequest::starts).
-    pub starts: Starts,
+    pub starts: TransactionStarts,
     /// The partitions.
     pub partitions: Vec<TopicPartition>,
 }

@@ -4,7 +4,7 @@ use super::error::TransactionError;
 use super::reply::{ListedTransaction, TransactionDescription, TransactionList};
 use super::request::ListRequest;
 use super::shard::{TransactionEntry, TransactionShard};
-use super::state::{Phase, Producer, TransactionState};
+use super::state::{Producer, TransactionPhase, TransactionState};
 use records::Timestamp;
 use std::sync::Arc;
 
@@ -22,12 +22,14 @@ impl TransactionShard {
             self.entries.get(transactional_id).ok_or(TransactionError::TransactionalIdNotFound)?;
         let state = &entry.state;
         let partitions = match &state.phase {
-            Phase::Ongoing { partitions } => partitions.iter().cloned().collect(),
-            Phase::Ending { .. } => entry.partitions_without_marker.iter().cloned().collect(),
-            Phase::Empty | Phase::Ended { .. } => Vec::new(),
+            TransactionPhase::Ongoing { partitions } => partitions.iter().cloned().collect(),
+            TransactionPhase::Ending { .. } => {
+                entry.partitions_without_marker.iter().cloned().collect()
+            }
+            TransactionPhase::Empty | TransactionPhase::Ended { .. } => Vec::new(),
         };
         Ok(TransactionDescription {
-            state: state.phase.name(),
+            state: state.phase.to_state(),
             producer: visible_producer(entry),
             timeout_ms: state.timeout_ms,
             started: if state.phase.is_open() { state.started } else { Timestamp::NONE },
@@ -49,7 +51,7 @@ impl TransactionShard {
 
         let matches = |id: &str, entry: &TransactionEntry| {
             let state = &entry.state;
-            (matches_any_state || states.contains(&state.phase.name()))
+            (matches_any_state || states.contains(&state.phase.to_state()))
                 && (request.producer_ids.is_empty()
                     || request.producer_ids.contains(&visible_producer(entry).id))
                 && (request.duration_ms < 0
@@ -65,7 +67,7 @@ impl TransactionShard {
             .map(|(id, entry)| ListedTransaction {
                 transactional_id: Arc::clone(id),
                 producer_id: visible_producer(entry).id,
-                state: entry.state.phase.name(),
+                state: entry.state.phase.to_state(),
             })
             .collect();
         TransactionList { transactions, unknown_states }
@@ -75,7 +77,9 @@ impl TransactionShard {
 /// The producer id and epoch that the partitions know: those of the markers while a transaction is ending.
 fn visible_producer(entry: &TransactionEntry) -> Producer {
     match entry.state.phase {
-        Phase::Ending { marker, .. } => marker,
-        Phase::Empty | Phase::Ongoing { .. } | Phase::Ended { .. } => entry.state.producer,
+        TransactionPhase::Ending { marker, .. } => marker,
+        TransactionPhase::Empty
+        | TransactionPhase::Ongoing { .. }
+        | TransactionPhase::Ended { .. } => entry.state.producer,
     }
 }

@@ -64,8 +64,7 @@ pub struct ListedTransaction {
 impl TransactionReply {
     /// Replaces a successful outcome by `error`, because the request's records could not be made durable. Any other reply stays.
     #[must_use]
-    #[deprecated = "RN:pub:3239440:replaced_by:into_error"]
-    pub fn replaced_by(self, error: TransactionError) -> Self {
+    pub fn into_error(self, error: TransactionError) -> Self {
         match self {
             Self::Init(Ok(_)) => Self::Init(Err(error)),
             Self::AddPartitions(Ok(_)) => Self::AddPartitions(Err(error)),

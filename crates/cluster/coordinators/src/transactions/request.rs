@@ -3,7 +3,7 @@
 
 use super::error::TransactionError;
 use super::reply::TransactionReply;
-use super::state::{Producer, Starts, TopicPartition};
+use super::state::{Producer, TopicPartition, TransactionStarts};
 use records::ProducerId;
 use std::fmt;
 use std::sync::Arc;
@@ -14,8 +14,7 @@ pub const GATEWAY_PREFIX: &str = "__walser-gateway-";
 
 /// Whether only gateways may use a transactional id.
 #[must_use]
-#[deprecated = "RN:pub:6684933:is_of_gateway:is_gateway_id"]
-pub fn is_of_gateway(transactional_id: &str) -> bool {
+pub fn is_gateway_id(transactional_id: &str) -> bool {
     transactional_id.starts_with(GATEWAY_PREFIX)
 }
 
@@ -28,7 +27,7 @@ pub enum TransactionRequest {
     AddPartitions(AddPartitionsRequest),
     /// EndTxn.
     End(EndRequest),
-    /// The driver's report about an [`Ending`](super::Ending).
+    /// The driver's report about an [`MarkerWrite`](super::Ending).
     MarkersWritten(MarkersWritten),
     /// Describes a transactional id and its transaction.
     Describe {
@@ -47,11 +46,9 @@ pub struct InitRequest {
     /// The coordinator aborts a transaction after this time.
     pub timeout_ms: i32,
     /// From version 3, the client's producer id and epoch so far, if it wants to continue after an error (KIP-360).
-    #[deprecated = "RN:pub:4026265:known:current_producer"]
-    pub known: Option<Producer>,
+    pub current_producer: Option<Producer>,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
-    #[deprecated = "RN:pub:9454606:fresh:unused_producer_id"]
-    pub fresh: Option<ProducerId>,
+    pub unused_producer_id: Option<ProducerId>,
 }
 
 /// AddPartitionsToTxn for one transactional id. AddOffsetsToTxn adds the group's partition of
@@ -71,8 +68,7 @@ pub struct AddPartitionsRequest {
     pub verify_only: bool,
     /// The partitions that have had an unclean election, each with a checksum of its last such election. The driver fills this
     /// in.
-    #[deprecated = "RN:pub:1642491:losses:unclean_elections"]
-    pub losses: Vec<(TopicPartition, u32)>,
+    pub unclean_elections: Vec<(TopicPartition, u32)>,
 }
 
 /// EndTxn.
@@ -88,13 +84,11 @@ pub struct EndRequest {
     pub version: i8,
     /// For a commit before version 2: where the open transaction starts in each partition, as the leaders report it. The driver
     /// fills this in.
-    pub starts: Starts,
+    pub starts: TransactionStarts,
     /// The transaction that the driver has checked, by `TransactionShard::transaction_token`. The check takes time, in which the client can repeat its commit and begin another transaction.
-    #[deprecated = "RN:pub:9030420:checked:checked_transaction"]
-    pub checked: Option<(u64, records::Timestamp)>,
+    pub checked_transaction: Option<(u64, records::Timestamp)>,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
-    #[deprecated = "RN:pub:5010239:fresh:unused_producer_id"]
-    pub fresh: Option<ProducerId>,
+    pub unused_producer_id: Option<ProducerId>,
 }
 
 /// Partitions that need no marker any more. The driver may report them one by one, and repeat itself.
@@ -103,8 +97,7 @@ pub struct MarkersWritten {
     /// The transactional id.
     pub transactional_id: Arc<str>,
     /// The sequence of the marker write.
-    #[deprecated = "RN:pub:8083890:ending:write_sequence"]
-    pub ending: u64,
+    pub write_sequence: u64,
     /// The partitions.
     pub partitions: Vec<TopicPartition>,
 }
@@ -148,8 +141,7 @@ impl TransactionRequest {
 
     /// The reply that rejects the request with `error`. It is also used while the coordinator is loading or closed.
     #[must_use]
-    #[deprecated = "RN:pub:4467078:refuse:error_reply"]
-    pub fn refuse(&self, error: TransactionError) -> TransactionReply {
+    pub fn error_reply(&self, error: TransactionError) -> TransactionReply {
         match self {
             Self::Init(_) => TransactionReply::Init(Err(error)),
             Self::AddPartitions(_) => TransactionReply::AddPartitions(Err(error)),

@@ -5,7 +5,9 @@
 //! only an init or a timeout raises it.
 
 use super::error::TransactionError;
-use super::state::{Phase, Producer, Starts, State, TopicPartition};
+use super::state::{
+    Producer, TopicPartition, TransactionMetadata, TransactionPhase, TransactionStarts,
+};
 use records::{ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
 
@@ -35,9 +37,9 @@ pub(super) enum Decision {
     /// The state does not change. The client gets the current producer id and epoch.
     Keep,
     /// The new state. The client gets the producer id and epoch in it.
-    Change(State),
+    Change(TransactionMetadata),
     /// The new state. The client has to try again.
-    Retry(State),
+    Retry(TransactionMetadata),
 }
 
 /// The first state of a transactional id, which gets the producer id `unused_id`. The client may have sent an older producer id, as transactional ids expire.
@@ -46,20 +48,20 @@ pub(super) fn initial_state(
     timeout_ms: i32,
     unused_id: Option<ProducerId>,
     wall_time: Timestamp,
-) -> Result<State, Rejection> {
-    Ok(State {
+) -> Result<TransactionMetadata, Rejection> {
+    Ok(TransactionMetadata {
         producer: new_producer(unused_id)?,
-        previous: client_producer,
+        previous_producer: client_producer,
         timeout_ms,
-        phase: Phase::Empty,
+        phase: TransactionPhase::Empty,
         started: Timestamp::NONE,
-        losses: 0,
+        election_checksum: 0,
         updated: wall_time,
         version: 0,
     })
 }
 
-impl State {
+impl TransactionMetadata {
     /// Handles InitProducerId: a new client takes over the transactional id (`client_producer` is `None`), or its client continues after an error (KIP-360). An open transaction is aborted first, and the client has to retry. `unused_id` is needed only if the epochs are exhausted.
     pub(super) fn init(
         &self,
@@ -68,7 +70,7 @@ impl State {
         unused_id: Option<ProducerId>,
         wall_time: Timestamp,
     ) -> Result<Decision, Rejection> {
-        let is_retry = client_producer.is_some() && client_producer == self.previous;
+        let is_retry = client_producer.is_some() && client_producer == self.previous_producer;
         if !is_retry
             && client_producer.is_some_and(|client_producer| client_producer != self.producer)
         {
@@ -76,12 +78,14 @@ impl State {
         }
 
         match self.phase {
-            Phase::Ending { .. } => return Err(TransactionError::ConcurrentTransactions.into()),
+            TransactionPhase::Ending { .. } => {
+                return Err(TransactionError::ConcurrentTransactions.into());
+            }
             // Without `client_producer`, the producer of the transaction is fenced for good.
-            Phase::Ongoing { .. } => {
+            TransactionPhase::Ongoing { .. } => {
                 return Ok(Decision::Retry(self.force_abort(client_producer, wall_time)));
             }
-            Phase::Empty | Phase::Ended { .. } => {}
+            TransactionPhase::Empty | TransactionPhase::Ended { .. } => {}
         }
 
         let producer = if is_retry {
@@ -89,11 +93,11 @@ impl State {
         } else {
             self.bumped_or_new_producer(unused_id)?
         };
-        let state = self.with_phase(Phase::Empty, wall_time);
+        let state = self.with_phase(TransactionPhase::Empty, wall_time);
         let started = Timestamp::NONE;
         Ok(Decision::Change(Self {
             producer,
-            previous: client_producer,
+            previous_producer: client_producer,
             timeout_ms,
             started,
             ..state
@@ -110,9 +114,13 @@ impl State {
     ) -> Result<Option<Self>, TransactionError> {
         self.check_sender(sender)?;
         let (mut transaction_partitions, started) = match &self.phase {
-            Phase::Ending { .. } => return Err(TransactionError::ConcurrentTransactions),
-            Phase::Ongoing { partitions } => (partitions.clone(), self.started),
-            Phase::Empty | Phase::Ended { .. } => (BTreeSet::new(), wall_time),
+            TransactionPhase::Ending { .. } => {
+                return Err(TransactionError::ConcurrentTransactions);
+            }
+            TransactionPhase::Ongoing { partitions } => (partitions.clone(), self.started),
+            TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
+                (BTreeSet::new(), wall_time)
+            }
         };
         let count_before = transaction_partitions.len();
         transaction_partitions.extend(partitions);
@@ -120,9 +128,11 @@ impl State {
             return Ok(None);
         }
 
-        let state =
-            self.with_phase(Phase::Ongoing { partitions: transaction_partitions }, wall_time);
-        Ok(Some(Self { previous: None, started, version, ..state }))
+        let state = self.with_phase(
+            TransactionPhase::Ongoing { partitions: transaction_partitions },
+            wall_time,
+        );
+        Ok(Some(Self { previous_producer: None, started, version, ..state }))
     }
 
     /// The partitions that are not in the sender's open transaction.
@@ -133,11 +143,13 @@ impl State {
     ) -> Result<Vec<TopicPartition>, TransactionError> {
         self.check_sender(sender)?;
         match &self.phase {
-            Phase::Ending { .. } => return Err(TransactionError::ConcurrentTransactions),
-            Phase::Ongoing { partitions: transaction_partitions } => {
+            TransactionPhase::Ending { .. } => {
+                return Err(TransactionError::ConcurrentTransactions);
+            }
+            TransactionPhase::Ongoing { partitions: transaction_partitions } => {
                 partitions.retain(|partition| !transaction_partitions.contains(partition));
             }
-            Phase::Empty | Phase::Ended { .. } => {}
+            TransactionPhase::Empty | TransactionPhase::Ended { .. } => {}
         }
         Ok(partitions)
     }
@@ -153,46 +165,47 @@ impl State {
     ) -> Result<Decision, Rejection> {
         let commit = outcome == Outcome::Commit;
         let bumps_epoch = version >= 2;
-        if bumps_epoch && Some(sender) == self.previous {
+        if bumps_epoch && Some(sender) == self.previous_producer {
             return self.retry_end(outcome, unused_id, wall_time);
         }
 
         self.check_sender(sender)?;
         match &self.phase {
-            Phase::Ongoing { .. } if bumps_epoch => {
+            TransactionPhase::Ongoing { .. } if bumps_epoch => {
                 let producer = self.bumped_or_new_producer(unused_id)?;
-                let state = self.prepare_end(outcome, sender.raised(), version, wall_time);
-                Ok(Decision::Change(Self { producer, previous: Some(sender), ..state }))
+                let state = self.prepare_end(outcome, sender.with_next_epoch(), version, wall_time);
+                Ok(Decision::Change(Self { producer, previous_producer: Some(sender), ..state }))
             }
-            Phase::Ongoing { .. } => {
+            TransactionPhase::Ongoing { .. } => {
                 Ok(Decision::Change(self.prepare_end(outcome, sender, version, wall_time)))
             }
             // The client has begun its next transaction, and no partition of it was added yet.
-            Phase::Ending { .. } if bumps_epoch => {
+            TransactionPhase::Ending { .. } if bumps_epoch => {
                 Err(TransactionError::ConcurrentTransactions.into())
             }
             // Records may be under way that would begin the transaction. The new epoch fences them.
-            Phase::Empty | Phase::Ended { .. } if bumps_epoch && !commit => {
+            TransactionPhase::Empty | TransactionPhase::Ended { .. } if bumps_epoch && !commit => {
                 let producer = self.bumped_or_new_producer(unused_id)?;
-                let state = self.with_phase(Phase::Ended { committed: false }, wall_time);
+                let state =
+                    self.with_phase(TransactionPhase::Ended { committed: false }, wall_time);
                 let previous = Some(sender);
                 Ok(Decision::Change(Self {
                     producer,
-                    previous,
+                    previous_producer: previous,
                     started: wall_time,
                     version,
                     ..state
                 }))
             }
             // The client did not get the response.
-            Phase::Ending { committed, .. } | Phase::Ended { committed }
+            TransactionPhase::Ending { committed, .. } | TransactionPhase::Ended { committed }
                 if !bumps_epoch && *committed == commit =>
             {
                 Ok(Decision::Keep)
             }
-            Phase::Ending { .. } | Phase::Ended { .. } | Phase::Empty => {
-                Err(TransactionError::InvalidTxnState.into())
-            }
+            TransactionPhase::Ending { .. }
+            | TransactionPhase::Ended { .. }
+            | TransactionPhase::Empty => Err(TransactionError::InvalidTxnState.into()),
         }
     }
 
@@ -205,7 +218,9 @@ impl State {
     ) -> Result<Decision, Rejection> {
         let commit = outcome == Outcome::Commit;
         match self.phase {
-            Phase::Ending { committed, .. } | Phase::Ended { committed } if committed == commit => {
+            TransactionPhase::Ending { committed, .. } | TransactionPhase::Ended { committed }
+                if committed == commit =>
+            {
                 let producer = self.current_or_new_producer(unused_id)?;
                 if producer == self.producer {
                     return Ok(Decision::Keep);
@@ -213,23 +228,25 @@ impl State {
                 let state = self.with_phase(self.phase.clone(), wall_time);
                 Ok(Decision::Change(Self { producer, ..state }))
             }
-            Phase::Ending { committed: true, .. } | Phase::Ended { committed: true } => {
+            TransactionPhase::Ending { committed: true, .. }
+            | TransactionPhase::Ended { committed: true } => {
                 Err(TransactionError::InvalidTxnState.into())
             }
             // The client can recover from this error, and not from an invalid state.
-            Phase::Ending { .. } | Phase::Ended { .. } | Phase::Empty | Phase::Ongoing { .. } => {
-                Err(TransactionError::ProducerFenced.into())
-            }
+            TransactionPhase::Ending { .. }
+            | TransactionPhase::Ended { .. }
+            | TransactionPhase::Empty
+            | TransactionPhase::Ongoing { .. } => Err(TransactionError::ProducerFenced.into()),
         }
     }
 
     /// Returns the state in which the coordinator aborts the open transaction under a bumped epoch, without a request of its producer. `owner` is that producer if it may continue afterwards.
     pub(super) fn force_abort(&self, owner: Option<Producer>, wall_time: Timestamp) -> Self {
-        let marker = self.producer.raised();
+        let marker = self.producer.with_next_epoch();
         // Kafka may leave a transaction with the largest epoch. Partitions take an equal one in version 1.
         let version = if marker == self.producer { 1 } else { 2 };
         let state = self.prepare_end(Outcome::Abort, marker, version, wall_time);
-        Self { producer: marker, previous: owner, ..state }
+        Self { producer: marker, previous_producer: owner, ..state }
     }
 
     /// Returns the state to continue with after an unclean election has lost later states. Their epochs are unknown, so this takes the largest epoch: every client is fenced, and the next one gets a new producer id. An open transaction may lack partitions, and is aborted.
@@ -237,18 +254,22 @@ impl State {
         let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..self.producer };
         let state = match self.phase {
             // Abort, with markers of transaction version 1.
-            Phase::Ongoing { .. } => self.prepare_end(Outcome::Abort, producer, 1, wall_time),
+            TransactionPhase::Ongoing { .. } => {
+                self.prepare_end(Outcome::Abort, producer, 1, wall_time)
+            }
             // A transaction that already has an outcome keeps it.
-            Phase::Ending { .. } => self.clone(),
+            TransactionPhase::Ending { .. } => self.clone(),
             _ => self.with_phase(self.phase.clone(), wall_time),
         };
-        Self { producer, previous: None, ..state }
+        Self { producer, previous_producer: None, ..state }
     }
 
     /// A copy of this state that also knows where the transaction that it commits starts in each partition.
-    pub(super) fn with_starts(&self, mut known_starts: Starts) -> Self {
+    pub(super) fn with_starts(&self, mut known_starts: TransactionStarts) -> Self {
         let mut state = self.clone();
-        if let Phase::Ending { committed: true, partitions, starts, .. } = &mut state.phase {
+        if let TransactionPhase::Ending { committed: true, partitions, starts, .. } =
+            &mut state.phase
+        {
             known_starts.retain(|partition, _| partitions.contains(partition));
             *starts = known_starts;
         }
@@ -257,8 +278,8 @@ impl State {
 
     /// Returns the state once every partition has its marker.
     pub(super) fn complete(&self, wall_time: Timestamp) -> Self {
-        let committed = matches!(self.phase, Phase::Ending { committed: true, .. });
-        self.with_phase(Phase::Ended { committed }, wall_time)
+        let committed = matches!(self.phase, TransactionPhase::Ending { committed: true, .. });
+        self.with_phase(TransactionPhase::Ended { committed }, wall_time)
     }
 
     /// Returns the state in which the open transaction has its outcome, and waits for its markers. They are written under the producer id and epoch `marker`.
@@ -270,25 +291,29 @@ impl State {
         wall_time: Timestamp,
     ) -> Self {
         let partitions = match &self.phase {
-            Phase::Ongoing { partitions } => partitions.clone(),
-            Phase::Empty | Phase::Ending { .. } | Phase::Ended { .. } => BTreeSet::new(),
+            TransactionPhase::Ongoing { partitions } => partitions.clone(),
+            TransactionPhase::Empty
+            | TransactionPhase::Ending { .. }
+            | TransactionPhase::Ended { .. } => BTreeSet::new(),
         };
         let committed = outcome == Outcome::Commit;
-        let starts = Starts::new();
-        let state =
-            self.with_phase(Phase::Ending { committed, marker, partitions, starts }, wall_time);
+        let starts = TransactionStarts::new();
+        let state = self.with_phase(
+            TransactionPhase::Ending { committed, marker, partitions, starts },
+            wall_time,
+        );
         Self { version, ..state }
     }
 
     /// A copy of this transaction state in another phase, updated at `wall_time`. The checksum of unclean elections is reset.
-    fn with_phase(&self, phase: Phase, wall_time: Timestamp) -> Self {
+    fn with_phase(&self, phase: TransactionPhase, wall_time: Timestamp) -> Self {
         Self {
             producer: self.producer,
-            previous: self.previous,
+            previous_producer: self.previous_producer,
             timeout_ms: self.timeout_ms,
             phase,
             started: self.started,
-            losses: 0,
+            election_checksum: 0,
             updated: wall_time,
             version: self.version,
         }
@@ -315,7 +340,7 @@ impl State {
 
     /// The producer id with its next epoch, or `unused_id` if the epochs are exhausted.
     fn bumped_or_new_producer(&self, unused_id: Option<ProducerId>) -> Result<Producer, Rejection> {
-        let bumped = self.producer.raised();
+        let bumped = self.producer.with_next_epoch();
         if bumped.is_exhausted() { new_producer(unused_id) } else { Ok(bumped) }
     }
 }

@@ -5,11 +5,11 @@
 //!
 //! | tag | field | in use |
 //! |---|---|---|
-//! | 0 | previous producer id | [`State::previous`] |
+//! | 0 | previous producer id | [`TransactionMetadata::previous_producer`] |
 //! | 1 | next producer id | the client's, while a transaction is ended under an exhausted id |
-//! | 2 | client transaction version | [`State::version`] |
+//! | 2 | client transaction version | [`TransactionMetadata::version`] |
 //! | 3 | next producer epoch | only read; two-phase commit writes it |
-//! | 1000 | previous producer epoch | [`State::previous`]; a field of ours, which Kafka skips |
+//! | 1000 | previous producer epoch | [`TransactionMetadata::previous_producer`]; a field of ours, which Kafka skips |
 //! | 1001 | starts of a commit | ours too: an `i64` offset and an `i32` leader epoch for each partition in order, or -1 |
 //!
 //! Kafka always writes the previous producer id, and lets nobody but the end of a transaction use it after a
@@ -18,8 +18,11 @@
 //! The bytes are not trusted: lengths are checked against the bytes that are left, and no declared count is
 //! used for an allocation.
 
-use super::state::{Phase, Producer, Start, Starts, State, TopicPartition, TransactionState};
-use crate::schema::cursor::{Malformed, Reader, put_compact_string, put_string, put_varint};
+use super::state::{
+    Producer, TopicPartition, TransactionMetadata, TransactionPhase, TransactionStart,
+    TransactionStarts, TransactionState,
+};
+use crate::schema::cursor::{MalformedRecord, Reader, put_compact_string, put_string, put_varint};
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +48,7 @@ pub enum Key {
 ///
 /// # Errors
 /// The key has a known version and is malformed.
-pub fn decode_key(bytes: &[u8]) -> Result<Key, Malformed> {
+pub fn decode_key(bytes: &[u8]) -> Result<Key, MalformedRecord> {
     let mut reader = Reader::new(bytes);
     match reader.i16()? {
         0 => Ok(Key::TransactionalId(reader.string()?.to_owned())),
@@ -64,21 +67,23 @@ pub fn encode_key(transactional_id: &str) -> Vec<u8> {
 
 /// Encodes the state of a transactional id as Kafka's `TransactionLogValue`, version 1. While a transaction is being ended, the main fields have the producer id and epoch of its markers, and tagged fields have those of the client.
 #[must_use]
-pub fn encode(state: &State) -> Vec<u8> {
+pub fn encode(state: &TransactionMetadata) -> Vec<u8> {
     let no_partitions = BTreeSet::new();
     let (producer, partitions) = match &state.phase {
-        Phase::Empty | Phase::Ended { .. } => (state.producer, &no_partitions),
-        Phase::Ongoing { partitions } => (state.producer, partitions),
-        Phase::Ending { marker, partitions, .. } => (*marker, partitions),
+        TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
+            (state.producer, &no_partitions)
+        }
+        TransactionPhase::Ongoing { partitions } => (state.producer, partitions),
+        TransactionPhase::Ending { marker, partitions, .. } => (*marker, partitions),
     };
     let mut out = Vec::with_capacity(96 + 8 * partitions.len());
     out.extend_from_slice(&1_i16.to_be_bytes());
     out.extend_from_slice(&producer.id.0.to_be_bytes());
     out.extend_from_slice(&producer.epoch.0.to_be_bytes());
     out.extend_from_slice(&state.timeout_ms.to_be_bytes());
-    out.push(status_code(state.phase.name()));
+    out.push(status_code(state.phase.to_state()));
     match state.phase {
-        Phase::Empty => put_varint(&mut out, 0), // null, as Kafka writes it
+        TransactionPhase::Empty => put_varint(&mut out, 0), // null, as Kafka writes it
         _ => put_partitions(&mut out, partitions),
     }
 
@@ -91,7 +96,10 @@ pub fn encode(state: &State) -> Vec<u8> {
     put_tagged(
         &mut out,
         &[
-            (TAG_PREVIOUS_ID, state.previous.map(|previous| previous.id.0.to_be_bytes().to_vec())),
+            (
+                TAG_PREVIOUS_ID,
+                state.previous_producer.map(|previous| previous.id.0.to_be_bytes().to_vec()),
+            ),
             (TAG_NEXT_ID, next_id.map(|id| id.to_be_bytes().to_vec())),
             (
                 TAG_CLIENT_VERSION,
@@ -100,12 +108,13 @@ pub fn encode(state: &State) -> Vec<u8> {
             (TAG_NEXT_EPOCH, next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec())),
             (
                 TAG_PREVIOUS_EPOCH,
-                state.previous.map(|previous| previous.epoch.0.to_be_bytes().to_vec()),
+                state.previous_producer.map(|previous| previous.epoch.0.to_be_bytes().to_vec()),
             ),
             (TAG_START_OFFSETS, encode_starts(&state.phase)),
             (
                 TAG_ELECTION_CHECKSUM,
-                (state.losses != 0).then(|| state.losses.to_be_bytes().to_vec()),
+                (state.election_checksum != 0)
+                    .then(|| state.election_checksum.to_be_bytes().to_vec()),
             ),
         ],
     );
@@ -113,8 +122,8 @@ pub fn encode(state: &State) -> Vec<u8> {
 }
 
 /// Encodes the tagged field that says where a transaction that is being ended starts in each partition: an offset and a leader epoch, each -1 if unknown. `None` if no start is known.
-fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
-    let Phase::Ending { partitions, starts, .. } = phase else { return None };
+fn encode_starts(phase: &TransactionPhase) -> Option<Vec<u8>> {
+    let TransactionPhase::Ending { partitions, starts, .. } = phase else { return None };
     if starts.is_empty() {
         return None;
     }
@@ -181,7 +190,7 @@ struct DecodedTags {
     next_id: Option<i64>,
     next_epoch: Option<i16>,
     version: i16,
-    starts: Vec<Option<Start>>,
+    starts: Vec<Option<TransactionStart>>,
     election_checksum: i64,
 }
 
@@ -189,19 +198,19 @@ struct DecodedTags {
 ///
 /// # Errors
 /// The version is unknown, or the value is malformed.
-pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
+pub fn decode(bytes: &[u8]) -> Result<TransactionMetadata, MalformedRecord> {
     let mut reader = Reader::new(bytes);
     let version = reader.i16()?;
     if !(0..=1).contains(&version) {
-        return Err(Malformed::UnknownVersion(version));
+        return Err(MalformedRecord::UnknownVersion(version));
     }
 
     let flexible = version >= 1;
     let id = reader.i64()?;
     let epoch = reader.i16()?;
     let timeout_ms = reader.i32()?;
-    let status = usize::try_from(reader.i8()?).map_err(|_| Malformed::OutOfRange)?;
-    let status = *TransactionState::ALL.get(status).ok_or(Malformed::OutOfRange)?;
+    let status = usize::try_from(reader.i8()?).map_err(|_| MalformedRecord::OutOfRange)?;
+    let status = *TransactionState::ALL.get(status).ok_or(MalformedRecord::OutOfRange)?;
     let partitions = read_partitions(&mut reader, flexible)?;
     let updated = Timestamp(reader.i64()?);
     let started = Timestamp(reader.i64()?);
@@ -213,24 +222,26 @@ pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
     let recorded = decode_producer(id, epoch)?;
     let phase = decode_phase(status, recorded, partitions, &tagged.starts);
     let producer = match phase {
-        Phase::Ending { .. } | Phase::Ended { .. } => client_producer(recorded, &tagged)?,
-        Phase::Empty | Phase::Ongoing { .. } => recorded,
+        TransactionPhase::Ending { .. } | TransactionPhase::Ended { .. } => {
+            client_producer(recorded, &tagged)?
+        }
+        TransactionPhase::Empty | TransactionPhase::Ongoing { .. } => recorded,
     };
-    Ok(State {
+    Ok(TransactionMetadata {
         producer,
-        previous: previous_producer(producer, &phase, &tagged),
+        previous_producer: previous_producer(producer, &phase, &tagged),
         timeout_ms,
         phase,
         started,
-        losses: tagged.election_checksum,
+        election_checksum: tagged.election_checksum,
         updated,
-        version: i8::try_from(tagged.version).map_err(|_| Malformed::OutOfRange)?,
+        version: i8::try_from(tagged.version).map_err(|_| MalformedRecord::OutOfRange)?,
     })
 }
 
-fn decode_producer(id: i64, epoch: i16) -> Result<Producer, Malformed> {
+fn decode_producer(id: i64, epoch: i16) -> Result<Producer, MalformedRecord> {
     if id < 0 || epoch < 0 {
-        return Err(Malformed::OutOfRange);
+        return Err(MalformedRecord::OutOfRange);
     }
     Ok(Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) })
 }
@@ -240,34 +251,34 @@ fn decode_phase(
     status: TransactionState,
     marker: Producer,
     partitions: BTreeSet<TopicPartition>,
-    starts: &[Option<Start>],
-) -> Phase {
+    starts: &[Option<TransactionStart>],
+) -> TransactionPhase {
     let committed =
         matches!(status, TransactionState::PrepareCommit | TransactionState::CompleteCommit);
     match status {
-        TransactionState::Empty => Phase::Empty,
-        TransactionState::Ongoing => Phase::Ongoing { partitions },
+        TransactionState::Empty => TransactionPhase::Empty,
+        TransactionState::Ongoing => TransactionPhase::Ongoing { partitions },
         // Kafka records this for the end of a transaction without partitions. There are no markers to write.
         TransactionState::PrepareCommit | TransactionState::PrepareAbort
             if partitions.is_empty() =>
         {
-            Phase::Ended { committed }
+            TransactionPhase::Ended { committed }
         }
         TransactionState::PrepareCommit | TransactionState::PrepareAbort => {
             let pairs = partitions.iter().zip(starts);
-            let starts: Starts = pairs
+            let starts: TransactionStarts = pairs
                 .filter_map(|(partition, start)| Some((partition.clone(), (*start)?)))
                 .collect();
-            Phase::Ending { committed, marker, partitions, starts }
+            TransactionPhase::Ending { committed, marker, partitions, starts }
         }
         TransactionState::CompleteCommit | TransactionState::CompleteAbort => {
-            Phase::Ended { committed }
+            TransactionPhase::Ended { committed }
         }
     }
 }
 
 /// The client's producer id and epoch in a record whose main fields have those of the markers.
-fn client_producer(marker: Producer, tagged: &DecodedTags) -> Result<Producer, Malformed> {
+fn client_producer(marker: Producer, tagged: &DecodedTags) -> Result<Producer, MalformedRecord> {
     match (tagged.next_id, tagged.next_epoch) {
         (Some(id), epoch) => decode_producer(id, epoch.unwrap_or(0)),
         (None, Some(epoch)) => decode_producer(marker.id.0, epoch),
@@ -276,11 +287,17 @@ fn client_producer(marker: Producer, tagged: &DecodedTags) -> Result<Producer, M
 }
 
 /// Decodes the producer id and epoch that the client had before the last bump. Kafka stores no previous epoch, so for its records the epoch is derived from the current one, and only after a transaction of version 2 has ended.
-fn previous_producer(producer: Producer, phase: &Phase, tagged: &DecodedTags) -> Option<Producer> {
+fn previous_producer(
+    producer: Producer,
+    phase: &TransactionPhase,
+    tagged: &DecodedTags,
+) -> Option<Producer> {
     let id = ProducerId(tagged.previous_id?);
     let epoch = match tagged.previous_epoch {
         Some(epoch) => ProducerEpoch(epoch),
-        None if matches!(phase, Phase::Empty | Phase::Ongoing { .. }) || tagged.version < 2 => {
+        None if matches!(phase, TransactionPhase::Empty | TransactionPhase::Ongoing { .. })
+            || tagged.version < 2 =>
+        {
             return None;
         }
         None if id == producer.id => ProducerEpoch(producer.epoch.0.checked_sub(1)?),
@@ -294,7 +311,7 @@ fn previous_producer(producer: Producer, phase: &Phase, tagged: &DecodedTags) ->
 fn read_partitions(
     reader: &mut Reader<'_>,
     flexible: bool,
-) -> Result<BTreeSet<TopicPartition>, Malformed> {
+) -> Result<BTreeSet<TopicPartition>, MalformedRecord> {
     let mut partitions = BTreeSet::new();
     for _ in 0..read_count(reader, flexible)? {
         let topic = if flexible { reader.compact_string()? } else { reader.string()? };
@@ -310,19 +327,19 @@ fn read_partitions(
 }
 
 /// The length of an array. Null counts as empty.
-fn read_count(reader: &mut Reader<'_>, flexible: bool) -> Result<usize, Malformed> {
+fn read_count(reader: &mut Reader<'_>, flexible: bool) -> Result<usize, MalformedRecord> {
     if flexible {
         return Ok(reader.compact_len()?.unwrap_or(0));
     }
     match reader.i32()? {
         -1 => Ok(0),
-        count => usize::try_from(count).map_err(|_| Malformed::InvalidLength),
+        count => usize::try_from(count).map_err(|_| MalformedRecord::InvalidLength),
     }
 }
 
 /// Decodes one tagged field into `tagged`, and skips unknown ones. -1 means absent, as some writers spell out that default of
 /// Kafka's.
-fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), Malformed> {
+fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), MalformedRecord> {
     let mut reader = Reader::new(bytes);
     match tag {
         TAG_PREVIOUS_ID => tagged.previous_id = Some(reader.i64()?).filter(|id| *id >= 0),
@@ -337,7 +354,7 @@ fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), M
                 let offset = Offset(reader.i64()?);
                 let epoch = reader.i32()?;
                 let epoch = (epoch >= 0).then_some(LeaderEpoch(epoch));
-                tagged.starts.push((offset.0 >= 0).then_some(Start { offset, epoch }));
+                tagged.starts.push((offset.0 >= 0).then_some(TransactionStart { offset, epoch }));
             }
         }
         _ => {}

@@ -9,18 +9,18 @@
 mod replay;
 
 use super::config::TransactionConfig;
-use super::effects::{Ending, TransactionEffects};
+use super::effects::{MarkerWrite, TransactionEffects};
 use super::error::TransactionError;
 use super::limits;
 use super::reply::TransactionReply;
 use super::request::{
     AddPartitionsRequest, EndRequest, GATEWAY_PREFIX, InitRequest, MarkersWritten,
-    TransactionRequest, is_of_gateway,
+    TransactionRequest, is_gateway_id,
 };
 use super::rules::{Decision, Outcome, Rejection, initial_state};
 use super::schema;
-use super::state::{Phase, Producer, State, TopicPartition};
-use crate::effects::Token;
+use super::state::{Producer, TopicPartition, TransactionMetadata, TransactionPhase};
+use crate::effects::RequestToken;
 use crate::effects::record::{CoordinatorRecord, records_size};
 use crate::shard::ReplayCounts;
 use crate::timers::{Timer, Timers};
@@ -56,7 +56,7 @@ pub struct TransactionShard {
 /// A transactional id.
 #[derive(Debug)]
 pub(super) struct TransactionEntry {
-    pub(super) state: State,
+    pub(super) state: TransactionMetadata,
     /// Due when an open transaction times out, or when an idle transactional id expires.
     timer: Timer,
     /// The sequence of its last marker write.
@@ -66,7 +66,7 @@ pub(super) struct TransactionEntry {
 }
 
 impl TransactionEntry {
-    fn new(state: State) -> Self {
+    fn new(state: TransactionMetadata) -> Self {
         Self {
             state,
             timer: Timer::default(),
@@ -76,19 +76,24 @@ impl TransactionEntry {
     }
 
     /// If the transaction is being committed or aborted, returns the task of writing its markers, under the shard's next sequence number. Otherwise `None`.
-    fn start_marker_write(&mut self, id: &Arc<str>, last_sequence: &mut u64) -> Option<Ending> {
-        let Phase::Ending { committed, marker, partitions, starts } = &self.state.phase else {
+    fn start_marker_write(
+        &mut self,
+        id: &Arc<str>,
+        last_sequence: &mut u64,
+    ) -> Option<MarkerWrite> {
+        let TransactionPhase::Ending { committed, marker, partitions, starts } = &self.state.phase
+        else {
             return None;
         };
 
         *last_sequence += 1;
         self.write_sequence = *last_sequence;
         self.partitions_without_marker.clone_from(partitions);
-        Some(Ending {
+        Some(MarkerWrite {
             // Before version 2, only a recovery moves the producer past the marker.
-            may_be_over: self.state.version < 2 && *marker != self.state.producer,
+            may_be_complete: self.state.version < 2 && *marker != self.state.producer,
             starts: starts.clone(),
-            number: self.write_sequence,
+            sequence: self.write_sequence,
             transactional_id: Arc::clone(id),
             producer_id: marker.id,
             epoch: marker.epoch,
@@ -107,7 +112,7 @@ struct Context<'a> {
 }
 
 impl TransactionShard {
-    /// An empty shard, to replay a log into. Rejects requests until [`TransactionShard::loaded`] is called.
+    /// An empty shard, to replay a log into. Rejects requests until [`TransactionShard::finish_loading`] is called.
     #[must_use]
     pub fn new(config: TransactionConfig) -> Self {
         Self {
@@ -128,7 +133,7 @@ impl TransactionShard {
         &mut self,
         now: Duration,
         wall_time: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: TransactionRequest,
     ) -> TransactionEffects {
         let mut effects = TransactionEffects::default();
@@ -138,14 +143,14 @@ impl TransactionShard {
             Availability::Closed(error) => Some(error),
         };
         if let Some(error) = rejection {
-            effects.replies.push((token, request.refuse(error)));
+            effects.replies.push((token, request.error_reply(error)));
             return effects;
         }
 
         let context = &mut Context { now, wall_time, effects: &mut effects };
         self.resume_after_load(context);
         // Even an error may depend on a record that is not committed yet.
-        context.effects.barrier = true;
+        context.effects.awaits_earlier_appends = true;
 
         let reply = match request {
             TransactionRequest::Init(request) => {
@@ -188,8 +193,7 @@ impl TransactionShard {
             return Err(TransactionError::InvalidTransactionTimeout.into());
         }
 
-        let InitRequest { timeout_ms, known: current_producer, fresh: unused_producer_id, .. } =
-            *request;
+        let InitRequest { timeout_ms, current_producer, unused_producer_id, .. } = *request;
         match self.entries.get_key_value(id) {
             Some((id, entry)) => {
                 let id = Arc::clone(id);
@@ -202,7 +206,7 @@ impl TransactionShard {
                 self.apply_decision(context, &id, decision)
             }
             // The ids of the broker's own gateways do not count against the limit. Kafka has no error code for that limit.
-            None if !is_of_gateway(id) && self.client_id_count() >= self.config.ids_max => {
+            None if !is_gateway_id(id) && self.client_id_count() >= self.config.ids_max => {
                 Err(TransactionError::UnknownServerError.into())
             }
             None => {
@@ -224,9 +228,7 @@ impl TransactionShard {
         request: AddPartitionsRequest,
     ) -> Result<Vec<TopicPartition>, TransactionError> {
         let (id, entry) = self.find_entry(&request.transactional_id)?;
-        let AddPartitionsRequest {
-            producer, partitions, version, losses: unclean_elections, ..
-        } = request;
+        let AddPartitionsRequest { producer, partitions, version, unclean_elections, .. } = request;
         if request.verify_only {
             return entry.state.missing_partitions(producer, partitions);
         }
@@ -238,11 +240,11 @@ impl TransactionShard {
         };
 
         // Remember the new partitions' last unclean elections, so that the commit can tell whether one has happened since.
-        let is_new = |partition: &TopicPartition| !matches!(&entry.state.phase, Phase::Ongoing { partitions } if partitions.contains(partition));
+        let is_new = |partition: &TopicPartition| !matches!(&entry.state.phase, TransactionPhase::Ongoing { partitions } if partitions.contains(partition));
         let added: BTreeMap<_, _> =
             unclean_elections.into_iter().filter(|(partition, _)| is_new(partition)).collect();
-        state.losses =
-            entry.state.losses + added.values().map(|checksum| i64::from(*checksum)).sum::<i64>();
+        state.election_checksum = entry.state.election_checksum
+            + added.values().map(|checksum| i64::from(*checksum)).sum::<i64>();
         let record = state_record(&id, &state);
         let bytes_max = self.config.records_bytes_max.saturating_sub(limits::END_BYTES);
         if records_size(std::slice::from_ref(&record)) > bytes_max {
@@ -265,13 +267,13 @@ impl TransactionShard {
             producer,
             commit,
             version,
-            fresh: unused_producer_id,
+            unused_producer_id,
             starts,
-            checked: checked_transaction,
+            checked_transaction,
             ..
         } = request;
-        if checked_transaction.is_some_and(|token| token != self.mark_of(&id))
-            && matches!(entry.state.phase, Phase::Ongoing { .. })
+        if checked_transaction.is_some_and(|token| token != self.transaction_token(&id))
+            && matches!(entry.state.phase, TransactionPhase::Ongoing { .. })
         {
             return Err(TransactionError::ConcurrentTransactions.into());
         }
@@ -294,8 +296,8 @@ impl TransactionShard {
     /// Records the partitions that have their marker, and completes the transaction once all have. Ignores reports about earlier marker writes.
     fn on_markers_written(&mut self, context: &mut Context<'_>, report: &MarkersWritten) {
         let Some(entry) = self.entries.get_mut(&report.transactional_id) else { return };
-        if entry.write_sequence != report.ending
-            || !matches!(entry.state.phase, Phase::Ending { .. })
+        if entry.write_sequence != report.write_sequence
+            || !matches!(entry.state.phase, TransactionPhase::Ending { .. })
         {
             return;
         }
@@ -339,16 +341,26 @@ impl TransactionShard {
     }
 
     /// Records a new state and enters it.
-    fn store_state(&mut self, context: &mut Context<'_>, id: &Arc<str>, state: State) {
+    fn store_state(
+        &mut self,
+        context: &mut Context<'_>,
+        id: &Arc<str>,
+        state: TransactionMetadata,
+    ) {
         context.effects.records.push(state_record(id, &state));
         self.enter_state(context, id, state);
     }
 
     /// Enters a new state whose record is already written. A new transaction gets its timeout, and an idle id its expiry. A transaction that has just got its outcome starts to write its markers.
-    fn enter_state(&mut self, context: &mut Context<'_>, id: &Arc<str>, state: State) {
-        let phase = state.phase.name();
+    fn enter_state(
+        &mut self,
+        context: &mut Context<'_>,
+        id: &Arc<str>,
+        state: TransactionMetadata,
+    ) {
+        let phase = state.phase.to_state();
         let is_new_phase =
-            self.entries.get(id).is_none_or(|entry| entry.state.phase.name() != phase);
+            self.entries.get(id).is_none_or(|entry| entry.state.phase.to_state() != phase);
         let entry = match self.entries.entry(Arc::clone(id)) {
             btree_map::Entry::Occupied(entry) => {
                 let entry = entry.into_mut();
@@ -359,16 +371,18 @@ impl TransactionShard {
         };
 
         let delay = match entry.state.phase {
-            Phase::Ongoing { .. } if is_new_phase => transaction_timeout(&entry.state),
-            Phase::Ending { .. } if is_new_phase => {
+            TransactionPhase::Ongoing { .. } if is_new_phase => transaction_timeout(&entry.state),
+            TransactionPhase::Ending { .. } if is_new_phase => {
                 return context
                     .effects
-                    .endings
+                    .marker_writes
                     .extend(entry.start_marker_write(id, &mut self.last_write_sequence));
             }
             // The deadline of the transaction stays. Nothing happens when it passes during the ending.
-            Phase::Ongoing { .. } | Phase::Ending { .. } => return,
-            Phase::Empty | Phase::Ended { .. } => self.config.expiration_of(id),
+            TransactionPhase::Ongoing { .. } | TransactionPhase::Ending { .. } => return,
+            TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
+                self.config.expiration_of(id)
+            }
         };
         let due = context.now.saturating_add(delay);
         self.timers.arm(&mut entry.timer, due, || Arc::clone(id));
@@ -410,13 +424,13 @@ impl TransactionShard {
             return;
         }
         match entry.state.phase {
-            Phase::Ongoing { .. } => {
+            TransactionPhase::Ongoing { .. } => {
                 // Its producer may go on: nobody has taken over.
                 let state = entry.state.force_abort(Some(entry.state.producer), context.wall_time);
                 self.store_state(context, id, state);
             }
-            Phase::Ending { .. } => {}
-            Phase::Empty | Phase::Ended { .. } => {
+            TransactionPhase::Ending { .. } => {}
+            TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
                 self.entries.remove(id);
                 let key = schema::encode_key(id);
                 context.effects.records.push(CoordinatorRecord { key, value: None });
@@ -425,8 +439,7 @@ impl TransactionShard {
     }
 
     /// Closes the shard because an append of its records failed. Rejects all later requests with `CoordinatorNotAvailable`. Clients then look for the coordinator again, and find the new shard that the driver loads from the log.
-    #[deprecated = "RN:pub:4535937:failed:close_after_failure"]
-    pub fn failed(&mut self) {
+    pub fn close_after_failure(&mut self) {
         self.close(TransactionError::CoordinatorNotAvailable);
     }
 
@@ -439,15 +452,14 @@ impl TransactionShard {
 
     /// Whether the shard's limit allows the transactional `id`: it exists, belongs to one of the broker's own gateways, or the ids that its ACL allows (its [scope](access::Acls::scope)) are within their part of the limit.
     #[must_use]
-    #[deprecated = "RN:pub:5999933:has_room_for:has_capacity_for"]
-    pub fn has_room_for(&self, id: &str, scope: Option<&str>) -> bool {
+    pub fn has_capacity_for(&self, id: &str, scope: Option<&str>) -> bool {
         let count_in_scope = || {
-            let in_scope = access::share::in_scope(&self.entries, scope);
+            let in_scope = access::share::values_with_prefix(&self.entries, scope);
             in_scope.filter(|entry| !entry.state.producer.id.is_reserved()).count()
         };
-        is_of_gateway(id)
+        is_gateway_id(id)
             || self.entries.contains_key(id)
-            || access::share::admits(
+            || access::share::fits_user_limit(
                 (self.client_id_count(), self.config.ids_max),
                 1,
                 count_in_scope,
@@ -455,7 +467,8 @@ impl TransactionShard {
     }
 
     fn client_id_count(&self) -> usize {
-        self.entries.len() - access::share::in_scope(&self.entries, Some(GATEWAY_PREFIX)).count()
+        self.entries.len()
+            - access::share::values_with_prefix(&self.entries, Some(GATEWAY_PREFIX)).count()
     }
 
     /// Whether an id has a transaction that lacks its outcome or a marker.
@@ -483,11 +496,11 @@ fn to_reply(
     }
 }
 
-fn state_record(id: &str, state: &State) -> CoordinatorRecord {
+fn state_record(id: &str, state: &TransactionMetadata) -> CoordinatorRecord {
     CoordinatorRecord { key: schema::encode_key(id), value: Some(schema::encode(state)) }
 }
 
 /// The timeout of the transactions. A record may have a negative one.
-fn transaction_timeout(state: &State) -> Duration {
+fn transaction_timeout(state: &TransactionMetadata) -> Duration {
     Duration::from_millis(u64::try_from(state.timeout_ms).unwrap_or(0))
 }

@@ -11,26 +11,23 @@ pub type TopicPartition = (Arc<str>, i32);
 /// The first record of a transaction in a partition. It identifies the transaction there, because clients before version 2 use
 /// one producer epoch for many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:7154700:Start:TransactionStart"]
-pub struct Start {
+pub struct TransactionStart {
     /// Its offset.
     pub offset: Offset,
     /// Its leader epoch; `None` if the record is deleted.
     pub epoch: Option<LeaderEpoch>,
 }
 
-impl Start {
+impl TransactionStart {
     /// Whether both name the same record.
     #[must_use]
-    #[deprecated = "RN:pub:8846449:is:is_same_record"]
-    pub fn is(self, other: Start) -> bool {
+    pub fn is_same_record(self, other: TransactionStart) -> bool {
         self.offset == other.offset && self.epoch.zip(other.epoch).is_none_or(|(a, b)| a == b)
     }
 }
 
 /// Where a transaction starts in each partition that has records of it.
-#[deprecated = "RN:pub:2117983:Starts:TransactionStarts"]
-pub type Starts = BTreeMap<TopicPartition, Start>;
+pub type TransactionStarts = BTreeMap<TopicPartition, TransactionStart>;
 
 /// The identity of a producer, for the coordinator and for partitions.
 #[derive(
@@ -49,8 +46,7 @@ impl Producer {
 
     /// The producer with the next epoch, which may be one that no client may get. The largest epoch stays.
     #[must_use]
-    #[deprecated = "RN:pub:2639981:raised:with_next_epoch"]
-    pub const fn raised(self) -> Self {
+    pub const fn with_next_epoch(self) -> Self {
         Self { id: self.id, epoch: ProducerEpoch(self.epoch.0.saturating_add(1)) }
     }
 
@@ -63,24 +59,21 @@ impl Producer {
 
 /// Everything that is recorded of a transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5294102:State:TransactionMetadata"]
-pub struct State {
+pub struct TransactionMetadata {
     /// The producer whose requests are accepted. No client has it yet if its epoch is exhausted.
     pub producer: Producer,
     /// The value of `producer` before its own last request, or a timeout, changed it. The client may not know of the change, so
     /// its next request may still carry this value. `None` once a new transaction begins, and if another client has taken over.
-    #[deprecated = "RN:pub:1763445:previous:previous_producer"]
-    pub previous: Option<Producer>,
+    pub previous_producer: Option<Producer>,
     /// The timeout of its transactions.
     pub timeout_ms: i32,
     /// The transaction.
-    pub phase: Phase,
+    pub phase: TransactionPhase,
     /// When the transaction began. `Timestamp::NONE` before the first one.
     pub started: Timestamp,
     /// The sum of the checksums of the last unclean elections of the open transaction's partitions, each as it was when the
     /// partition was added. If it has changed since, records of the transaction may be gone.
-    #[deprecated = "RN:pub:2707633:losses:election_checksum"]
-    pub losses: i64,
+    pub election_checksum: i64,
     /// The time of the last change.
     pub updated: Timestamp,
     /// The transaction version of the last change. While a transaction is being ended, that of its markers.
@@ -89,8 +82,7 @@ pub struct State {
 
 /// How far the transaction is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:6856057:Phase:TransactionPhase"]
-pub enum Phase {
+pub enum TransactionPhase {
     /// The producer has had no transaction.
     Empty,
     /// Open.
@@ -107,7 +99,7 @@ pub enum Phase {
         /// All its partitions.
         partitions: BTreeSet<TopicPartition>,
         /// See [`EndRequest::starts`](super::EndRequest::starts).
-        starts: Starts,
+        starts: TransactionStarts,
     },
     /// The last transaction is over, and each of its partitions has a marker.
     Ended {
@@ -164,11 +156,10 @@ impl fmt::Display for TransactionState {
     }
 }
 
-impl Phase {
+impl TransactionPhase {
     /// The phase as clients see it.
     #[must_use]
-    #[deprecated = "RN:pub:908425:name:to_state"]
-    pub const fn name(&self) -> TransactionState {
+    pub const fn to_state(&self) -> TransactionState {
         match self {
             Self::Empty => TransactionState::Empty,
             Self::Ongoing { .. } => TransactionState::Ongoing,

@@ -10,7 +10,7 @@ mod rules;
 mod world;
 
 use super::schema;
-use super::state::{Phase, Producer, State, TopicPartition};
+use super::state::{Producer, TopicPartition, TransactionMetadata, TransactionPhase};
 use super::{TransactionConfig, TransactionShard};
 use crate::CoordinatorRecord;
 use records::{ProducerEpoch, ProducerId, Timestamp};
@@ -22,8 +22,8 @@ fn load(config: &TransactionConfig, log: &[CoordinatorRecord], now: Duration) ->
     for record in log {
         shard.replay(&record.key, record.value.as_deref());
     }
-    assert_eq!(shard.replayed().malformed, 0, "a record of ours cannot be read");
-    shard.loaded(now);
+    assert_eq!(shard.replay_counts().malformed, 0, "a record of ours cannot be read");
+    shard.finish_loading(now);
     shard
 }
 
@@ -37,13 +37,13 @@ fn partition(number: i32) -> TopicPartition {
 
 /// The record of a transactional id without a transaction.
 fn idle(id: &str, producer: Producer, updated: Timestamp) -> CoordinatorRecord {
-    let state = State {
+    let state = TransactionMetadata {
         producer,
-        previous: None,
+        previous_producer: None,
         timeout_ms: 10_000,
-        phase: Phase::Empty,
+        phase: TransactionPhase::Empty,
         started: Timestamp::NONE,
-        losses: 0,
+        election_checksum: 0,
         updated,
         version: 0,
     };

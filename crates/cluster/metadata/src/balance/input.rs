@@ -9,19 +9,16 @@ use crate::ids::{NodeId, TopicId};
 
 /// What a node reports about its disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:1708248:Usage:DiskReport"]
-pub struct Usage {
+pub struct DiskReport {
     /// Its log directories that work.
-    pub disks: Vec<DiskUse>,
+    pub disks: Vec<DiskUsage>,
     /// The sizes of its replicas that are not empty, by topic and partition.
-    #[deprecated = "RN:pub:8397568:sizes:replica_sizes"]
-    pub sizes: Vec<(TopicId, Vec<(i32, u64)>)>,
+    pub replica_sizes: Vec<(TopicId, Vec<(i32, u64)>)>,
 }
 
 /// The file system of a log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3028044:DiskUse:DiskUsage"]
-pub struct DiskUse {
+pub struct DiskUsage {
     /// The directory.
     pub id: Uuid,
     /// The size in bytes.
@@ -30,11 +27,10 @@ pub struct DiskUse {
     pub free: u64,
 }
 
-impl DiskUse {
+impl DiskUsage {
     /// How full the disk is with `added_bytes` more, in percent.
     #[must_use]
-    #[deprecated = "RN:pub:3674716:percent_with:used_percent_with"]
-    pub fn percent_with(&self, added_bytes: u64) -> u64 {
+    pub fn used_percent_with(&self, added_bytes: u64) -> u64 {
         let used = u128::from(self.total.saturating_sub(self.free)) + u128::from(added_bytes);
         u64::try_from(used * 100 / u128::from(self.total.max(1))).unwrap_or(u64::MAX)
     }
@@ -61,20 +57,15 @@ impl Tolerance {
 
 /// What the balancer knows beside the image, and what it may do.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:4967752:Situation:BalancerInput"]
-pub struct Situation<'a> {
+pub struct BalancerInput<'a> {
     /// The nodes that have answered. No other gets a replica.
-    #[deprecated = "RN:pub:7709271:usage:disk_reports"]
-    pub usage: &'a BTreeMap<NodeId, Usage>,
+    pub disk_reports: &'a BTreeMap<NodeId, DiskReport>,
     /// The nodes whose replicas are rebuilt elsewhere.
-    #[deprecated = "RN:pub:9811305:dead:dead_nodes"]
-    pub dead: &'a BTreeSet<NodeId>,
+    pub dead_nodes: &'a BTreeSet<NodeId>,
     /// A disk that is this full gets only tiny replicas, in percent.
     pub full_percent: u64,
     /// Whether replicas are moved off a disk that has reached `full_percent`.
-    #[deprecated = "RN:pub:658045:sheds:relieves_full_disks"]
-    pub sheds: bool,
+    pub relieves_full_disks: bool,
     /// How even the nodes are to be; `None` leaves them as they are.
-    #[deprecated = "RN:pub:4646362:evening:tolerance"]
-    pub evening: Option<Tolerance>,
+    pub tolerance: Option<Tolerance>,
 }

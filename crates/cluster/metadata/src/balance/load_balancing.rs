@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use super::input::Tolerance;
 use super::model::{BrokerModel, ClusterModel};
-use crate::placement_control::{Reason, Service};
+use crate::placement_control::{MoveReason, ServiceState};
 
 /// The most replicas that one search for a replica to move examines.
 const EXAMINED_REPLICAS_MAX: usize = 4_096;
@@ -23,18 +23,24 @@ const SAMPLING_STRIDE: usize = 1_000_003;
 pub(super) fn balance_load(model: &mut ClusterModel<'_>, tolerance: Tolerance) {
     let is_eligible = |broker: &usize| {
         model.brokers[*broker].accepts_replicas
-            && model.brokers[*broker].service == Service::Serving
+            && model.brokers[*broker].service == ServiceState::Serving
     };
     let eligible_brokers = Vec::from_iter((0..model.brokers.len()).filter(is_eligible));
     spread_over_racks(model, &eligible_brokers);
     equalize_load(
         model,
         eligible_brokers.clone(),
-        Reason::Bytes,
+        MoveReason::Bytes,
         tolerance.percent,
         tolerance.bytes,
     );
-    equalize_load(model, eligible_brokers, Reason::Replicas, tolerance.percent, tolerance.replicas);
+    equalize_load(
+        model,
+        eligible_brokers,
+        MoveReason::Replicas,
+        tolerance.percent,
+        tolerance.replicas,
+    );
 }
 
 /// Whether the broker `destination` has disk space for the replica of `partition` that is now on `source`. All three are indexes into the model.
@@ -47,8 +53,9 @@ fn has_disk_space(
     destination: usize,
 ) -> bool {
     model.disk_for_new_replica(partition, destination).is_some_and(|disk| {
-        let is_no_fuller = |source_disk: &crate::balance::input::DiskUse| {
-            disk.percent_with(model.partitions[partition].bytes) <= source_disk.percent_with(0) + 1
+        let is_no_fuller = |source_disk: &crate::balance::input::DiskUsage| {
+            disk.used_percent_with(model.partitions[partition].bytes)
+                <= source_disk.used_percent_with(0) + 1
         };
         model.has_headroom(partition, disk)
             || model.current_disk(partition, source).is_some_and(is_no_fuller)
@@ -88,7 +95,7 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
             if let Some(destination) =
                 eligible_brokers.iter().copied().filter(is_better).min_by_key(load)
             {
-                model.plan_move(partition, Some(source), Some(destination), Reason::Racks);
+                model.plan_move(partition, Some(source), Some(destination), MoveReason::Racks);
             }
         }
     }
@@ -100,12 +107,12 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
 fn equalize_load(
     model: &mut ClusterModel<'_>,
     mut eligible_brokers: Vec<usize>,
-    reason: Reason,
+    reason: MoveReason,
     percent: u64,
     gap_min: u64,
 ) {
     let load = |broker: &BrokerModel<'_>| {
-        if reason == Reason::Bytes { broker.weight } else { broker.replica_count }
+        if reason == MoveReason::Bytes { broker.weight } else { broker.replica_count }
     };
     let mean = eligible_brokers.iter().map(|broker| load(&model.brokers[*broker])).sum::<u64>()
         / eligible_brokers.len().max(1) as u64;
@@ -155,13 +162,13 @@ fn choose_replica_to_move(
     model: &mut ClusterModel<'_>,
     source: usize,
     destination: usize,
-    reason: Reason,
+    reason: MoveReason,
     start: usize,
 ) -> Option<usize> {
     let source_broker = &model.brokers[source];
     let gap = source_broker.weight.saturating_sub(model.brokers[destination].weight);
     // A replica of nearly the whole gap would only swap the loads of the two brokers.
-    let (candidates, weight_max) = if reason == Reason::Bytes {
+    let (candidates, weight_max) = if reason == MoveReason::Bytes {
         (&source_broker.movable_large_partitions, gap / 3 * 2)
     } else {
         (&source_broker.movable_partitions, gap)
@@ -180,7 +187,7 @@ fn choose_replica_to_move(
     choices.into_iter().max_by_key(|&partition| {
         let weight = model.weight(partition);
         let is_small_for_gap =
-            if reason == Reason::Bytes { weight <= gap / 2 } else { weight == 0 };
+            if reason == MoveReason::Bytes { weight <= gap / 2 } else { weight == 0 };
         (
             is_small_for_gap,
             model.topic_replica_surplus(partition, source, destination),

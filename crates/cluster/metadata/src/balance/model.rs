@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::input::{DiskUse, Situation};
-use super::moves::{Plan, Running};
+use super::input::{BalancerInput, DiskUsage};
+use super::moves::{Plan, RunningMove};
 use crate::ids::{NodeId, TopicId};
 use crate::image::Image;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::node_list::NodeList;
-use crate::placement_control::{Move, Placing, Reason, Service};
+use crate::placement_control::{Move, MoveReason, PlacementMode, ServiceState};
 
 /// A replica has no weight if it is smaller than the mean size divided by this.
 const SMALL_REPLICA_DIVISOR: u64 = 16;
@@ -40,9 +40,9 @@ pub(super) struct SizedPartition<'a> {
 pub(super) struct BrokerModel<'a> {
     pub id: NodeId,
     pub rack: &'a str,
-    pub service: Service,
+    pub service: ServiceState,
     /// Its disks that work, with the planned replicas taken off their free space.
-    pub disks: Vec<DiskUse>,
+    pub disks: Vec<DiskUsage>,
     /// Whether it may get a replica.
     pub accepts_replicas: bool,
     /// The number of its replicas.
@@ -58,7 +58,7 @@ pub(super) struct BrokerModel<'a> {
 /// The cluster as it will be once all running and planned moves have ended.
 pub(super) struct ClusterModel<'a> {
     pub image: &'a Image,
-    pub input: &'a Situation<'a>,
+    pub input: &'a BalancerInput<'a>,
     pub partitions: Vec<SizedPartition<'a>>,
     /// Sorted by id.
     pub brokers: Vec<BrokerModel<'a>>,
@@ -86,7 +86,7 @@ fn target_replicas(topic: &TopicImage, partition_index: i32) -> &[NodeId] {
 }
 
 /// Lists all partitions, each with the size of its largest replica as the brokers have reported it.
-fn sized_partitions<'a>(image: &'a Image, input: &Situation<'_>) -> Vec<SizedPartition<'a>> {
+fn sized_partitions<'a>(image: &'a Image, input: &BalancerInput<'_>) -> Vec<SizedPartition<'a>> {
     let mut partitions = Vec::new();
     let mut range_by_topic = BTreeMap::new();
     for topic in image.topics_by_id() {
@@ -97,7 +97,7 @@ fn sized_partitions<'a>(image: &'a Image, input: &Situation<'_>) -> Vec<SizedPar
         }));
     }
 
-    for (topic, sizes) in input.usage.values().flat_map(|usage| &usage.sizes) {
+    for (topic, sizes) in input.disk_reports.values().flat_map(|usage| &usage.replica_sizes) {
         let Some(topic_partitions) =
             range_by_topic.get(topic).and_then(|range| partitions.get_mut(range.clone()))
         else {
@@ -117,13 +117,17 @@ fn sized_partitions<'a>(image: &'a Image, input: &Situation<'_>) -> Vec<SizedPar
 
 impl<'a> ClusterModel<'a> {
     /// Builds the balancer's model of the brokers and their replica loads, in which at most `moves_max` moves can be planned.
-    pub fn new(image: &'a Image, input: &'a Situation<'a>, moves_max: usize) -> ClusterModel<'a> {
+    pub fn new(
+        image: &'a Image,
+        input: &'a BalancerInput<'a>,
+        moves_max: usize,
+    ) -> ClusterModel<'a> {
         let brokers = image.brokers().map(|broker| {
-            let disks = input.usage.get(&broker.id).map(|usage| usage.disks.clone());
+            let disks = input.disk_reports.get(&broker.id).map(|usage| usage.disks.clone());
             BrokerModel {
                 id: broker.id,
                 rack: broker.rack.as_deref().unwrap_or_default(),
-                service: image.service(broker.id),
+                service: image.service_state(broker.id),
                 accepts_replicas: image.accepts_replicas(broker.id) && disks.is_some(),
                 disks: disks.unwrap_or_default(),
                 replica_count: 0,
@@ -139,9 +143,9 @@ impl<'a> ClusterModel<'a> {
             / partitions.len().max(1) as u64;
         // A serving broker that is down or has not reported its disks, but does not count as dead yet.
         let is_unavailable = |broker: &BrokerModel<'_>| {
-            broker.service == Service::Serving
+            broker.service == ServiceState::Serving
                 && !broker.accepts_replicas
-                && !input.dead.contains(&broker.id)
+                && !input.dead_nodes.contains(&broker.id)
         };
         let mut model = ClusterModel {
             plan: Plan { waits_for_node: brokers.iter().any(is_unavailable), ..Plan::default() },
@@ -163,13 +167,12 @@ impl<'a> ClusterModel<'a> {
         let sized @ SizedPartition { topic, partition_index, image, bytes } =
             self.partitions[partition];
         let weight = self.weight(partition);
-        let is_movable = self.is_movable(partition) && image.is_whole();
-        if !image.is_whole() && self.is_movable(partition) {
+        let is_movable = self.is_movable(partition) && image.is_fully_in_sync();
+        if !image.is_fully_in_sync() && self.is_movable(partition) {
             // If all its brokers are healthy, the partition only waits for replicas to catch up.
-            self.plan.waits_for_replicas |= image
-                .replicas
-                .iter()
-                .all(|node| self.image.is_alive(*node) && self.image.ailing(*node).is_empty());
+            self.plan.waits_for_replicas |= image.replicas.iter().all(|node| {
+                self.image.is_alive(*node) && self.image.unwritable_directories(*node).is_empty()
+            });
         }
 
         for node in target_replicas(topic, partition_index) {
@@ -199,7 +202,7 @@ impl<'a> ClusterModel<'a> {
                     self.image.directory_of(topic, partition_index, *node),
                 );
             });
-            self.plan.running.push(Running {
+            self.plan.running.push(RunningMove {
                 topic: topic.id,
                 partition: partition_index,
                 added: adding_replicas,
@@ -244,12 +247,12 @@ impl<'a> ClusterModel<'a> {
         let is_registered = |node: &NodeId| self.broker_index(*node).is_some();
         sized.image.leader.is_some()
             && !sized.is_moving()
-            && (sized.image.is_whole() || sized.image.replicas.iter().all(is_registered))
+            && (sized.image.is_fully_in_sync() || sized.image.replicas.iter().all(is_registered))
     }
 
     /// Whether the balancer may begin a move of the partition that no operator has asked for.
     pub fn is_movable(&self, partition: usize) -> bool {
-        self.partitions[partition].topic.placing != Placing::Pinned
+        self.partitions[partition].topic.placement_mode != PlacementMode::Manual
             && self.can_start_move(partition)
     }
 
@@ -280,7 +283,7 @@ impl<'a> ClusterModel<'a> {
     /// The disk of `broker` that would get a new replica of `partition`; both are indexes into the model. Prefers a disk with headroom, then the one with most free space.
     ///
     /// `None` if the broker has a replica already, or cannot accept one.
-    pub fn disk_for_new_replica(&self, partition: usize, broker: usize) -> Option<&DiskUse> {
+    pub fn disk_for_new_replica(&self, partition: usize, broker: usize) -> Option<&DiskUsage> {
         let sized = &self.partitions[partition];
         let broker = &self.brokers[broker];
         if !broker.accepts_replicas
@@ -290,10 +293,12 @@ impl<'a> ClusterModel<'a> {
             return None;
         }
 
-        let disks =
-            broker.disks.iter().filter(|disk| !self.image.ailing(broker.id).contains(&disk.id));
+        let disks = broker
+            .disks
+            .iter()
+            .filter(|disk| !self.image.unwritable_directories(broker.id).contains(&disk.id));
         let usable_disks = disks.filter(|disk| {
-            disk.percent_with(sized.bytes) < self.input.full_percent
+            disk.used_percent_with(sized.bytes) < self.input.full_percent
                 // Even a nearly full disk takes a tiny replica if many copies of it would fit.
                 || (sized.bytes <= TINY_REPLICA_BYTES && sized.bytes * TINY_REPLICA_COPIES < disk.free)
         });
@@ -301,7 +306,7 @@ impl<'a> ClusterModel<'a> {
     }
 
     /// The disk on which `broker` has its replica of `partition`.
-    pub fn current_disk(&self, partition: usize, broker: usize) -> Option<&DiskUse> {
+    pub fn current_disk(&self, partition: usize, broker: usize) -> Option<&DiskUsage> {
         let sized = &self.partitions[partition];
         let broker = &self.brokers[broker];
         let id = self.image.directory_of(sized.topic, sized.partition_index, broker.id)?;
@@ -309,8 +314,8 @@ impl<'a> ClusterModel<'a> {
     }
 
     /// Whether `disk` stays well below its usage limit with a replica of `partition`.
-    pub fn has_headroom(&self, partition: usize, disk: &DiskUse) -> bool {
-        disk.percent_with(self.partitions[partition].bytes) + HEADROOM_PERCENT
+    pub fn has_headroom(&self, partition: usize, disk: &DiskUsage) -> bool {
+        disk.used_percent_with(self.partitions[partition].bytes) + HEADROOM_PERCENT
             < self.input.full_percent
     }
 
@@ -348,7 +353,7 @@ impl<'a> ClusterModel<'a> {
         partition: usize,
         source: Option<usize>,
         destination: Option<usize>,
-        reason: Reason,
+        reason: MoveReason,
     ) {
         let sized = self.partitions[partition];
         let weight = self.weight(partition);
@@ -389,7 +394,7 @@ impl<'a> ClusterModel<'a> {
         &mut self,
         partition: usize,
         origin: NodeList,
-        reason: Reason,
+        reason: MoveReason,
     ) -> &mut Move {
         let SizedPartition { topic, partition_index, bytes, .. } = self.partitions[partition];
         let moves = &mut self.plan.moves;

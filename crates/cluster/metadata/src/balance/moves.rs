@@ -20,7 +20,7 @@ pub struct Plan {
     /// The moves, the most urgent first. Each partition has at most one.
     pub moves: Vec<Move>,
     /// The moves that are under way. Their reasons are not known.
-    pub running: Vec<Running>,
+    pub running: Vec<RunningMove>,
     /// The number of partitions that have to move and cannot: they have no leader, or no node has room.
     pub blocked: usize,
     /// Whether the nodes are not evened out for now, because one is down or has not answered.
@@ -31,8 +31,7 @@ pub struct Plan {
 
 /// A move that is under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:9398276:Running:RunningMove"]
-pub struct Running {
+pub struct RunningMove {
     /// The topic.
     pub topic: TopicId,
     /// The partition.
@@ -58,11 +57,11 @@ impl Plan {
 
         let mut startable_moves = Vec::new();
         for planned_move in &self.moves {
-            let fits = planned_move.added().all(|node| {
+            let fits = planned_move.adding_replicas().all(|node| {
                 copy_costs.get(&node).is_none_or(|copy_costs| *copy_costs < COPY_COST_MAX)
             });
             if fits {
-                for node in planned_move.added() {
+                for node in planned_move.adding_replicas() {
                     *copy_costs.entry(node).or_default() += cost(planned_move.bytes);
                 }
                 startable_moves.push(planned_move.clone());

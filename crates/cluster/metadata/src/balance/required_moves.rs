@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::model::{ClusterModel, SizedPartition};
 use crate::ids::NodeId;
-use crate::placement_control::{Placing, Reason, Service};
+use crate::placement_control::{MoveReason, PlacementMode, ServiceState};
 
 /// Plans to cancel running reassignments that cannot finish because a new replica's broker is gone, leaving or out of disk, or whose change of the replication factor an operator has reverted. The next plan finds another broker.
 pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
@@ -13,13 +13,13 @@ pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
         let SizedPartition { topic, partition_index, image: partition, .. } =
             model.partitions[model_index];
         let Some(reassignment) = topic.reassignments.get(&partition_index) else { continue };
-        let is_leaving = |node: &NodeId| image.service(*node) == Service::Leaving;
-        let dead_nodes = model.input.dead;
+        let is_leaving = |node: &NodeId| image.service_state(*node) == ServiceState::Leaving;
+        let dead_nodes = model.input.dead_nodes;
         let is_gone = |node: &NodeId| image.broker(*node).is_none() || dead_nodes.contains(node);
         let cannot_catch_up = |node: &NodeId| {
             let is_unwritable = image
                 .directory_of(topic, partition_index, *node)
-                .is_some_and(|id| image.ailing(*node).contains(&id));
+                .is_some_and(|id| image.unwritable_directories(*node).contains(&id));
 
             !reassignment.origin.contains(node)
                 && !partition.isr.contains(node)
@@ -27,12 +27,12 @@ pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
         };
 
         // An operator's manual assignment is overridden only to let a broker leave.
-        let may_cancel =
-            topic.placing != Placing::Pinned || reassignment.origin.iter().any(is_leaving);
-        let has_factor = |nodes: &[NodeId]| matches!(topic.placing, Placing::Factor(factor) if usize::from(factor) == nodes.len());
+        let may_cancel = topic.placement_mode != PlacementMode::Manual
+            || reassignment.origin.iter().any(is_leaving);
+        let has_factor = |nodes: &[NodeId]| matches!(topic.placement_mode, PlacementMode::ReplicationFactor(factor) if usize::from(factor) == nodes.len());
         let is_reverted = has_factor(&reassignment.origin) && !has_factor(&reassignment.target);
         if may_cancel && (is_reverted || reassignment.target.iter().any(cannot_catch_up)) {
-            model.get_or_add_move(model_index, reassignment.origin.clone(), Reason::Cancel);
+            model.get_or_add_move(model_index, reassignment.origin.clone(), MoveReason::Cancel);
         } else if may_cancel
             && reassignment.target.iter().all(|node| is_gone(node) || partition.isr.contains(node))
             && let Some(lost_replica) =
@@ -43,23 +43,27 @@ pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
             // A replica that was to stay is lost, so one that was to go takes its place.
             let swap = |node: &NodeId| if node == lost_replica { *substitute } else { *node };
             model
-                .get_or_add_move(model_index, reassignment.origin.clone(), Reason::Cancel)
+                .get_or_add_move(model_index, reassignment.origin.clone(), MoveReason::Cancel)
                 .target = reassignment.target.iter().map(swap).collect();
         }
     }
 }
 
 /// Why the replica of `partition` must leave `broker`, or `None` if it may stay. Both are indexes into the model.
-fn eviction_reason(model: &ClusterModel<'_>, partition: usize, broker: usize) -> Option<Reason> {
+fn eviction_reason(
+    model: &ClusterModel<'_>,
+    partition: usize,
+    broker: usize,
+) -> Option<MoveReason> {
     let broker = &model.brokers[broker];
-    let is_pinned = model.partitions[partition].topic.placing == Placing::Pinned;
+    let is_pinned = model.partitions[partition].topic.placement_mode == PlacementMode::Manual;
     match broker.service {
-        Service::Leaving => Some(Reason::Removal),
-        Service::Serving if !is_pinned && model.input.dead.contains(&broker.id) => {
-            Some(Reason::DeadNode)
+        ServiceState::Leaving => Some(MoveReason::Removal),
+        ServiceState::Serving if !is_pinned && model.input.dead_nodes.contains(&broker.id) => {
+            Some(MoveReason::DeadNode)
         }
         // A drained node is down on purpose.
-        Service::Serving | Service::Drained => None,
+        ServiceState::Serving | ServiceState::Drained => None,
     }
 }
 
@@ -80,7 +84,7 @@ fn best_destination(
             (
                 model.replicas_in_rack(partition, destination, source),
                 lacks_headroom,
-                broker.service != Service::Serving,
+                broker.service != ServiceState::Serving,
                 load,
             ),
             destination,
@@ -95,13 +99,13 @@ fn replica_brokers(model: &ClusterModel<'_>, partition: usize) -> Vec<usize> {
 
 /// Plans the moves that give partitions the replication factor that an operator has set, and that replace replicas on leaving or dead brokers. Counts the partitions that cannot move in `plan.blocked`.
 pub(super) fn replace_and_resize(model: &mut ClusterModel<'_>) {
-    let has_evictions = model.brokers.iter().any(|broker| broker.service == Service::Leaving)
-        || !model.input.dead.is_empty();
+    let has_evictions = model.brokers.iter().any(|broker| broker.service == ServiceState::Leaving)
+        || !model.input.dead_nodes.is_empty();
     for partition in 0..model.partitions.len() {
         let sized = model.partitions[partition];
-        let replication_factor = match sized.topic.placing {
-            Placing::Factor(replication_factor) => usize::from(replication_factor),
-            Placing::Free | Placing::Pinned => sized.image.replicas.len(),
+        let replication_factor = match sized.topic.placement_mode {
+            PlacementMode::ReplicationFactor(replication_factor) => usize::from(replication_factor),
+            PlacementMode::Automatic | PlacementMode::Manual => sized.image.replicas.len(),
         };
         if model.is_plan_full() {
             return;
@@ -149,11 +153,11 @@ fn change_replication_factor(
             )
         });
         let Some(worst) = worst else { return false };
-        model.plan_move(partition, Some(worst), None, Reason::Factor);
+        model.plan_move(partition, Some(worst), None, MoveReason::Factor);
     }
     while model.planned_replicas(partition).len() < replication_factor {
         let Some(destination) = best_destination(model, partition, None) else { return false };
-        model.plan_move(partition, None, Some(destination), Reason::Factor);
+        model.plan_move(partition, None, Some(destination), MoveReason::Factor);
     }
     true
 }
@@ -169,7 +173,8 @@ fn replace_evicted_replicas(model: &mut ClusterModel<'_>, partition: usize) -> b
             }
             // A leaving broker needs no replacement if all remaining brokers have the partition in sync.
             None => {
-                is_done &= reason == Reason::Removal && is_in_sync_on_all_staying(model, partition);
+                is_done &=
+                    reason == MoveReason::Removal && is_in_sync_on_all_staying(model, partition);
             }
         }
     }
@@ -179,7 +184,7 @@ fn replace_evicted_replicas(model: &mut ClusterModel<'_>, partition: usize) -> b
 /// Whether every node that stays has the partition in sync, so that a node may leave with its replica.
 fn is_in_sync_on_all_staying(model: &ClusterModel<'_>, partition: usize) -> bool {
     let mut remaining_brokers =
-        model.brokers.iter().filter(|broker| broker.service != Service::Leaving);
+        model.brokers.iter().filter(|broker| broker.service != ServiceState::Leaving);
     remaining_brokers.all(|broker| model.partitions[partition].image.isr.contains(&broker.id))
 }
 
@@ -188,9 +193,9 @@ pub(super) fn relieve_full_disks(model: &mut ClusterModel<'_>) {
     let image = model.image;
     for source in 0..model.brokers.len() {
         let node = model.brokers[source].id;
-        let is_full = |model: &ClusterModel<'_>, disk: &crate::balance::input::DiskUse| {
-            disk.percent_with(0) >= model.input.full_percent
-                || image.ailing(node).contains(&disk.id)
+        let is_full = |model: &ClusterModel<'_>, disk: &crate::balance::input::DiskUsage| {
+            disk.used_percent_with(0) >= model.input.full_percent
+                || image.unwritable_directories(node).contains(&disk.id)
         };
         if !model.brokers[source].disks.iter().any(|disk| is_full(model, disk)) {
             continue;
@@ -245,6 +250,6 @@ fn move_to_free_disk(model: &mut ClusterModel<'_>, partition: usize, source: usi
         .min_by_key(|destination| model.brokers[*destination].weight);
     let Some(destination) = destination else { return false };
 
-    model.plan_move(partition, Some(source), Some(destination), Reason::FullDisk);
+    model.plan_move(partition, Some(source), Some(destination), MoveReason::FullDisk);
     true
 }

@@ -3,7 +3,7 @@
 use super::configs::check_config_values;
 use super::pending_changes::PendingChanges;
 use super::topics::initial_config_records;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::topic::PartitionImage;
@@ -18,7 +18,7 @@ pub(super) fn adopt_topics(
     node: NodeId,
     topics: &[AdoptedTopic],
     next_producer_id: i64,
-) -> Vec<Result<(), Refusal>> {
+) -> Vec<Result<(), ControllerError>> {
     if draft.image().next_producer_id < next_producer_id {
         draft.append(vec![MetadataRecord::ProducerIds { next: next_producer_id }]);
     }
@@ -30,18 +30,18 @@ fn adopted_topic_records(
     image: &Image,
     node: NodeId,
     topic: &AdoptedTopic,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let name = &topic.name;
     check_topic_name(name)?;
     if image.broker(node).is_none() {
-        return Err(Refusal::UnknownBroker { node });
+        return Err(ControllerError::UnknownBroker { node });
     }
     if image.topic(name).is_some() || image.topic_by_id(topic.id).is_some() {
-        return Err(Refusal::TopicExists { name: name.clone() });
+        return Err(ControllerError::TopicExists { name: name.clone() });
     }
     if let Some(other) = find_colliding_topic(image, name) {
         let reason = format!("Topic '{name}' collides with existing topic: {other}");
-        return Err(Refusal::InvalidTopicName { name: name.clone(), reason });
+        return Err(ControllerError::InvalidTopicName { name: name.clone(), reason });
     }
 
     if !(1..=PARTITIONS_PER_OPERATION_MAX).contains(&topic.leader_epochs.len()) {
@@ -50,7 +50,7 @@ fn adopted_topic_records(
             "Cannot adopt a topic with {count} partitions; it must have 1 to \
              {PARTITIONS_PER_OPERATION_MAX} partitions."
         );
-        return Err(Refusal::InvalidPartitions { reason });
+        return Err(ControllerError::InvalidPartitions { reason });
     }
 
     check_config_values(&topic.configs)?;

@@ -3,28 +3,34 @@
 use super::changes::DecisionContext;
 use crate::image::Image;
 use crate::image::topic::TopicImage;
-use crate::placement_control::{Balancing, Placing, Round};
+use crate::placement_control::{BalancerState, PlacementMode, RebalanceTrigger};
 use crate::record::MetadataRecord;
 
 /// The record that sets the balancer's state, or none if it is unchanged.
-pub(super) fn set_balancer_state(image: &Image, state: Balancing) -> Vec<MetadataRecord> {
-    Vec::from_iter((state != image.balancing()).then_some(MetadataRecord::Balancing(state)))
+pub(super) fn set_balancer_state(image: &Image, state: BalancerState) -> Vec<MetadataRecord> {
+    Vec::from_iter((state != image.balancer_state()).then_some(MetadataRecord::Balancing(state)))
 }
 
 /// The record that starts a rebalance of replicas. An automatic rebalance does not start while `balance.enable` is off, and does not replace a running one.
 pub(super) fn start_rebalance(
     DecisionContext { image, defaults }: DecisionContext<'_>,
-    trigger: Round,
+    trigger: RebalanceTrigger,
 ) -> Vec<MetadataRecord> {
-    let current = image.balancing();
+    let current = image.balancer_state();
     let trigger = match trigger {
-        Round::Asked => Some(trigger),
-        Round::Due => current.round.or(defaults.balances(image).then_some(trigger)),
+        RebalanceTrigger::Requested => Some(trigger),
+        RebalanceTrigger::Automatic => {
+            current.rebalance.or(defaults.is_balancing_enabled(image).then_some(trigger))
+        }
     };
-    set_balancer_state(image, Balancing { is_awake: true, round: trigger, ..current })
+    set_balancer_state(image, BalancerState { is_activated: true, rebalance: trigger, ..current })
 }
 
 /// The record that sets who places the replicas of `topic`. `None` if that is unchanged.
-pub(super) fn set_placement_mode(topic: &TopicImage, mode: Placing) -> Option<MetadataRecord> {
-    (topic.placing != mode).then_some(MetadataRecord::Placing { topic: topic.id, placing: mode })
+pub(super) fn set_placement_mode(
+    topic: &TopicImage,
+    mode: PlacementMode,
+) -> Option<MetadataRecord> {
+    (topic.placement_mode != mode)
+        .then_some(MetadataRecord::Placing { topic: topic.id, placing: mode })
 }

@@ -7,16 +7,16 @@ use super::checks::check_broker_epoch;
 use super::defaults::has_relaxed_durability;
 use super::mutant::{Mutant, is_injected};
 use super::partitions::{BrokerChange, DataLoss, partition_changes};
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::broker::{BrokerImage, Directory, Endpoint};
 use crate::image::topic::TopicImage;
-use crate::operation::Loss;
-use crate::placement_control::Round;
+use crate::operation::DataLossReport;
+use crate::placement_control::RebalanceTrigger;
 use crate::record::MetadataRecord;
 
-type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
+type Decision<T> = Result<(Vec<MetadataRecord>, T), ControllerError>;
 
 pub(super) struct Registration<'a> {
     pub(super) node: NodeId,
@@ -61,10 +61,10 @@ pub(super) fn register(
             && registration.fenced
             && !is_successor(old_directories, registration.directories)
         {
-            return Err(Refusal::DuplicateBroker { node });
+            return Err(ControllerError::DuplicateBroker { node });
         }
     } else if registration.previous_epoch.is_some() {
-        return Err(Refusal::UnknownBroker { node });
+        return Err(ControllerError::UnknownBroker { node });
     }
 
     // Broker epochs follow the metadata log index, and always increase.
@@ -85,7 +85,8 @@ pub(super) fn register(
         records.push(MetadataRecord::Directories { node, directories: new_directories.to_vec() });
     }
     if current.is_none() && image.brokers().next().is_some() {
-        records.extend(crate::decide::balancing::start_rebalance(view, Round::Due));
+        records
+            .extend(crate::decide::balancing::start_rebalance(view, RebalanceTrigger::Automatic));
     }
 
     let is_listed = |id: Uuid| new_directories.iter().any(|directory| directory.id == id);
@@ -128,12 +129,12 @@ pub(super) fn register(
 fn check_previous_epoch(
     registration: &Registration<'_>,
     current: &BrokerImage,
-) -> Result<(), Refusal> {
+) -> Result<(), ControllerError> {
     if registration.previous_epoch == Some(current.epoch) {
         return Ok(());
     }
     let previous_epoch = registration.previous_epoch.unwrap_or(-1);
-    Err(Refusal::StaleBrokerEpoch {
+    Err(ControllerError::StaleBrokerEpoch {
         node: registration.node,
         given: previous_epoch,
         current: current.epoch,
@@ -202,14 +203,15 @@ pub(super) fn unregister(
     node: NodeId,
 ) -> Decision<()> {
     if image.broker(node).is_none() {
-        return Err(Refusal::UnknownBroker { node });
+        return Err(ControllerError::UnknownBroker { node });
     }
     let mut records = partition_changes(view, &BrokerChange::fenced(node));
     records.extend(crate::shared_settings::preserve_shared_settings(image, |other| *other != node));
     records.push(MetadataRecord::UnregisterBroker { node });
     records.push(end_node_epoch(image, node));
-    if image.balancing().is_awake {
-        records.extend(crate::decide::balancing::start_rebalance(view, Round::Due));
+    if image.balancer_state().is_activated {
+        records
+            .extend(crate::decide::balancing::start_rebalance(view, RebalanceTrigger::Automatic));
     }
     Ok((records, ()))
 }
@@ -221,27 +223,27 @@ pub(super) fn report_loss(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
     previous_epoch: Option<i64>,
-    loss: &Loss,
+    loss: &DataLossReport,
 ) -> Decision<()> {
     let current = image.broker(node).map(|broker| broker.epoch);
     if previous_epoch != current {
         let reported_epoch = previous_epoch.unwrap_or(-1);
         let current = current.unwrap_or(-1);
-        return Err(Refusal::StaleBrokerEpoch { node, given: reported_epoch, current });
+        return Err(ControllerError::StaleBrokerEpoch { node, given: reported_epoch, current });
     }
 
     let first_directory = image.directories(node).first().map(|first_directory| first_directory.id);
     let data_loss = |topic: &TopicImage, partition: i32| match loss {
         _ if is_injected(Mutant::LossIsIgnored) => DataLoss::None,
-        Loss::Crash { .. } if is_injected(Mutant::CrashIsIgnored) => DataLoss::None,
-        Loss::Crash { is_relaxed: is_relaxed_by_default }
+        DataLossReport::Crash { .. } if is_injected(Mutant::CrashIsIgnored) => DataLoss::None,
+        DataLossReport::Crash { is_relaxed: is_relaxed_by_default }
             if has_relaxed_durability(image, topic, node, *is_relaxed_by_default) =>
         {
             DataLoss::Unsynced
         }
-        Loss::Crash { .. } => DataLoss::Crashed,
-        Loss::Unsure => DataLoss::TailUncertain,
-        Loss::Directories(ids) => {
+        DataLossReport::Crash { .. } => DataLoss::Crashed,
+        DataLossReport::CopiedInUse => DataLoss::TailUncertain,
+        DataLossReport::Directories(ids) => {
             let directory = topic.directory(partition, node).or(first_directory);
             if directory.is_some_and(|id| ids.contains(&id)) {
                 DataLoss::Lost
@@ -249,7 +251,7 @@ pub(super) fn report_loss(
                 DataLoss::None
             }
         }
-        Loss::Everything => DataLoss::Lost,
+        DataLossReport::Everything => DataLoss::Lost,
     };
 
     let mut records =

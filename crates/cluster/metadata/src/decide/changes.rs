@@ -8,7 +8,7 @@
 
 use records::LeaderEpoch;
 
-use super::defaults::Defaults;
+use super::defaults::ControllerDefaults;
 use super::mutant::{Mutant, is_injected};
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -21,7 +21,7 @@ use crate::record::MetadataRecord;
 #[derive(Clone, Copy)]
 pub(super) struct DecisionContext<'a> {
     pub(super) image: &'a Image,
-    pub(super) defaults: &'a Defaults,
+    pub(super) defaults: &'a ControllerDefaults,
 }
 
 impl DecisionContext<'_> {
@@ -42,7 +42,8 @@ impl DecisionContext<'_> {
 
         next.safety.eligible =
             self.eligible_replicas(topic, partition_index, before, &next, lost_replica);
-        next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
+        next.safety.needs_log_comparison &=
+            next.leader.is_none() || !next.safety.eligible.is_empty();
         // An unclean election may have lost records.
         if next.safety.unclean_epoch != before.safety.unclean_epoch {
             next.safety.losses = next.safety.losses.with_loss(next.safety.unclean_epoch);
@@ -138,7 +139,7 @@ impl DecisionContext<'_> {
         let is_outside_isr = |node: &NodeId| {
             next.replicas.contains(node) && !next.isr.contains(node) && Some(*node) != lost_replica
         };
-        let outside_isr: NodeList = before.complete().filter(is_outside_isr).collect();
+        let outside_isr: NodeList = before.isr_and_elr().filter(is_outside_isr).collect();
         let can_commit = || {
             next.leader.is_some()
                 && next.isr.len() >= self.defaults.min_in_sync(self.image, topic, partition_index)

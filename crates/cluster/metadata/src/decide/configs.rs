@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use access::{Resource, share};
 
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
 use crate::internal::InternalTopic;
@@ -19,8 +19,8 @@ type Overrides = BTreeMap<String, String>;
 
 /// Whether one more group may have config overrides. All groups under the name prefix of one ACL count against a common part of the limit.
 fn is_within_group_limit(image: &Image, id: &str) -> bool {
-    share::admits((image.configured_groups().count(), CONFIGURED_GROUPS_MAX), 1, || {
-        let scope = image.policy().acls().scope(Resource::group(id));
+    share::fits_user_limit((image.configured_groups().count(), CONFIGURED_GROUPS_MAX), 1, || {
+        let scope = image.policy().acls().longest_allowed_prefix(Resource::group(id));
         scope.map_or(0, |scope| {
             image.configured_groups().filter(|group| group.starts_with(scope)).count()
         })
@@ -31,19 +31,19 @@ fn is_within_group_limit(image: &Image, id: &str) -> bool {
 pub(super) fn alter_config(
     image: &Image,
     alteration: &ConfigAlteration,
-) -> Result<(Vec<MetadataRecord>, Overrides), Refusal> {
+) -> Result<(Vec<MetadataRecord>, Overrides), ControllerError> {
     let resource = &alteration.resource;
     if let ConfigResource::Topic(name) = resource
         && image.topic(name).is_none()
     {
-        return Err(Refusal::UnknownTopic { name: name.clone() });
+        return Err(ControllerError::UnknownTopic { name: name.clone() });
     }
 
     let before: Overrides =
         image.config(resource).map(|overrides| (**overrides).clone()).unwrap_or_default();
     let mut after = match &alteration.change {
         ConfigChange::Replace(overrides) => overrides.clone(),
-        ConfigChange::ReplaceExcept { named: new_overrides, kept: retained_keys } => {
+        ConfigChange::ReplaceExcept { overrides: new_overrides, retained_keys } => {
             let retained = before.iter().filter(|(key, _)| retained_keys.contains(key));
             retained.chain(new_overrides).map(|(key, value)| (key.clone(), value.clone())).collect()
         }
@@ -70,7 +70,7 @@ pub(super) fn alter_config(
         && !after.is_empty()
         && (id.len() > CONFIGURED_GROUP_ID_BYTES_MAX || !is_within_group_limit(image, id))
     {
-        return Err(Refusal::PolicyViolation {
+        return Err(ControllerError::PolicyViolation {
             reason: format!(
                 "At most {CONFIGURED_GROUPS_MAX} groups can have settings, with ids of at most \
                  {CONFIGURED_GROUP_ID_BYTES_MAX} bytes. Groups that the same ACL allows share a lower limit."
@@ -105,7 +105,7 @@ pub(super) fn check_delivery_delay(
     is_internal: bool,
     before: &Overrides,
     after: &Overrides,
-) -> Result<(), Refusal> {
+) -> Result<(), ControllerError> {
     let has_delay = |overrides: &Overrides| {
         overrides.get("delivery.delay").is_some_and(|value| value == "true")
     };
@@ -118,16 +118,19 @@ pub(super) fn check_delivery_delay(
         }
         _ => return Ok(()),
     };
-    Err(Refusal::InvalidConfig { reason: reason.to_owned() })
+    Err(ControllerError::InvalidConfig { reason: reason.to_owned() })
 }
 
 /// Applies `IncrementalAlterConfigs` edits to a copy of `before`. Rejects two edits of one key.
-fn apply_edits(before: &Overrides, edits: &[(String, ConfigEdit)]) -> Result<Overrides, Refusal> {
+fn apply_edits(
+    before: &Overrides,
+    edits: &[(String, ConfigEdit)],
+) -> Result<Overrides, ControllerError> {
     let mut after = before.clone();
     let mut edited_keys = std::collections::BTreeSet::new();
     for (key, edit) in edits {
         if !edited_keys.insert(key) {
-            return Err(Refusal::InvalidRequest {
+            return Err(ControllerError::InvalidRequest {
                 reason: format!("Error due to duplicate config keys: {key}"),
             });
         }
@@ -162,10 +165,12 @@ fn split_list(list: &str) -> Vec<&str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }
 
-pub(super) fn check_config_values(configs: &BTreeMap<String, String>) -> Result<(), Refusal> {
+pub(super) fn check_config_values(
+    configs: &BTreeMap<String, String>,
+) -> Result<(), ControllerError> {
     match configs.iter().find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX) {
         None => Ok(()),
-        Some((key, _)) => Err(Refusal::InvalidConfig {
+        Some((key, _)) => Err(ControllerError::InvalidConfig {
             reason: format!(
                 "The value of {key} exceeds the maximum size of {CONFIG_VALUE_BYTES_MAX} bytes."
             ),

@@ -12,8 +12,7 @@ pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 
 /// The start settings of the node that decides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[deprecated = "RN:pub:7473031:Defaults:ControllerDefaults"]
-pub struct Defaults {
+pub struct ControllerDefaults {
     /// The node.
     pub node: NodeId,
     /// `min.insync.replicas`, if it is set.
@@ -21,42 +20,43 @@ pub struct Defaults {
     /// `unclean.leader.election.enable`.
     pub allows_unclean: bool,
     /// The opposite of `balance.enable`.
-    #[deprecated = "RN:pub:3950698:keeps_placement:is_balancing_disabled"]
-    pub keeps_placement: bool,
+    pub is_balancing_disabled: bool,
 }
 
-impl Defaults {
+impl ControllerDefaults {
     /// `min.insync.replicas` of a topic that has not set it: of three copies, one may be missing.
     #[must_use]
-    #[deprecated = "RN:pub:6713312:min_in_sync_of:default_min_isr"]
-    pub fn min_in_sync_of(replicas: usize) -> usize {
+    pub fn default_min_isr(replicas: usize) -> usize {
         if replicas >= 3 { 2 } else { 1 }
     }
 
     /// How many replicas of a partition must be in sync for its leader to commit records.
     #[must_use]
     pub fn min_in_sync(&self, image: &Image, topic: &TopicImage, partition_index: i32) -> usize {
-        self.min_in_sync_with(image, topic, topic.factor(partition_index))
+        self.min_isr_for_replica_count(image, topic, topic.replication_factor(partition_index))
     }
 
     /// How many replicas must be in sync for a leader to commit records, if its partition has this many `replicas`.
     #[must_use]
-    #[deprecated = "RN:pub:7052859:min_in_sync_with:min_isr_for_replica_count"]
-    pub fn min_in_sync_with(&self, image: &Image, topic: &TopicImage, replicas: usize) -> usize {
+    pub fn min_isr_for_replica_count(
+        &self,
+        image: &Image,
+        topic: &TopicImage,
+        replicas: usize,
+    ) -> usize {
         let configured = topic_setting(image, topic, self.node, [MIN_IN_SYNC; 2]);
         configured
             .map_or(self.min_in_sync, |value| value.parse().ok())
-            .unwrap_or_else(|| Defaults::min_in_sync_of(replicas))
+            .unwrap_or_else(|| ControllerDefaults::default_min_isr(replicas))
     }
 
     /// Whether `balance.enable` is on, so that the cluster moves replicas without an operator's request.
     #[must_use]
-    #[deprecated = "RN:pub:9385027:balances:is_balancing_enabled"]
-    pub fn balances(&self, image: &Image) -> bool {
+    pub fn is_balancing_enabled(&self, image: &Image) -> bool {
         let override_of = |resource| image.config(&resource)?.get("balance.enable");
         let configured = override_of(ConfigResource::Broker(self.node))
             .or_else(|| override_of(ConfigResource::ClusterDefault));
-        configured.map_or(!self.keeps_placement, |value| value == "true")
+        configured.map_or(!self.is_balancing_disabled, |value| value == "true")
     }
 
     /// Whether `unclean.leader.election.enable` is on for a topic.

@@ -15,7 +15,7 @@ pub(super) fn shrink_in_sync_sets(view: DecisionContext<'_>) -> Vec<MetadataReco
     let mut records = Vec::new();
     let demoted = view.image.demotions.keys().copied();
     let excluded_nodes =
-        Vec::from_iter(demoted.filter(|node| view.image.is_kept_out_of_sync(*node)));
+        Vec::from_iter(demoted.filter(|node| view.image.is_excluded_from_isr(*node)));
     if excluded_nodes.is_empty() {
         return records;
     }

@@ -67,8 +67,9 @@ fn directory_loads(image: &Image, node: NodeId) -> Vec<(Uuid, u64)> {
         return Vec::new();
     }
 
-    let writable =
-        directories.iter().filter(|directory| !image.ailing(node).contains(&directory.id));
+    let writable = directories
+        .iter()
+        .filter(|directory| !image.unwritable_directories(node).contains(&directory.id));
     let mut loads: Vec<(Uuid, u64)> = writable.map(|directory| (directory.id, 0)).collect();
     for topic in image.topics_by_id() {
         let local_partitions = (0..)

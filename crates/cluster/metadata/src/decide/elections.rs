@@ -7,7 +7,7 @@ use super::changes::{DecisionContext, set_leader};
 use super::checks::find_partition;
 use super::partitions::{BrokerChange, DataLoss, apply_broker_change, elect_leader};
 use super::pending_changes::PendingChanges;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::{NodeId, TopicId};
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::operation::ForcedLeader;
@@ -16,7 +16,7 @@ use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
 
 /// A topic, a partition number, and the result of the election there.
-type ElectionResult = (TopicId, i32, Result<(), Refusal>);
+type ElectionResult = (TopicId, i32, Result<(), ControllerError>);
 
 /// The election type of Kafka's `ElectLeaders`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub(super) fn elect_leaders(
         .zip(results)
         .map(|((topic, partition_index), result)| (*topic, *partition_index, result));
     let is_reported = |(_, _, result): &ElectionResult| {
-        partitions.is_some() || *result != Err(Refusal::ElectionNotNeeded)
+        partitions.is_some() || *result != Err(ControllerError::ElectionNotNeeded)
     };
     elections.filter(is_reported).collect()
 }
@@ -67,21 +67,21 @@ fn elect_partition_leader(
     topic: TopicId,
     partition_index: i32,
     election_type: ElectionType,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, partition) = find_partition(image, topic, partition_index)?;
     let mut next = partition.clone();
     if election_type == ElectionType::Unclean {
         if partition.leader.is_some() {
-            return Err(Refusal::ElectionNotNeeded);
+            return Err(ControllerError::ElectionNotNeeded);
         }
         elect_leader(&mut next, |node| image.is_alive(node));
         if next.leader.is_none() {
-            return Err(Refusal::EligibleLeadersNotAvailable);
+            return Err(ControllerError::EligibleLeadersNotAvailable);
         }
     } else {
         let preferred = partition.replicas.first().copied();
         if partition.leader == preferred {
-            return Err(Refusal::ElectionNotNeeded);
+            return Err(ControllerError::ElectionNotNeeded);
         }
         let leader = preferred
             .filter(|node| image.is_alive(*node) && partition.isr.contains(node))
@@ -94,7 +94,7 @@ fn elect_partition_leader(
                     *node,
                 )
             })
-            .ok_or(Refusal::PreferredLeaderNotAvailable)?;
+            .ok_or(ControllerError::PreferredLeaderNotAvailable)?;
         set_leader(&mut next, Some(leader));
     }
     Ok(view.change_partition(topic, partition_index, next, None))
@@ -112,7 +112,7 @@ pub(super) fn force_leaders(
     choices
         .iter()
         .zip(results)
-        .map(|(choice, result)| (choice.of.topic, choice.of.partition, result))
+        .map(|(choice, result)| (choice.partition.topic, choice.partition.partition, result))
         .collect()
 }
 
@@ -121,20 +121,20 @@ fn force_leader(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     choice: &ForcedLeader,
     loads: &mut BrokerLoads,
-) -> Result<Vec<MetadataRecord>, Refusal> {
-    let partition_index = choice.of.partition;
-    if find_partition(image, choice.of.topic, partition_index)?.1.leader.is_some() {
-        return Err(Refusal::ElectionNotNeeded);
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let partition_index = choice.partition.partition;
+    if find_partition(image, choice.partition.topic, partition_index)?.1.leader.is_some() {
+        return Err(ControllerError::ElectionNotNeeded);
     }
 
-    let (topic, partition) = find_partition_at_epoch(view, choice.of)?;
+    let (topic, partition) = find_partition_at_epoch(view, choice.partition)?;
     let mut next = partition.clone();
     let mut records = Vec::new();
     let leader = match choice.leader {
         Some(node) if partition.replicas.contains(&node) && image.is_alive(node) => node,
         None if partition.replicas.iter().all(|node| image.broker(*node).is_none()) => {
             let node = best_broker_for_replica(image, &[], loads)
-                .ok_or(Refusal::EligibleLeadersNotAvailable)?;
+                .ok_or(ControllerError::EligibleLeadersNotAvailable)?;
             loads.add(&[node]);
             next.replicas =
                 [node].into_iter().chain(partition.replicas.iter().skip(1).copied()).collect();
@@ -142,21 +142,21 @@ fn force_leader(
                 records.push(MetadataRecord::Reassignment {
                     topic: topic.id,
                     partition: partition_index,
-                    moving: None,
+                    reassignment: None,
                 });
             }
             node
         }
-        Some(_) | None => return Err(Refusal::EligibleLeadersNotAvailable),
+        Some(_) | None => return Err(ControllerError::EligibleLeadersNotAvailable),
     };
 
     next.leader_epoch = next.leader_epoch.max(LeaderEpoch(choice.last_epoch));
     set_leader(&mut next, Some(leader));
     next.isr = [leader].into();
-    match choice.extends {
+    match choice.contains_log_of {
         // The leader has the whole log of an ISR or ELR member, so the election is clean.
-        Some(node) if partition.complete().any(|replica| replica == node) => {
-            next.safety.awaits_longest = false;
+        Some(node) if partition.isr_and_elr().any(|replica| replica == node) => {
+            next.safety.needs_log_comparison = false;
             next.safety.log_comparison_epoch = next.leader_epoch.0;
             // Only a log whose disk was rolled back ends earlier.
             next.safety.replicated_offset = next.safety.replicated_offset.min(choice.log_end);
@@ -164,11 +164,13 @@ fn force_leader(
                 next.safety.losses = next.safety.losses.with_loss(next.leader_epoch.0);
             }
         }
-        Some(_) => return Err(Refusal::EligibleLeadersNotAvailable),
+        Some(_) => return Err(ControllerError::EligibleLeadersNotAvailable),
         None => {
-            next.safety = next.safety.forced(next.leader_epoch, Offset(choice.log_end));
+            next.safety =
+                next.safety.after_unclean_election(next.leader_epoch, Offset(choice.log_end));
             // A crashed replica goes on without a second one. It lacks records only if its disk was rolled back.
-            if partition.awaits_log_comparison() && partition.complete().any(|node| node == leader)
+            if partition.awaits_log_comparison()
+                && partition.isr_and_elr().any(|node| node == leader)
             {
                 next.safety.log_comparison_epoch = next.leader_epoch.0;
             }
@@ -186,7 +188,7 @@ pub(super) fn depose_leader(
     view: DecisionContext<'_>,
     reporter: NodeId,
     target: PartitionAtEpoch,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, partition) = find_partition_at_epoch(view, target)?;
     if !partition.replicas.contains(&reporter) {
         return Ok(Vec::new());
@@ -200,7 +202,7 @@ pub(super) fn depose_leader(
 pub(super) fn bump_leader_epoch(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, partition) = find_partition_at_epoch(view, target)?;
     let mut next = partition.clone();
     set_leader(&mut next, partition.leader);
@@ -211,12 +213,12 @@ pub(super) fn bump_leader_epoch(
 pub(super) fn find_partition_at_epoch(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,
-) -> Result<(&TopicImage, &PartitionImage), Refusal> {
+) -> Result<(&TopicImage, &PartitionImage), ControllerError> {
     let (topic, partition) = find_partition(view.image, target.topic, target.partition)?;
     let requested_epoch = target.leader_epoch;
     let current = partition.leader_epoch.0;
     if requested_epoch != current {
-        return Err(Refusal::FencedLeaderEpoch { given: requested_epoch, current });
+        return Err(ControllerError::FencedLeaderEpoch { given: requested_epoch, current });
     }
     Ok((topic, partition))
 }

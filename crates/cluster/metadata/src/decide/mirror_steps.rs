@@ -5,10 +5,12 @@ use records::{LeaderEpoch, Offset};
 use super::changes::DecisionContext;
 use super::checks::{find_partition, invalid_request};
 use super::elections::find_partition_at_epoch;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::TopicId;
 use crate::image::topic::{PartitionImage, TopicImage};
-use crate::mirrors::{MirroredPartition, MirroredTopic, Phase, Reversal, Seal, Stage, Step};
+use crate::mirrors::{
+    MirrorPhase, MirrorStage, MirrorStep, MirroredPartition, MirroredTopic, Reversal, Seal,
+};
 use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
 
@@ -34,15 +36,15 @@ pub(super) fn mirror_state_record(
 pub(super) fn phase_record(
     target: PartitionAtEpoch,
     current: &MirroredPartition,
-    phase: Phase,
+    phase: MirrorPhase,
 ) -> MetadataRecord {
     mirror_state_record(target, Some(MirroredPartition { phase, ..*current }))
 }
 
 /// A leader epoch for a mirrored partition that is safely above the epoch in its source cluster. Fails if that is too high for the later jump at the mirror's promotion.
-pub(super) fn epoch_above_source(source_epoch: i32) -> Result<i32, Refusal> {
+pub(super) fn epoch_above_source(source_epoch: i32) -> Result<i32, ControllerError> {
     let epoch = source_epoch.max(0).saturating_add(EPOCHS_AHEAD);
-    match LeaderEpoch(epoch.saturating_add(EPOCHS_AFTER_SEAL)).of_next_era() {
+    match LeaderEpoch(epoch.saturating_add(EPOCHS_AFTER_SEAL)).first_of_next_era() {
         Some(_) => Ok(epoch),
         None => {
             Err(invalid_request(format!("The source's leader epoch {source_epoch} is too high.")))
@@ -77,7 +79,7 @@ pub(super) fn start_mirroring(
 ) -> Vec<MetadataRecord> {
     let Ok((topic, _)) = find_partition(view.image, id, partition_index) else { return Vec::new() };
     let mirror = MirroredPartition {
-        phase: Phase::Copying,
+        phase: MirrorPhase::Copying,
         start: source_start_offset.max(0),
         synced_ms: 0,
         synced_epoch: 0,
@@ -99,8 +101,8 @@ pub(super) fn start_mirroring(
 pub(super) fn apply_step(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,
-    step: &Step,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+    step: &MirrorStep,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, partition) = find_partition_at_epoch(view, target)?;
     let mirror =
         topic.mirror.as_ref().and_then(|mirrored_topic| view.image.mirror(&mirrored_topic.mirror));
@@ -108,47 +110,50 @@ pub(super) fn apply_step(
         return Ok(Vec::new());
     };
 
-    let copying = MirroredPartition { phase: Phase::Copying, ..*current };
-    let is_copying = matches!(current.phase, Phase::Copying | Phase::Skipping);
+    let copying = MirroredPartition { phase: MirrorPhase::Copying, ..*current };
+    let is_copying = matches!(current.phase, MirrorPhase::Copying | MirrorPhase::Skipping);
     let (next, epoch) = match (step, &current.phase) {
-        (Step::Pass(source), _) if is_copying => {
+        (MirrorStep::ExceedEpoch(source), _) if is_copying => {
             (current.clone(), Some(epoch_above_source(*source)?))
         }
-        (Step::Start(start), _) if is_copying && *start > current.start => {
+        (MirrorStep::Start(start), _) if is_copying && *start > current.start => {
             (MirroredPartition { start: *start, ..copying }, Some(0))
         }
-        (Step::Synced(time), _) if is_copying => (
+        (MirrorStep::Synced(time), _) if is_copying => (
             MirroredPartition { synced_ms: *time, synced_epoch: target.leader_epoch, ..copying },
             None,
         ),
         // A partition that has truncated all its records begins where its source does.
-        (Step::Cut(0), Phase::Cutting(1..)) => {
+        (MirrorStep::Truncated(0), MirrorPhase::Cutting(1..)) => {
             (MirroredPartition { synced_ms: 0, ..copying }, None)
         }
-        (Step::Cut(_), Phase::Cutting(_)) | (Step::Unseal, Phase::Sealed(_)) => (copying, None),
-        (Step::Stop(reason), _) if is_copying => {
-            (MirroredPartition { phase: Phase::Stopped(reason.clone()), ..copying }, None)
+        (MirrorStep::Truncated(_), MirrorPhase::Cutting(_))
+        | (MirrorStep::Unseal, MirrorPhase::Sealed(_)) => (copying, None),
+        (MirrorStep::Stop(reason), _) if is_copying => {
+            (MirroredPartition { phase: MirrorPhase::Stopped(reason.clone()), ..copying }, None)
         }
         (
-            Step::Seal(end, source_end, source_epoch),
-            Phase::Copying | Phase::Skipping | Phase::Stopped(_),
-        ) if mirror.stage == Stage::Opening || (mirror.stage == Stage::Promoting && is_copying) => {
+            MirrorStep::Seal(end, source_end, source_epoch),
+            MirrorPhase::Copying | MirrorPhase::Skipping | MirrorPhase::Stopped(_),
+        ) if mirror.stage == MirrorStage::Opening
+            || (mirror.stage == MirrorStage::Promoting && is_copying) =>
+        {
             // A promotion that waits can seal a partition any number of times.
             let safe_epoch =
                 (*source_epoch).min(target.leader_epoch).saturating_add(EPOCHS_AFTER_SEAL);
             let epoch = safe_epoch.max(target.leader_epoch.saturating_add(1));
             // A leader that has lost sealed records no longer asks the source.
-            let source_end = if mirror.stage == Stage::Opening {
+            let source_end = if mirror.stage == MirrorStage::Opening {
                 current.source_end.max(*source_end)
             } else {
                 *source_end
             };
-            let phase = Phase::Sealed(Seal { end: *end, source_end, epoch });
+            let phase = MirrorPhase::Sealed(Seal { end: *end, source_end, epoch });
             (MirroredPartition { phase, source_end, ..copying }, Some(epoch))
         }
-        (Step::Open, Phase::Sealed(seal)) if mirror.stage == Stage::Opening => {
-            let epoch = partition.leader_epoch.of_next_era().map_or(0, |epoch| epoch.0);
-            (MirroredPartition { phase: Phase::Open(*seal), ..copying }, Some(epoch))
+        (MirrorStep::Open, MirrorPhase::Sealed(seal)) if mirror.stage == MirrorStage::Opening => {
+            let epoch = partition.leader_epoch.first_of_next_era().map_or(0, |epoch| epoch.0);
+            (MirroredPartition { phase: MirrorPhase::Open(*seal), ..copying }, Some(epoch))
         }
         _ => return Ok(Vec::new()),
     };
@@ -165,17 +170,17 @@ pub(super) fn reverse_topic(
     view: DecisionContext<'_>,
     name: &str,
     reversal: &Reversal,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let topic = view
         .image
         .topic_by_id(reversal.topic)
-        .ok_or(Refusal::UnknownTopicId { id: reversal.topic })?;
+        .ok_or(ControllerError::UnknownTopicId { id: reversal.topic })?;
     view.image.check_reversal(topic, reversal).map_err(invalid_request)?;
     let mirror = MirroredTopic {
         mirror: name.to_owned(),
         source_id: reversal.promoted_id,
         settings: Default::default(),
-        waiting: Default::default(),
+        pending_keys: Default::default(),
     };
 
     let mut records =
@@ -183,14 +188,16 @@ pub(super) fn reverse_topic(
     for ((partition_index, local), (promoted, epoch)) in
         (0..).zip(&topic.partitions).zip(&reversal.partitions)
     {
-        let (Phase::Open(seal), Some(leader)) = (&promoted.phase, local.leader) else { continue };
+        let (MirrorPhase::Open(seal), Some(leader)) = (&promoted.phase, local.leader) else {
+            continue;
+        };
         let leader_epoch = LeaderEpoch(epoch_above_source(seal.epoch.max(*epoch))?);
-        let safety = local.safety.forced(leader_epoch, Offset(seal.end.max(0)));
+        let safety = local.safety.after_unclean_election(leader_epoch, Offset(seal.end.max(0)));
         let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..local.clone() };
         records.extend(view.change_partition(topic, partition_index, next, None));
 
         let mirror = MirroredPartition {
-            phase: Phase::Cutting(seal.end.max(0)),
+            phase: MirrorPhase::Cutting(seal.end.max(0)),
             start: 0,
             synced_epoch: leader_epoch.0,
             source_end: 0,

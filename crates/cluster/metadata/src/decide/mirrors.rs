@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use access::{Acl, Change, Resource};
+use access::{Acl, PolicyChange, Resource};
 use env::Random;
 
 use super::changes::DecisionContext;
@@ -10,13 +10,13 @@ use super::checks::invalid_request;
 use super::mirror_steps::{self, mirror_state_record, phase_record};
 use super::pending_changes::PendingChanges;
 use super::topics;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::image::Image;
 use crate::limits::MIRRORS_MAX;
 use crate::mirror_scope::{MirrorScope, literal_acl_for};
 use crate::mirrors::{
-    Adoption, Mirror, MirrorChange, MirroredPartition, MirroredTopic, Mirroring, Phase, Reversal,
-    Stage,
+    Adoption, Mirror, MirrorChange, MirrorOperation, MirrorPhase, MirrorStage, MirroredPartition,
+    MirroredTopic, Reversal,
 };
 use crate::operation::NewPartitions;
 use crate::record::MetadataRecord;
@@ -24,19 +24,19 @@ use crate::record::MetadataRecord;
 /// Decides an operation on cluster mirroring, and appends its records to `draft`. Of several partition steps, a rejected one is left out.
 pub(super) fn decide_mirror_operation(
     draft: &mut PendingChanges,
-    operation: &Mirroring,
+    operation: &MirrorOperation,
     random: &dyn Random,
-) -> Result<(), Refusal> {
+) -> Result<(), ControllerError> {
     match operation {
-        Mirroring::Steps(steps) => {
+        MirrorOperation::Steps(steps) => {
             draft.decide_each_in_context(steps, |view, (target, step)| {
                 mirror_steps::apply_step(view, *target, step).map(|records| (records, ()))
             });
         }
-        Mirroring::Of(name, MirrorChange::Adopt(adoption)) => {
+        MirrorOperation::Change(name, MirrorChange::AdoptTopic(adoption)) => {
             adopt_topic(draft, name, adoption, random)?;
         }
-        Mirroring::Of(name, request) => {
+        MirrorOperation::Change(name, request) => {
             let records = change_mirror(draft.context(), name, request)?;
             draft.append(records);
         }
@@ -44,16 +44,16 @@ pub(super) fn decide_mirror_operation(
     Ok(())
 }
 
-fn find_mirror<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, Refusal> {
+fn find_mirror<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, ControllerError> {
     image.mirror(name).ok_or_else(|| invalid_request(format!("There is no mirror '{name}'.")))
 }
 
 /// Finds a mirror that still follows its source. Fails for a promoted one.
-fn find_unpromoted_mirror<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, Refusal> {
+fn find_unpromoted_mirror<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, ControllerError> {
     match find_mirror(image, name)? {
-        Mirror { stage: Stage::Opening | Stage::Promoted, .. } => Err(invalid_request(format!(
-            "The mirror '{name}' is promoted, and copies nothing more."
-        ))),
+        Mirror { stage: MirrorStage::Opening | MirrorStage::Promoted, .. } => Err(invalid_request(
+            format!("The mirror '{name}' is promoted, and copies nothing more."),
+        )),
         mirror => Ok(mirror),
     }
 }
@@ -69,13 +69,13 @@ fn change_mirror(
     view: DecisionContext<'_>,
     name: &str,
     request: &MirrorChange,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let image = view.image;
     let stage_record =
         |stage| Ok(mirror_record(name, Mirror { stage, ..find_mirror(image, name)?.clone() }));
     Ok(match request {
         MirrorChange::Create(mirror, reversals) => create_mirror(view, name, mirror, reversals)?,
-        MirrorChange::Choose(choice) => {
+        MirrorChange::SetSelection(choice) => {
             let mirror =
                 Mirror { choice: choice.clone(), ..find_unpromoted_mirror(image, name)?.clone() };
             check_no_overlap(image, name, &mirror)?;
@@ -83,32 +83,38 @@ fn change_mirror(
         }
         MirrorChange::Resume { cluster_id, accepts_gaps } => {
             let cluster_id = cluster_id.clone();
-            let stage = Stage::Copying;
+            let stage = MirrorStage::Copying;
             let resume_record = mirror_record(
                 name,
                 Mirror { cluster_id, stage, ..find_unpromoted_mirror(image, name)?.clone() },
             );
-            let partitions =
-                image.mirrored(name).filter_map(|(target, partition)| match partition.phase {
-                    Phase::Stopped(_) if *accepts_gaps => {
-                        Some(phase_record(target, partition, Phase::Skipping))
+            let partitions = image.mirrored_partitions(name).filter_map(|(target, partition)| {
+                match partition.phase {
+                    MirrorPhase::Stopped(_) if *accepts_gaps => {
+                        Some(phase_record(target, partition, MirrorPhase::Skipping))
                     }
-                    Phase::Stopped(_) | Phase::Sealed(_) => {
-                        Some(phase_record(target, partition, Phase::Copying))
+                    MirrorPhase::Stopped(_) | MirrorPhase::Sealed(_) => {
+                        Some(phase_record(target, partition, MirrorPhase::Copying))
                     }
                     _ => None,
-                });
+                }
+            });
             partitions.chain([resume_record]).collect()
         }
-        MirrorChange::Enter(stage) => match (find_mirror(image, name)?.stage, *stage) {
+        MirrorChange::EnterStage(stage) => match (find_mirror(image, name)?.stage, *stage) {
             (current, requested) if current == requested => Vec::new(),
-            (Stage::Opening | Stage::Promoted, Stage::Promoting | Stage::Opening) => Vec::new(),
-            (Stage::Opening, Stage::Promoted)
-                if !image.mirrored(name).any(|(_, partition)| partition.is_read_only()) =>
+            (
+                MirrorStage::Opening | MirrorStage::Promoted,
+                MirrorStage::Promoting | MirrorStage::Opening,
+            ) => Vec::new(),
+            (MirrorStage::Opening, MirrorStage::Promoted)
+                if !image
+                    .mirrored_partitions(name)
+                    .any(|(_, partition)| partition.is_read_only()) =>
             {
-                vec![stage_record(Stage::Promoted)?]
+                vec![stage_record(MirrorStage::Promoted)?]
             }
-            (_, Stage::Paused | Stage::Promoting | Stage::Opening) => {
+            (_, MirrorStage::Paused | MirrorStage::Promoting | MirrorStage::Opening) => {
                 find_unpromoted_mirror(image, name)?;
                 vec![stage_record(*stage)?]
             }
@@ -116,36 +122,36 @@ fn change_mirror(
                 return Err(invalid_request(format!("The mirror '{name}' has changed meanwhile.")));
             }
         },
-        MirrorChange::Release(expected_partitions) => {
+        MirrorChange::OpenForWrites(expected_partitions) => {
             let if_sealed = |(target, partition): (_, &MirroredPartition)| {
-                matches!(partition.phase, Phase::Sealed(_)).then_some(target)
+                matches!(partition.phase, MirrorPhase::Sealed(_)).then_some(target)
             };
             let is_same = image
-                .mirrored(name)
+                .mirrored_partitions(name)
                 .map(if_sealed)
                 .eq(expected_partitions.iter().copied().map(Some));
-            if !is_same || find_mirror(image, name)?.stage != Stage::Promoting {
+            if !is_same || find_mirror(image, name)?.stage != MirrorStage::Promoting {
                 return Err(invalid_request(format!("The mirror '{name}' has changed meanwhile.")));
             }
-            vec![stage_record(Stage::Opening)?]
+            vec![stage_record(MirrorStage::Opening)?]
         }
         MirrorChange::Delete => delete_mirror(image, name)?,
-        MirrorChange::Settings(topic, settings, waiting) => {
+        MirrorChange::SetTopicSettings(topic, settings, waiting) => {
             let mirrored_topic =
                 image.topic_by_id(*topic).and_then(|topic| topic.mirror.as_deref());
             Vec::from_iter(mirrored_topic.filter(|mirrored| mirrored.mirror == name).map(
                 |mirrored| {
                     let mirror = Some(Box::new(MirroredTopic {
                         settings: settings.clone(),
-                        waiting: waiting.clone(),
+                        pending_keys: waiting.clone(),
                         ..mirrored.clone()
                     }));
                     MetadataRecord::MirroredTopic { topic: *topic, mirror }
                 },
             ))
         }
-        MirrorChange::Rules(requested) => copy_acls(image, name, requested)?,
-        MirrorChange::Adopt(_) => Vec::new(),
+        MirrorChange::SetAcls(requested) => copy_acls(image, name, requested)?,
+        MirrorChange::AdoptTopic(_) => Vec::new(),
     })
 }
 
@@ -155,7 +161,7 @@ fn create_mirror(
     name: &str,
     mirror: &Mirror,
     reversals: &[Reversal],
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     if view.image.mirror(name).is_some() {
         return Err(invalid_request(format!(
             "There is a mirror '{name}' already. Change it with 'walser mirror set', or delete it first."
@@ -176,7 +182,7 @@ fn create_mirror(
 }
 
 /// Rejects a mirror if another unpromoted one also copies schemas, or ACLs of the same cluster. The promotion of one mirror would unlock the schema subjects of the other, and retain ACLs that the source revokes.
-fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Refusal> {
+fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), ControllerError> {
     let overlaps = |existing: &Mirror| {
         (mirror.choice.schemas && existing.choice.schemas)
             || (mirror.choice.acls
@@ -184,7 +190,7 @@ fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Re
                 && mirror.cluster_id == existing.cluster_id)
     };
     match image.mirrors().find(|(other, existing)| {
-        *other != name && existing.stage != Stage::Promoted && overlaps(existing)
+        *other != name && existing.stage != MirrorStage::Promoted && overlaps(existing)
     }) {
         Some((other, _)) => Err(invalid_request(format!(
             "The mirror '{other}' copies the ACLs or the schemas already, and only one can."
@@ -194,15 +200,16 @@ fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Re
 }
 
 /// The records that delete a mirror and leave its topics as ordinary ones. Fails while one of them is read-only.
-fn delete_mirror(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Refusal> {
+fn delete_mirror(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mirror = find_mirror(image, name)?;
-    if image.mirrored(name).any(|(_, partition)| partition.is_read_only()) {
+    if image.mirrored_partitions(name).any(|(_, partition)| partition.is_read_only()) {
         return Err(invalid_request(format!(
             "The mirror '{name}' has read-only topics. Promote it, or delete those topics while it is paused."
         )));
     }
 
-    let partitions = image.mirrored(name).map(|(target, _)| mirror_state_record(target, None));
+    let partitions =
+        image.mirrored_partitions(name).map(|(target, _)| mirror_state_record(target, None));
     let topics = image
         .topics_of_mirror(name)
         .map(|topic| MetadataRecord::MirroredTopic { topic: topic.id, mirror: None });
@@ -219,10 +226,11 @@ fn copy_acls(
     image: &Image,
     name: &str,
     source_acls: &BTreeSet<Acl>,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mirror = find_unpromoted_mirror(image, name)?;
     // The cluster may have created a local topic since the mirror read the ACLs.
-    let source_acls = MirrorScope::new(image, &mirror.cluster_id).confine(source_acls, |_| false);
+    let source_acls =
+        MirrorScope::new(image, &mirror.cluster_id).narrow_acls(source_acls, |_| false);
     let records = replace_acls(image, name, mirror, &source_acls);
 
     // All changes or none, because an ACL that denies may be among them.
@@ -241,7 +249,8 @@ fn copy_acls(
 /// Narrows the ACLs that mirrors have copied from other clusters, so that they do not cover a local topic that `draft` creates. Both changes go into one log entry.
 pub(super) fn keep_acls_off_new_topics(draft: &mut PendingChanges) {
     let has_acls = |mirror: &Mirror| {
-        !mirror.acls.is_empty() && !matches!(mirror.stage, Stage::Opening | Stage::Promoted)
+        !mirror.acls.is_empty()
+            && !matches!(mirror.stage, MirrorStage::Opening | MirrorStage::Promoted)
     };
     let creates_topic = |record: &MetadataRecord| matches!(record, MetadataRecord::Topic { .. });
     if !draft.image.mirrors().any(|(_, mirror)| has_acls(mirror))
@@ -253,7 +262,7 @@ pub(super) fn keep_acls_off_new_topics(draft: &mut PendingChanges) {
     let image = draft.image().clone();
     for (name, mirror) in image.mirrors().filter(|(_, mirror)| has_acls(mirror)) {
         let narrowed_acls =
-            MirrorScope::new(&image, &mirror.cluster_id).confine(&mirror.acls, |_| false);
+            MirrorScope::new(&image, &mirror.cluster_id).narrow_acls(&mirror.acls, |_| false);
         let records = replace_acls(draft.image(), name, mirror, &narrowed_acls);
         draft.append(records);
     }
@@ -262,7 +271,9 @@ pub(super) fn keep_acls_off_new_topics(draft: &mut PendingChanges) {
 /// The records that turn the ACLs for the topics of the deleted mirror `name` into local ACLs, if another mirror of the same source has copied them. That mirror would otherwise remove them.
 fn hand_over_acls(image: &Image, name: &str, deleted: &Mirror) -> Vec<MetadataRecord> {
     let is_sibling = |(other, mirror): &(&str, &Mirror)| {
-        *other != name && mirror.cluster_id == deleted.cluster_id && mirror.stage != Stage::Promoted
+        *other != name
+            && mirror.cluster_id == deleted.cluster_id
+            && mirror.stage != MirrorStage::Promoted
     };
 
     let mut records = Vec::new();
@@ -273,7 +284,7 @@ fn hand_over_acls(image: &Image, name: &str, deleted: &Mirror) -> Vec<MetadataRe
             for acl in covering.filter(|acl| mirror.acls.contains(acl)) {
                 let literal_acl = literal_acl_for(acl, &topic.name);
                 acls.remove(&literal_acl);
-                records.push(MetadataRecord::Policy(Box::new(Change::AddAcl(literal_acl))));
+                records.push(MetadataRecord::Policy(Box::new(PolicyChange::AddAcl(literal_acl))));
             }
         }
         if acls != mirror.acls {
@@ -298,11 +309,11 @@ fn replace_acls(
             .difference(desired_acls)
             .filter(|acl| policy.acls().contains(acl))
             .cloned()
-            .map(Change::RemoveAcl),
+            .map(PolicyChange::RemoveAcl),
     );
 
     for acl in desired_acls.iter().filter(|acl| !policy.acls().contains(acl)) {
-        changes.push(Change::AddAcl(acl.clone()));
+        changes.push(PolicyChange::AddAcl(acl.clone()));
         mirror_acls.insert(acl.clone());
     }
 
@@ -317,7 +328,7 @@ fn adopt_topic(
     name: &str,
     adoption: &Adoption,
     random: &dyn Random,
-) -> Result<(), Refusal> {
+) -> Result<(), ControllerError> {
     find_unpromoted_mirror(draft.image(), name)?;
     adoption
         .partitions
@@ -339,14 +350,14 @@ fn adopt_topic(
                 mirror,
                 source_id: adoption.source_id,
                 settings,
-                waiting: BTreeSet::new(),
+                pending_keys: BTreeSet::new(),
             }));
             draft.append(vec![MetadataRecord::MirroredTopic { topic: id, mirror }]);
             (id, 0)
         }
         Some(existing)
             if existing.mirror.as_ref().is_some_and(|mirrored| {
-                mirrored.mirror == name && mirrored.is_of(adoption.source_id)
+                mirrored.mirror == name && mirrored.is_copy_of(adoption.source_id)
             }) =>
         {
             let new_partitions = NewPartitions { name: topic.clone(), total, assignments: None };
@@ -359,7 +370,7 @@ fn adopt_topic(
             .remove(0)?;
             (existing.id, existing.partitions.len())
         }
-        Some(_) => return Err(Refusal::TopicExists { name: topic.clone() }),
+        Some(_) => return Err(ControllerError::TopicExists { name: topic.clone() }),
     };
 
     let view = draft.context();

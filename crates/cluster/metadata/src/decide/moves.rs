@@ -10,13 +10,13 @@
 use super::changes::{DecisionContext, set_leader};
 use super::checks::find_partition;
 use super::topics::check_assignments;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::topic::{PartitionImage, Reassignment, TopicImage};
 use crate::node_list::NodeList;
 use crate::operation::{DirectoryChange, NewReplicas};
-use crate::placement_control::Placing;
+use crate::placement_control::PlacementMode;
 use crate::record::MetadataRecord;
 
 /// What a request does to the reassignment of a partition.
@@ -32,8 +32,8 @@ pub(super) fn reassign(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     request: &NewReplicas,
     may_change_factor: bool,
-) -> Result<Vec<MetadataRecord>, Refusal> {
-    let unknown = || Refusal::UnknownTopic { name: request.topic.clone() };
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let unknown = || ControllerError::UnknownTopic { name: request.topic.clone() };
     let (topic, partition) = find_partition(
         image,
         image.topic(&request.topic).ok_or_else(unknown)?.id,
@@ -42,7 +42,7 @@ pub(super) fn reassign(
     let running = topic.reassignments.get(&request.partition);
     let origin = running.map_or(&partition.replicas, |running| &running.origin).clone();
     let target = match &request.replicas {
-        None => running.ok_or(Refusal::NotMoving)?.origin.clone(),
+        None => running.ok_or(ControllerError::NotMoving)?.origin.clone(),
         Some(target) if running.is_none() && **target == *origin => return Ok(Vec::new()),
         Some(target) => {
             check_assignments(image, &[target], None)?;
@@ -51,7 +51,7 @@ pub(super) fn reassign(
             if old_count != new_count && !may_change_factor {
                 let reason =
                     format!("The number of replicas would change from {old_count} to {new_count}.");
-                return Err(Refusal::InvalidReplicationFactor { reason });
+                return Err(ControllerError::InvalidReplicationFactor { reason });
             }
             target.as_slice().into()
         }
@@ -63,11 +63,11 @@ pub(super) fn reassign(
         apply_reassignment(view, topic, request.partition, partition, reassignment, action)?;
 
     // Otherwise the controller would undo what the operator chose.
-    if !topic.fixed_factor && request.replicas.is_some() {
+    if !topic.has_fixed_replication_factor && request.replicas.is_some() {
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
     }
     if request.replicas.is_some() {
-        records.extend(crate::decide::balancing::set_placement_mode(topic, Placing::Pinned));
+        records.extend(crate::decide::balancing::set_placement_mode(topic, PlacementMode::Manual));
     }
     Ok(records)
 }
@@ -80,7 +80,7 @@ pub(super) fn apply_reassignment(
     partition: &PartitionImage,
     reassignment: Reassignment,
     action: MoveAction,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let is_cancel = action == MoveAction::Cancel;
     let mut next = partition.clone();
     let adding_replicas =
@@ -92,7 +92,7 @@ pub(super) fn apply_reassignment(
     let has_ended = (is_cancel || next.leader.is_some())
         && try_complete_reassignment(image, &mut next, &reassignment);
     if is_cancel && !has_ended {
-        return Err(Refusal::InvalidReplicaAssignment {
+        return Err(ControllerError::InvalidReplicaAssignment {
             reason: "Too few of the original replicas are in sync to cancel the move.".to_owned(),
         });
     }
@@ -101,7 +101,7 @@ pub(super) fn apply_reassignment(
     records.push(MetadataRecord::Reassignment {
         topic: topic.id,
         partition: partition_index,
-        moving: reassignment,
+        reassignment,
     });
     Ok(records)
 }
@@ -132,7 +132,7 @@ pub(super) fn try_complete_reassignment(
 
     // A node that was removed from the cluster stays eligible, but its copy is gone.
     let complete_replicas =
-        Vec::from_iter(partition.complete().filter(|node| image.broker(*node).is_some()));
+        Vec::from_iter(partition.isr_and_elr().filter(|node| image.broker(*node).is_some()));
     let complete_in_target = complete_replicas.iter().filter(|node| target.contains(node)).count();
     if complete_in_target < complete_replicas.len().min(target.len()).min(2) {
         return false;
@@ -154,7 +154,7 @@ pub(super) fn try_complete_reassignment(
 pub(super) fn change_directory(
     image: &Image,
     change: &DirectoryChange,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let DirectoryChange {
         topic,
         partition,
@@ -166,7 +166,7 @@ pub(super) fn change_directory(
     crate::decide::checks::check_broker_epoch(image, node, broker_epoch)?;
     let mut next = find_partition(image, topic, partition)?.1.clone();
     if requested_epoch != next.partition_epoch {
-        return Err(Refusal::InvalidUpdateVersion {
+        return Err(ControllerError::InvalidUpdateVersion {
             given: requested_epoch,
             current: next.partition_epoch,
         });
@@ -176,7 +176,7 @@ pub(super) fn change_directory(
         || image.directories(node).iter().all(|listed| listed.id != directory)
     {
         let reason = format!("Broker {node} does not have this replica or this log directory.");
-        return Err(Refusal::InvalidRequest { reason });
+        return Err(ControllerError::InvalidRequest { reason });
     }
 
     if next.leader == Some(node) {

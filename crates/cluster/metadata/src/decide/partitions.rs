@@ -9,7 +9,7 @@ use records::Offset;
 
 use super::changes::{DecisionContext, set_leader};
 use super::checks::find_partition;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::topic::{PartitionImage, TopicImage};
@@ -22,30 +22,30 @@ pub(super) fn alter_isr(
     node: NodeId,
     broker_epoch: i64,
     change: &IsrChange,
-) -> Result<(Vec<MetadataRecord>, PartitionImage), Refusal> {
+) -> Result<(Vec<MetadataRecord>, PartitionImage), ControllerError> {
     crate::decide::checks::check_broker_epoch(image, node, broker_epoch)?;
     let (topic, partition) = find_partition(image, change.topic, change.partition)?;
     let current = partition.leader_epoch.0;
     let requested_epoch = change.leader_epoch;
     if requested_epoch < current {
-        return Err(Refusal::FencedLeaderEpoch { given: requested_epoch, current });
+        return Err(ControllerError::FencedLeaderEpoch { given: requested_epoch, current });
     }
     if requested_epoch > current {
-        return Err(Refusal::UnknownLeaderEpoch { given: requested_epoch, current });
+        return Err(ControllerError::UnknownLeaderEpoch { given: requested_epoch, current });
     }
     if partition.leader != Some(node) {
-        return Err(Refusal::NotLeader { node, leader: partition.leader });
+        return Err(ControllerError::NotLeader { node, leader: partition.leader });
     }
 
     if change.partition_epoch != partition.partition_epoch {
-        return Err(Refusal::InvalidUpdateVersion {
+        return Err(ControllerError::InvalidUpdateVersion {
             given: change.partition_epoch,
             current: partition.partition_epoch,
         });
     }
 
     if change.isr.iter().all(|(member, _)| *member != node) {
-        return Err(Refusal::InvalidRequest {
+        return Err(ControllerError::InvalidRequest {
             reason: format!("The leader {node} is missing from its own in-sync replicas."),
         });
     }
@@ -54,12 +54,12 @@ pub(super) fn alter_isr(
         if !partition.replicas.contains(member)
             || change.isr.iter().skip(index + 1).any(|(other, _)| other == member)
         {
-            return Err(Refusal::InvalidRequest {
+            return Err(ControllerError::InvalidRequest {
                 reason: format!("In-sync replica {member} is no replica or is listed twice."),
             });
         }
         if image.broker(*member).is_none_or(|broker| broker.fenced || broker.epoch != *epoch) {
-            return Err(Refusal::IneligibleReplica { node: *member });
+            return Err(ControllerError::IneligibleReplica { node: *member });
         }
     }
 
@@ -156,13 +156,13 @@ pub(super) fn apply_broker_change(
     broker_change: &BrokerChange<'_>,
 ) -> Vec<MetadataRecord> {
     let node = broker_change.node;
-    let is_complete = partition.complete().any(|replica| replica == node);
+    let is_complete = partition.isr_and_elr().any(|replica| replica == node);
     let data_loss = if is_complete {
         (broker_change.data_loss)(topic, partition_index)
     } else {
         DataLoss::None
     };
-    let is_last_complete = partition.complete().count() == 1;
+    let is_last_complete = partition.isr_and_elr().count() == 1;
     let is_replicated = partition.replicas.len() > 1;
     let is_lost = match data_loss {
         DataLoss::None | DataLoss::Crashed => false,
@@ -192,7 +192,7 @@ pub(super) fn apply_broker_change(
         // The only replica goes on with the records it has. Consumers with a stored offset have to learn of that.
         let leader = next.leader;
         set_leader(&mut next, leader);
-        next.safety = next.safety.forced(next.leader_epoch, Offset::ZERO);
+        next.safety = next.safety.after_unclean_election(next.leader_epoch, Offset::ZERO);
     }
 
     if is_last_complete && matches!(data_loss, DataLoss::Unsynced) {
@@ -205,13 +205,13 @@ pub(super) fn apply_broker_change(
         }
     }
 
-    next.safety.awaits_longest = match data_loss {
+    next.safety.needs_log_comparison = match data_loss {
         // `change_partition` clears the flag again if the replica does not stay complete.
         DataLoss::Crashed | DataLoss::Unsynced => is_replicated,
         DataLoss::TailUncertain if is_last_complete => is_replicated,
         DataLoss::DiskReplaced | DataLoss::Lost if is_last_complete => false,
         DataLoss::None | DataLoss::TailUncertain | DataLoss::DiskReplaced | DataLoss::Lost => {
-            partition.safety.awaits_longest
+            partition.safety.needs_log_comparison
         }
     };
     view.change_partition(topic, partition_index, next, is_lost.then_some(node))
@@ -219,7 +219,7 @@ pub(super) fn apply_broker_change(
 
 /// Elects a new leader: the first live in-sync replica in replica order, else the first live eligible leader replica (ELR). Elects none while the replicas' logs have to be compared after a crash.
 pub(super) fn elect_leader(partition: &mut PartitionImage, may_lead: impl Fn(NodeId) -> bool) {
-    let may_elect = !partition.safety.awaits_longest;
+    let may_elect = !partition.safety.needs_log_comparison;
     let candidates =
         || partition.replicas.iter().copied().filter(|node| may_elect && may_lead(*node));
     let leader = candidates()

@@ -1,8 +1,8 @@
 //! The records of one operation so far, and the image that results from them.
 
 use super::changes::DecisionContext;
-use super::defaults::Defaults;
-use crate::controller_error::Refusal;
+use super::defaults::ControllerDefaults;
+use crate::controller_error::ControllerError;
 use crate::image::Image;
 use crate::record::MetadataRecord;
 
@@ -10,7 +10,7 @@ use crate::record::MetadataRecord;
 /// next item needs it. So the last item, often the only one, is not replayed here.
 pub(super) struct PendingChanges {
     pub(super) image: Image,
-    pub(super) defaults: Defaults,
+    pub(super) defaults: ControllerDefaults,
     pub(super) records: Vec<MetadataRecord>,
     /// How many of the records the image contains.
     pub(super) replayed_count: usize,
@@ -64,8 +64,8 @@ impl PendingChanges {
     /// Appends the records of a successful decision, and returns its result.
     pub(super) fn append_decision<D>(
         &mut self,
-        decision: Result<(Vec<MetadataRecord>, D), Refusal>,
-    ) -> Result<D, Refusal> {
+        decision: Result<(Vec<MetadataRecord>, D), ControllerError>,
+    ) -> Result<D, ControllerError> {
         let (records, value) = decision?;
         self.append(records);
         Ok(value)

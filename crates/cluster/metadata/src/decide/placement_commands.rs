@@ -6,16 +6,19 @@ use super::balancing::{set_balancer_state, set_placement_mode, start_rebalance};
 use super::brokers;
 use super::changes::DecisionContext;
 use super::checks::{self, find_partition, invalid_request};
-use super::defaults::Defaults;
+use super::defaults::ControllerDefaults;
 use super::moves;
 use super::pending_changes::PendingChanges;
 use super::reconcile;
 use super::replica_problems;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::topic::{PartitionImage, Reassignment, TopicImage};
-use crate::placement_control::{Balancing, Move, Placing, Reason, Round, Service, Steer};
+use crate::placement_control::{
+    BalancerState, Move, MoveReason, PlacementCommand, PlacementMode, RebalanceTrigger,
+    ServiceState,
+};
 use crate::record::MetadataRecord;
 
 /// A node that has not begun to stop after this time is counted on again.
@@ -27,9 +30,9 @@ pub(super) fn reserve_stop(
     node: NodeId,
     now_ms: i64,
     known_stopping: &[NodeId],
-) -> Result<MetadataRecord, Refusal> {
+) -> Result<MetadataRecord, ControllerError> {
     match image
-        .stopping_beside(node, now_ms)
+        .other_stopping_nodes(node, now_ms)
         .into_iter()
         .find(|other| !known_stopping.contains(other))
     {
@@ -45,48 +48,51 @@ pub(super) fn reserve_stop(
 /// Decides a command that manages brokers or the balancing of replicas, such as draining a broker or starting reassignments, and appends its records to `draft`.
 pub(super) fn decide_placement_command(
     draft: &mut PendingChanges,
-    command: &Steer,
-) -> Result<(), Refusal> {
+    command: &PlacementCommand,
+) -> Result<(), ControllerError> {
     let view @ DecisionContext { image, .. } = draft.context();
 
-    let balancer = image.balancing();
+    let balancer = image.balancer_state();
     let records = match command {
-        Steer::Serve(node, state) => {
+        PlacementCommand::SetServiceState(node, state) => {
             let records = set_service_state(view, *node, *state)?;
             draft.append(records);
             draft.context().move_leaders_from(*node)
         }
-        Steer::Demote(node, symptom) => {
-            image.broker(*node).ok_or(Refusal::UnknownBroker { node: *node })?;
+        PlacementCommand::Demote(node, symptom) => {
+            image.broker(*node).ok_or(ControllerError::UnknownBroker { node: *node })?;
             draft.append(vec![MetadataRecord::Demotion { node: *node, symptom: *symptom }]);
             draft.context().move_leaders_from(*node)
         }
-        Steer::SetFactor(name, factor) => set_replication_factor(view, name, *factor)?,
-        Steer::Pause(is_paused) => {
-            set_balancer_state(image, Balancing { is_paused: *is_paused, ..balancer })
+        PlacementCommand::SetReplicationFactor(name, factor) => {
+            set_replication_factor(view, name, *factor)?
         }
-        Steer::Begin(trigger) => start_rebalance(view, *trigger),
-        Steer::End => {
-            let is_off = balancer.round == Some(Round::Due) && !view.defaults.balances(image);
+        PlacementCommand::Pause(is_paused) => {
+            set_balancer_state(image, BalancerState { is_paused: *is_paused, ..balancer })
+        }
+        PlacementCommand::StartRebalance(trigger) => start_rebalance(view, *trigger),
+        PlacementCommand::EndRebalance => {
+            let is_off = balancer.rebalance == Some(RebalanceTrigger::Automatic)
+                && !view.defaults.is_balancing_enabled(image);
             // A rebalance ends only once the controller has no leaders left to spread.
             let is_over = is_off || reconcile::reconcile_partitions(view).is_empty();
-            let trigger = if is_over { None } else { balancer.round };
-            set_balancer_state(image, Balancing { round: trigger, ..balancer })
+            let trigger = if is_over { None } else { balancer.rebalance };
+            set_balancer_state(image, BalancerState { rebalance: trigger, ..balancer })
         }
-        Steer::Move(moves) => {
+        PlacementCommand::Move(moves) => {
             // An outdated move is left out. The next plan takes the reason into account.
             draft.decide_each_in_context(moves, |view, proposal| {
                 begin_move(view, proposal).map(|records| (records, ()))
             });
             Vec::new()
         }
-        Steer::Dismiss(node) if may_leave(image, view.defaults, *node) => {
+        PlacementCommand::RemoveNode(node) if may_leave(image, view.defaults, *node) => {
             brokers::unregister(view, *node)?.0
         }
-        Steer::Dismiss(node) => {
+        PlacementCommand::RemoveNode(node) => {
             return Err(invalid_request(format!("Node {node} is still needed.")));
         }
-        Steer::Report(node, epoch, problem) => {
+        PlacementCommand::ReportProblem(node, epoch, problem) => {
             checks::check_broker_epoch(image, *node, *epoch)?;
             return replica_problems::handle_problem_report(draft, *node, problem);
         }
@@ -97,7 +103,10 @@ pub(super) fn decide_placement_command(
 
 /// The nodes that are not leaving.
 fn remaining_nodes(image: &Image) -> impl Iterator<Item = NodeId> {
-    image.brokers().map(|broker| broker.id).filter(|node| image.service(*node) != Service::Leaving)
+    image
+        .brokers()
+        .map(|broker| broker.id)
+        .filter(|node| image.service_state(*node) != ServiceState::Leaving)
 }
 
 /// The partitions with a replica on `node`.
@@ -120,11 +129,11 @@ fn min_isr_with_node_count(
     partition_index: i32,
     node_count: usize,
 ) -> usize {
-    let factor = topic.factor(partition_index);
-    defaults.min_in_sync_with(
+    let factor = topic.replication_factor(partition_index);
+    defaults.min_isr_for_replica_count(
         image,
         topic,
-        if topic.fixed_factor { factor } else { factor.min(node_count) },
+        if topic.has_fixed_replication_factor { factor } else { factor.min(node_count) },
     )
 }
 
@@ -132,27 +141,27 @@ fn min_isr_with_node_count(
 fn set_service_state(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
-    state: Service,
-) -> Result<Vec<MetadataRecord>, Refusal> {
-    image.broker(node).ok_or(Refusal::UnknownBroker { node })?;
-    let old_state = image.service(node);
+    state: ServiceState,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    image.broker(node).ok_or(ControllerError::UnknownBroker { node })?;
+    let old_state = image.service_state(node);
     if old_state == state {
         return Ok(Vec::new());
     }
-    if old_state == Service::Leaving && state == Service::Drained {
+    if old_state == ServiceState::Leaving && state == ServiceState::Drained {
         return Err(invalid_request(format!(
             "Node {node} is being removed. Undrain it to end that."
         )));
     }
 
-    if state == Service::Leaving {
+    if state == ServiceState::Leaving {
         let remaining_count = remaining_nodes(image).filter(|other| *other != node).count();
         if remaining_count == 0 {
             return Err(invalid_request(format!("Node {node} is the last node that stays.")));
         }
 
         let would_lack_replicas = |&(topic, partition_index, _): &(&TopicImage, i32, _)| {
-            topic.factor(partition_index) > remaining_count
+            topic.replication_factor(partition_index) > remaining_count
                 && min_isr_with_node_count(view, topic, partition_index, remaining_count)
                     > remaining_count
         };
@@ -166,8 +175,8 @@ fn set_service_state(
 
     let mut records = vec![MetadataRecord::Service { node, service: state }];
     // Its replicas may have moved away already, so rebalance.
-    if old_state == Service::Leaving {
-        records.extend(start_rebalance(view, Round::Asked));
+    if old_state == ServiceState::Leaving {
+        records.extend(start_rebalance(view, RebalanceTrigger::Requested));
     }
     Ok(records)
 }
@@ -175,7 +184,7 @@ fn set_service_state(
 /// Whether a node that is leaving can be unregistered now. It may still hold replicas that no other node can take, if enough
 /// others are in sync: at least two, where two nodes stay.
 #[must_use]
-pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
+pub fn may_leave(image: &Image, defaults: &ControllerDefaults, node: NodeId) -> bool {
     let view = DecisionContext { image, defaults };
     let remaining = Vec::from_iter(remaining_nodes(image));
     let is_replica_dispensable =
@@ -189,7 +198,7 @@ pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
                     >= min_isr_with_node_count(view, topic, partition_index, remaining.len())
                         .max(remaining.len().min(2))
         };
-    image.service(node) == Service::Leaving
+    image.service_state(node) == ServiceState::Leaving
         && !remaining.is_empty()
         && partitions_on(image, node).all(is_replica_dispensable)
 }
@@ -199,11 +208,12 @@ fn set_replication_factor(
     DecisionContext { image, defaults }: DecisionContext<'_>,
     name: &str,
     factor: u16,
-) -> Result<Vec<MetadataRecord>, Refusal> {
-    let topic = image.topic(name).ok_or_else(|| Refusal::UnknownTopic { name: name.to_owned() })?;
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let topic =
+        image.topic(name).ok_or_else(|| ControllerError::UnknownTopic { name: name.to_owned() })?;
     let requested = usize::from(factor);
     let node_count = remaining_nodes(image).count();
-    let min_isr = defaults.min_in_sync_with(image, topic, requested);
+    let min_isr = defaults.min_isr_for_replica_count(image, topic, requested);
     let reason = if requested > node_count {
         format!(
             "The replication factor cannot be {requested}, because the number of nodes is {node_count}."
@@ -213,25 +223,25 @@ fn set_replication_factor(
             "The replication factor cannot be {requested}, because min.insync.replicas is {min_isr}."
         )
     } else {
-        let fixed_record =
-            (!topic.fixed_factor).then_some(MetadataRecord::FixedFactor { topic: topic.id });
+        let fixed_record = (!topic.has_fixed_replication_factor)
+            .then_some(MetadataRecord::FixedFactor { topic: topic.id });
         return Ok(fixed_record
             .into_iter()
-            .chain(set_placement_mode(topic, Placing::Factor(factor)))
+            .chain(set_placement_mode(topic, PlacementMode::ReplicationFactor(factor)))
             .collect());
     };
-    Err(Refusal::InvalidReplicationFactor { reason })
+    Err(ControllerError::InvalidReplicationFactor { reason })
 }
 
 /// The records that begin or cancel a reassignment that the balancer proposes. Empty if the proposal is outdated, or would override a manual assignment although no broker of it is leaving.
 fn begin_move(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     proposal: &Move,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, partition) = find_partition(image, proposal.topic, proposal.partition)?;
     let origin = proposal.origin.clone();
     let target = proposal.target.clone();
-    let is_cancel = proposal.reason == Reason::Cancel;
+    let is_cancel = proposal.reason == MoveReason::Cancel;
     let is_current = match topic.reassignments.get(&proposal.partition) {
         Some(running) => {
             let has_all_targets = target.iter().all(|node| partition.replicas.contains(node));
@@ -239,15 +249,15 @@ fn begin_move(
                 && running.origin == origin
                 && (target == origin || (has_all_targets && target.len() == running.target.len()))
         }
-        None => !is_cancel && partition.replicas == origin && !image.balancing().is_paused,
+        None => !is_cancel && partition.replicas == origin && !image.balancer_state().is_paused,
     };
 
-    let is_allowed = topic.placing != Placing::Pinned
-        || origin.iter().any(|node| image.service(*node) == Service::Leaving);
+    let is_allowed = topic.placement_mode != PlacementMode::Manual
+        || origin.iter().any(|node| image.service_state(*node) == ServiceState::Leaving);
     if !is_current
         || !is_allowed
         || target.is_empty()
-        || !proposal.added().all(|node| image.accepts_replicas(node))
+        || !proposal.adding_replicas().all(|node| image.accepts_replicas(node))
     {
         return Ok(Vec::new());
     }
@@ -266,7 +276,7 @@ fn begin_move(
         // A replica in its node's first directory needs no record.
         let is_extra_directory =
             image.directories(node).iter().skip(1).any(|listed| listed.id == directory);
-        if is_extra_directory && proposal.added().any(|added| added == node) {
+        if is_extra_directory && proposal.adding_replicas().any(|added| added == node) {
             records.push(MetadataRecord::PartitionDirectory {
                 topic: topic.id,
                 partition: proposal.partition,

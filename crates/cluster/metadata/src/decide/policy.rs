@@ -1,6 +1,8 @@
 //! Changes of users, ACLs, quotas and tokens, with everything that follows from them.
 
-use access::{Administrators, Change, Invalid, Login, deleted_principal, principal_of};
+use access::{
+    AdministratorSettings, Login, PolicyChange, PolicyError, deleted_principal, principal_of,
+};
 use env::Random;
 
 use super::pending_changes::PendingChanges;
@@ -11,9 +13,9 @@ use crate::topology::{self, Author, Limit, Parameter};
 /// Decides changes of users, ACLs, quotas and tokens, each by itself and without checks on their author.
 pub(super) fn change_policy(
     draft: &mut PendingChanges,
-    changes: &[Change],
+    changes: &[PolicyChange],
     random: &dyn Random,
-) -> Vec<Result<(), Invalid>> {
+) -> Vec<Result<(), PolicyError>> {
     change_policy_as(draft, None, None, changes, random)
 }
 
@@ -23,10 +25,10 @@ pub(super) fn change_policy(
 pub(super) fn change_policy_as(
     draft: &mut PendingChanges,
     author: Option<&Login>,
-    administrators: Option<&Administrators>,
-    changes: &[Change],
+    administrators: Option<&AdministratorSettings>,
+    changes: &[PolicyChange],
     random: &dyn Random,
-) -> Vec<Result<(), Invalid>> {
+) -> Vec<Result<(), PolicyError>> {
     let before = draft.image().clone();
     if let Some(Err(error)) = author.map(|login| login.check(&before.policy)) {
         return vec![Err(error.into()); changes.len()];
@@ -55,28 +57,30 @@ pub(super) fn change_policy_as(
 /// The records for one change of a user, ACL, quota or token, with the cleanup that follows from it. A user's first password also gets a random incarnation number, which tells the user from earlier ones of that name.
 fn policy_change_records(
     image: &Image,
-    change: &Change,
+    change: &PolicyChange,
     allows_without_acl: bool,
     random: &dyn Random,
-) -> Result<Vec<MetadataRecord>, Invalid> {
+) -> Result<Vec<MetadataRecord>, PolicyError> {
     image.policy.check(change)?;
     let new_incarnation = match change {
-        Change::SetCredential { user, .. } if image.policy.incarnation(user).is_none() => {
-            Some(Change::SetBirth(user.clone(), random.next_u64()))
+        PolicyChange::SetCredential { user, .. }
+            if image.policy.password_version(user).is_none() =>
+        {
+            Some(PolicyChange::SetBirth(user.clone(), random.next_u64()))
         }
         _ => None,
     };
 
-    let changes = (image.policy.deletion_update_for(change).into_iter())
+    let changes = (image.policy.tombstone_update_for(change).into_iter())
         .chain(new_incarnation)
         .chain([change.clone()])
         .chain(renewable_token_removals(image, change));
     let mut records = Vec::from_iter(changes.map(policy_record));
-    if let Change::DeleteUser { user, .. } = change {
+    if let PolicyChange::DeleteUser { user, .. } = change {
         records.extend(parameter_removals(image, user));
         records.extend(reassign_routes_of_deleted_user(image, user));
-        let retained_acls = image.policy.acls_outlasting(user, allows_without_acl);
-        records.extend(retained_acls.into_iter().map(Change::AddAcl).map(policy_record));
+        let retained_acls = image.policy.acls_surviving_deletion(user, allows_without_acl);
+        records.extend(retained_acls.into_iter().map(PolicyChange::AddAcl).map(policy_record));
     }
     Ok(records)
 }
@@ -84,13 +88,13 @@ fn policy_change_records(
 /// The changes that remove the delegation tokens that a user may renew, if `change` removes the user's last password or ends its sessions. A holder of the password could read their secrets.
 ///
 /// These are separate records, because earlier releases keep such tokens when they apply `change`.
-fn renewable_token_removals(image: &Image, change: &Change) -> Vec<Change> {
-    let is_last_credential = |user: &str, hash: &access::Hash| {
+fn renewable_token_removals(image: &Image, change: &PolicyChange) -> Vec<PolicyChange> {
+    let is_last_credential = |user: &str, hash: &access::ScramHash| {
         image.policy.users().get(user).is_some_and(|credentials| credentials.keys().eq([hash]))
     };
     let user = match change {
-        Change::EndLogins(user, _) => user,
-        Change::SetCredential { user, hash, credential: None }
+        PolicyChange::EndLogins(user, _) => user,
+        PolicyChange::SetCredential { user, hash, credential: None }
             if is_last_credential(user, hash) =>
         {
             user
@@ -102,7 +106,7 @@ fn renewable_token_removals(image: &Image, change: &Change) -> Vec<Change> {
     let tokens = image.policy.tokens().values();
     let renewable_tokens = tokens.filter(|token| token.renewers.contains(&principal));
     renewable_tokens
-        .map(|token| Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None })
+        .map(|token| PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms: None })
         .collect()
 }
 
@@ -139,7 +143,7 @@ fn reassign_routes_of_deleted_user(image: &Image, user: &str) -> Vec<MetadataRec
     records
 }
 
-fn policy_record(change: Change) -> MetadataRecord {
+fn policy_record(change: PolicyChange) -> MetadataRecord {
     MetadataRecord::Policy(Box::new(change))
 }
 

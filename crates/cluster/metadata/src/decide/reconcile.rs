@@ -13,7 +13,7 @@ use crate::image::placement_control::LeaderPenalty;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::limits::{REPLICAS_DEFAULT, TENDED_PARTITIONS_MAX};
 use crate::placement::{BrokerLoads, best_broker_for_replica};
-use crate::placement_control::Placing;
+use crate::placement_control::PlacementMode;
 use crate::record::MetadataRecord;
 
 /// The records for the controller's periodic maintenance: it shrinks ISRs around slow brokers, elects missing leaders, adds replicas, completes reassignments, and spreads and restores preferred leaders.
@@ -29,11 +29,12 @@ pub(super) fn reconcile_partitions(
 
     let mut cluster_loads = BrokerLoads::of(image);
     let mut topic_loads = BrokerLoads::default();
-    let is_rebalancing = image.balancing().round.is_some() && !image.balancing().is_paused;
+    let is_rebalancing =
+        image.balancer_state().rebalance.is_some() && !image.balancer_state().is_paused;
     for topic in image.topics_by_id() {
         topic_loads.clear();
-        let spreads_leaders =
-            !topic.fixed_factor || (is_rebalancing && topic.placing != Placing::Pinned);
+        let spreads_leaders = !topic.has_fixed_replication_factor
+            || (is_rebalancing && topic.placement_mode != PlacementMode::Manual);
         if spreads_leaders {
             topic.partitions.iter().for_each(|partition| topic_loads.add(&partition.replicas));
         }
@@ -47,7 +48,7 @@ pub(super) fn reconcile_partitions(
             // Without a leader, there is nothing to copy from.
             let may_change =
                 next.leader.is_some() && !topic.reassignments.contains_key(&partition_index);
-            if may_change && topic.fixed_factor {
+            if may_change && topic.has_fixed_replication_factor {
                 replace_removed_replicas(image, &mut next, &cluster_loads);
             } else if may_change {
                 add_replicas(image, &mut next, &cluster_loads);
@@ -87,7 +88,7 @@ pub(super) fn reconcile_partitions(
                 records.push(MetadataRecord::Reassignment {
                     topic: topic.id,
                     partition: partition_index,
-                    moving: None,
+                    reassignment: None,
                 });
             }
 

@@ -7,7 +7,7 @@ use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
 use super::changes::DecisionContext;
-use super::defaults::Defaults;
+use super::defaults::ControllerDefaults;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::node_list::NodeList;
@@ -39,7 +39,7 @@ pub(crate) fn recovery_records(
         },
     ];
 
-    let view = DecisionContext { image, defaults: &Defaults::default() };
+    let view = DecisionContext { image, defaults: &ControllerDefaults::default() };
     let survives = |node: &NodeId| survivors.contains(node);
     for topic in image.topics_by_id() {
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
@@ -47,9 +47,9 @@ pub(crate) fn recovery_records(
             next.leader = None;
             next.isr = NodeList::default();
             next.leader_epoch = LeaderEpoch(next.leader_epoch.0.saturating_add(EPOCHS_SKIPPED));
-            next.safety = next.safety.forced(next.leader_epoch, Offset::MAX);
-            next.safety.awaits_longest = true;
-            if !topic.fixed_factor && next.replicas.iter().any(survives) {
+            next.safety = next.safety.after_unclean_election(next.leader_epoch, Offset::MAX);
+            next.safety.needs_log_comparison = true;
+            if !topic.has_fixed_replication_factor && next.replicas.iter().any(survives) {
                 next.replicas = next.replicas.iter().copied().filter(survives).collect();
             }
             records.extend(view.change_partition(topic, partition_index, next, None));
@@ -58,7 +58,7 @@ pub(crate) fn recovery_records(
         records.extend(topic.reassignments.keys().map(|&partition| MetadataRecord::Reassignment {
             topic: topic.id,
             partition,
-            moving: None,
+            reassignment: None,
         }));
     }
 
@@ -69,7 +69,7 @@ pub(crate) fn recovery_records(
         records.push(super::brokers::end_node_epoch(image, node));
         // The key is not revoked, because a lost node that comes back has to learn of the recovery.
         if image.policy.node_keys().contains_key(&node.0) {
-            let key_removal = access::Change::SetNodeKey(node.0, None);
+            let key_removal = access::PolicyChange::SetNodeKey(node.0, None);
             records.push(MetadataRecord::Policy(Box::new(key_removal)));
         }
     }

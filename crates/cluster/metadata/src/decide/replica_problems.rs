@@ -8,37 +8,45 @@ use super::changes::{DecisionContext, set_leader};
 use super::checks::{find_partition, invalid_request};
 use super::elections::find_partition_at_epoch;
 use super::pending_changes::PendingChanges;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::{NodeId, TopicId};
 use crate::image::topic::Reassignment;
 use crate::node_list::NodeList;
-use crate::placement_control::{PartitionAtEpoch, Trouble};
+use crate::placement_control::{PartitionAtEpoch, ReplicaProblem};
 use crate::record::MetadataRecord;
 
 /// Handles a broker's report of unwritable log directories, or of stuck or damaged replicas: records it, and moves leaderships and ISRs away from those replicas. A repeated report writes nothing.
 pub(super) fn handle_problem_report(
     draft: &mut PendingChanges,
     node: NodeId,
-    problem: &Trouble,
-) -> Result<(), Refusal> {
+    problem: &ReplicaProblem,
+) -> Result<(), ControllerError> {
     let records = match problem {
-        Trouble::Ailing(directories) if draft.image().ailing(node) == directories => Vec::new(),
-        Trouble::Ailing(directories) => {
+        ReplicaProblem::UnwritableDirectories(directories)
+            if draft.image().unwritable_directories(node) == directories =>
+        {
+            Vec::new()
+        }
+        ReplicaProblem::UnwritableDirectories(directories) => {
             draft.append(vec![MetadataRecord::Ailing { node, directories: directories.clone() }]);
             draft.context().move_leaders_from(node)
         }
-        Trouble::Unrepaired(replicas) if draft.image().damaged(node) == replicas => Vec::new(),
-        Trouble::Unrepaired(replicas) => {
+        ReplicaProblem::Unrepaired(replicas)
+            if draft.image().damaged_replicas(node) == replicas =>
+        {
+            Vec::new()
+        }
+        ReplicaProblem::Unrepaired(replicas) => {
             draft.append(vec![MetadataRecord::Damaged { node, replicas: replicas.clone() }]);
             draft.context().move_leaders_from(node)
         }
-        Trouble::Stuck(partitions) => {
+        ReplicaProblem::Stuck(partitions) => {
             draft.decide_each_in_context(partitions, |view, target| {
                 remove_from_isr(view, node, *target).map(|records| (records, ()))
             });
             Vec::new()
         }
-        Trouble::Damaged { topic, partition, intact: (intact_node, epoch) } => {
+        ReplicaProblem::Damaged { topic, partition, intact: (intact_node, epoch) } => {
             rebuild_replica(draft.context(), node, *topic, *partition, *intact_node, *epoch)?
         }
     };
@@ -55,7 +63,7 @@ fn remove_from_isr(
     view: DecisionContext<'_>,
     node: NodeId,
     target: PartitionAtEpoch,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, partition) = find_partition_at_epoch(view, target)?;
     let mut next = partition.clone();
     next.isr = without(&partition.isr, node);
@@ -76,7 +84,7 @@ fn rebuild_replica(
     partition_index: i32,
     intact_node: NodeId,
     intact_broker_epoch: i64,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, partition) = find_partition(view.image, id, partition_index)?;
     let is_alive =
         !crate::decide::checks::check_broker_epoch(view.image, intact_node, intact_broker_epoch)?
@@ -88,7 +96,7 @@ fn rebuild_replica(
     let min_isr =
         view.defaults.min_in_sync(view.image, topic, partition_index).min(next.replicas.len());
     // An eligible replica has all committed records too, although it is outside the ISR.
-    let is_complete = partition.complete().any(|other| other == node);
+    let is_complete = partition.isr_and_elr().any(|other| other == node);
     let has_enough = next.isr.len() >= min_isr || !is_complete;
     let can_start_move =
         partition.leader.is_some() && !topic.reassignments.contains_key(&partition_index);
@@ -111,7 +119,7 @@ fn rebuild_replica(
     records.push(MetadataRecord::Reassignment {
         topic: id,
         partition: partition_index,
-        moving: Some(reassignment),
+        reassignment: Some(reassignment),
     });
     Ok(records)
 }

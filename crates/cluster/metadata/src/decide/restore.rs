@@ -7,7 +7,7 @@ use records::{LeaderEpoch, Offset};
 
 use super::checks::invalid_request;
 use super::recovery::{EPOCHS_SKIPPED, PRODUCER_IDS_SKIPPED};
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::files::entry::records_len;
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -15,14 +15,16 @@ use crate::image::settings::ConfigResource;
 use crate::image::topic::PartitionImage;
 use crate::operation::Operation;
 use crate::record::MetadataRecord;
-use crate::safety::Safety;
+use crate::safety::ElectionState;
 
 /// The size at which a part is full. Each part is one entry of the log.
 const PART_BYTES: usize = 4 << 20;
 
 /// Splits the metadata records of a backup into the operations that restore them in the new single-node cluster of `node`. Each operation fits into one log entry.
-#[deprecated = "RN:pub:2031449:restoring:restore_operations"]
-pub fn restoring(node: NodeId, backup: &[MetadataRecord]) -> Result<Vec<Operation>, Refusal> {
+pub fn restore_operations(
+    node: NodeId,
+    backup: &[MetadataRecord],
+) -> Result<Vec<Operation>, ControllerError> {
     let mut operations = Vec::new();
     let mut chunk = Vec::new();
     let mut bytes = 0;
@@ -58,7 +60,7 @@ impl Image {
 pub(super) fn accept_backup_chunk(
     image: &Image,
     chunk: &[MetadataRecord],
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     if image.next_producer_id > 0 || image.brokers().count() != 1 {
         return Err(invalid_request("Only a new cluster takes a backup.".to_owned()));
     }
@@ -72,7 +74,7 @@ pub(super) fn accept_backup_chunk(
 fn rewrite_for_single_node(
     node: NodeId,
     backup: &[MetadataRecord],
-) -> Result<Vec<Vec<MetadataRecord>>, Refusal> {
+) -> Result<Vec<Vec<MetadataRecord>>, ControllerError> {
     let (backup_image, _) =
         Image::default().try_apply(backup).map_err(|error| invalid_request(error.to_string()))?;
     let mut groups = Vec::new();
@@ -87,7 +89,7 @@ fn rewrite_for_single_node(
             // The original cluster may have been recovered since the backup, and each recovery skips `EPOCHS_SKIPPED` epochs.
             let leader_epoch =
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
-            let mut safety = partition.safety.forced(leader_epoch, Offset::ZERO);
+            let mut safety = partition.safety.after_unclean_election(leader_epoch, Offset::ZERO);
             safety.losses = safety.losses.with_loss(leader_epoch.0);
 
             let leader = Some(node);
@@ -105,7 +107,7 @@ fn rewrite_for_single_node(
             };
             records.push(MetadataRecord::partition(topic.id, partition_index, &restored));
             records.extend(restored.safety.change_records(
-                &Safety::default(),
+                &ElectionState::default(),
                 topic.id,
                 partition_index,
             ));
@@ -132,7 +134,7 @@ fn rewrite_for_single_node(
         _ => false,
     });
     if was_secured(&backup_image) {
-        groups.push(vec![MetadataRecord::Policy(Box::new(access::Change::MarkSecured))]);
+        groups.push(vec![MetadataRecord::Policy(Box::new(access::PolicyChange::MarkSecured))]);
     }
 
     let next = backup_image.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);

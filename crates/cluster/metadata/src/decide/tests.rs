@@ -38,12 +38,17 @@ impl Cluster {
 
     fn run(&mut self, operation: &Operation) -> Outcome {
         let (records, outcome) =
-            decide(&self.image, operation, &crate::Defaults::default(), &self.random);
+            decide(&self.image, operation, &crate::ControllerDefaults::default(), &self.random);
         self.image = self.image.apply(&records).0;
         outcome
     }
 
-    fn register(&mut self, node: i32, incarnation: u128, fenced: bool) -> Result<i64, Refusal> {
+    fn register(
+        &mut self,
+        node: i32,
+        incarnation: u128,
+        fenced: bool,
+    ) -> Result<i64, ControllerError> {
         self.register_with(node, incarnation, fenced, &[], &[])
     }
 
@@ -54,17 +59,17 @@ impl Cluster {
         fenced: bool,
         directories: &[u128],
         replaced: &[u128],
-    ) -> Result<i64, Refusal> {
+    ) -> Result<i64, ControllerError> {
         let node = NodeId(node);
         let directory = |id: &u128| Directory { id: Uuid::from_u128(*id), path: format!("/{id}") };
         match self.run(&Operation::RegisterBroker {
             node,
-            previous: self.image.broker(node).map(|broker| broker.epoch),
+            previous_epoch: self.image.broker(node).map(|broker| broker.epoch),
             incarnation: Uuid::from_u128(incarnation),
             endpoints: vec![],
             rack: None,
             directories: directories.iter().map(directory).collect(),
-            replaced: replaced.iter().map(|id| Uuid::from_u128(*id)).collect(),
+            replaced_directories: replaced.iter().map(|id| Uuid::from_u128(*id)).collect(),
             fenced,
         }) {
             Outcome::BrokerRegistered(result) => result,
@@ -72,7 +77,7 @@ impl Cluster {
         }
     }
 
-    fn create(&mut self, topic: NewTopic) -> Result<CreatedTopic, Refusal> {
+    fn create(&mut self, topic: NewTopic) -> Result<CreatedTopic, ControllerError> {
         let operation = Operation::CreateTopics { topics: vec![topic], directories: None };
         match self.run(&operation) {
             Outcome::TopicsCreated(mut results) => results.remove(0),
@@ -80,7 +85,7 @@ impl Cluster {
         }
     }
 
-    fn grow(&mut self, topic: NewPartitions) -> Result<(), Refusal> {
+    fn grow(&mut self, topic: NewPartitions) -> Result<(), ControllerError> {
         let operation =
             Operation::CreatePartitions { topics: vec![topic], now_ms: 0, directories: None };
         match self.run(&operation) {
@@ -93,7 +98,7 @@ impl Cluster {
         &mut self,
         resource: ConfigResource,
         change: ConfigChange,
-    ) -> Result<BTreeMap<String, String>, Refusal> {
+    ) -> Result<BTreeMap<String, String>, ControllerError> {
         match self.run(&Operation::AlterConfigs {
             alterations: vec![ConfigAlteration { resource, change }],
         }) {
@@ -113,7 +118,7 @@ fn spread(name: &str, partitions: i32, replication_factor: i16) -> NewTopic {
         placement: Placement::Spread { partitions, replication_factor },
         configs: BTreeMap::new(),
         internal: false,
-        fixed_factor: true,
+        has_fixed_replication_factor: true,
     }
 }
 
@@ -153,7 +158,10 @@ fn invalid_topic_names_are_refused() {
     }
     for bad in ["", ".", "..", "a b", "ä", "a/b", "a:b", "a\0", &"x".repeat(250)] {
         let refused = Cluster::new(1).create(spread(bad, 1, 1));
-        assert!(matches!(refused, Err(Refusal::InvalidTopicName { .. })), "{bad:?}: {refused:?}");
+        assert!(
+            matches!(refused, Err(ControllerError::InvalidTopicName { .. })),
+            "{bad:?}: {refused:?}"
+        );
     }
 }
 
@@ -163,7 +171,7 @@ fn names_differing_only_in_dots_and_underscores_collide() {
     cluster.create(spread("a.b_c", 1, 1)).unwrap();
     for name in ["a_b.c", "a.b.c", "a_b_c"] {
         let refused = cluster.create(spread(name, 1, 1)).unwrap_err();
-        assert!(matches!(refused, Refusal::InvalidTopicName { .. }), "{refused:?}");
+        assert!(matches!(refused, ControllerError::InvalidTopicName { .. }), "{refused:?}");
         assert!(refused.to_string().contains("collides with existing topic: a.b_c"), "{refused}");
     }
 
@@ -171,7 +179,7 @@ fn names_differing_only_in_dots_and_underscores_collide() {
     cluster.create(spread("a-b-c", 1, 1)).unwrap();
     assert_eq!(
         cluster.create(spread("a.b_c", 1, 1)),
-        Err(Refusal::TopicExists { name: "a.b_c".to_owned() })
+        Err(ControllerError::TopicExists { name: "a.b_c".to_owned() })
     );
 }
 
@@ -180,17 +188,20 @@ fn invalid_partition_and_replica_counts_are_refused() {
     let mut cluster = Cluster::new(2);
     for partitions in [0, -1, -7] {
         let refused = cluster.create(spread("t", partitions, 1));
-        assert!(matches!(refused, Err(Refusal::InvalidPartitions { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(ControllerError::InvalidPartitions { .. })), "{refused:?}");
     }
 
     for factor in [0, -1, 3, i16::MAX] {
         let refused = cluster.create(spread("t", 1, factor));
-        assert!(matches!(refused, Err(Refusal::InvalidReplicationFactor { .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Err(ControllerError::InvalidReplicationFactor { .. })),
+            "{refused:?}"
+        );
     }
 
     for partitions in [10_001, i32::MAX] {
         let refused = cluster.create(spread("t", partitions, 1));
-        assert!(matches!(refused, Err(Refusal::PolicyViolation { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(ControllerError::PolicyViolation { .. })), "{refused:?}");
     }
 
     assert_eq!(cluster.image.topic_count(), 0);
@@ -203,7 +214,7 @@ fn partition_limit_applies_to_the_whole_operation() {
     let outcome = Cluster::new(1).run(&Operation::CreateTopics { topics, directories: None });
     let Outcome::TopicsCreated(results) = outcome else { panic!("{outcome:?}") };
     assert!(results[0].is_ok() && results[2].is_ok());
-    assert!(matches!(results[1], Err(Refusal::PolicyViolation { .. })));
+    assert!(matches!(results[1], Err(ControllerError::PolicyViolation { .. })));
 }
 
 #[test]
@@ -225,7 +236,7 @@ fn invalid_assignments_are_refused() {
 
     for (lists, part) in cases {
         let refused = cluster.create(manual("t", lists)).unwrap_err();
-        assert!(matches!(refused, Refusal::InvalidReplicaAssignment { .. }), "{refused:?}");
+        assert!(matches!(refused, ControllerError::InvalidReplicaAssignment { .. }), "{refused:?}");
         assert!(refused.to_string().contains(part), "{lists:?} gave {refused}");
     }
 
@@ -244,9 +255,9 @@ fn each_item_succeeds_or_fails_on_its_own() {
     let Outcome::TopicsCreated(results) = outcome else { panic!("{outcome:?}") };
     let good: Vec<bool> = results.iter().map(Result::is_ok).collect();
     assert_eq!(good, [true, false, true, false, false, true]);
-    assert!(matches!(results[1], Err(Refusal::InvalidRequest { .. })));
-    assert!(matches!(results[3], Err(Refusal::InvalidRequest { .. })));
-    assert!(matches!(results[4], Err(Refusal::InvalidTopicName { .. })));
+    assert!(matches!(results[1], Err(ControllerError::InvalidRequest { .. })));
+    assert!(matches!(results[3], Err(ControllerError::InvalidRequest { .. })));
+    assert!(matches!(results[4], Err(ControllerError::InvalidTopicName { .. })));
     assert!(cluster.image.topic_names().eq(["a", "b.c", "e"]));
 }
 
@@ -256,10 +267,10 @@ fn validation_writes_no_records() {
     let creation = Operation::CreateTopics { topics: vec![spread("t", 2, 1)], directories: None };
     let operation = Operation::DryRun(Box::new(creation));
     let (records, outcome) =
-        decide(&cluster.image, &operation, &crate::Defaults::default(), &cluster.random);
+        decide(&cluster.image, &operation, &crate::ControllerDefaults::default(), &cluster.random);
     assert_eq!(records, []);
     assert!(matches!(&outcome, Outcome::TopicsCreated(results) if results[0].is_ok()));
-    assert!(operation.is_validation());
+    assert!(operation.is_dry_run());
 }
 
 #[test]
@@ -273,8 +284,8 @@ fn deleting_a_topic_deletes_its_configuration() {
         outcome,
         Outcome::TopicsDeleted(vec![
             Ok("t".to_owned()),
-            Err(Refusal::UnknownTopicId { id: unknown }),
-            Err(Refusal::UnknownTopicId { id }),
+            Err(ControllerError::UnknownTopicId { id: unknown }),
+            Err(ControllerError::UnknownTopicId { id }),
         ])
     );
     assert_eq!(cluster.image.config(&ConfigResource::Topic("t".to_owned())), None);
@@ -298,7 +309,7 @@ fn adding_partitions() {
 
     for total in [2, 1, 0, -1] {
         let refused = cluster.grow(to(total, None));
-        assert!(matches!(refused, Err(Refusal::InvalidPartitions { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(ControllerError::InvalidPartitions { .. })), "{refused:?}");
     }
 
     let refused = cluster.grow(to(4, Some(&[&[1, 2]]))).unwrap_err().to_string();
@@ -314,7 +325,7 @@ fn adding_partitions() {
     assert!(topic.partitions.iter().all(|partition| partition.replicas.len() == 2));
 
     let unknown = NewPartitions { name: "u".to_owned(), ..to(3, None) };
-    assert_eq!(cluster.grow(unknown), Err(Refusal::UnknownTopic { name: "u".to_owned() }));
+    assert_eq!(cluster.grow(unknown), Err(ControllerError::UnknownTopic { name: "u".to_owned() }));
 }
 
 #[test]
@@ -351,7 +362,7 @@ fn editing_configurations() {
         }],
     };
     assert_eq!(
-        decide(&cluster.image, &same, &crate::Defaults::default(), &cluster.random).0,
+        decide(&cluster.image, &same, &crate::ControllerDefaults::default(), &cluster.random).0,
         [],
         "nothing changed"
     );
@@ -363,15 +374,15 @@ fn invalid_configuration_changes_are_refused() {
     let set = |value: &str| vec![("a".to_owned(), ConfigEdit::Set(value.to_owned()))];
     let unknown =
         cluster.alter(ConfigResource::Topic("u".to_owned()), ConfigChange::Incremental(set("1")));
-    assert_eq!(unknown, Err(Refusal::UnknownTopic { name: "u".to_owned() }));
+    assert_eq!(unknown, Err(ControllerError::UnknownTopic { name: "u".to_owned() }));
 
     let twice = [set("1"), set("2")].concat();
     let twice = cluster.alter(ConfigResource::ClusterDefault, ConfigChange::Incremental(twice));
-    assert!(matches!(twice, Err(Refusal::InvalidRequest { .. })), "{twice:?}");
+    assert!(matches!(twice, Err(ControllerError::InvalidRequest { .. })), "{twice:?}");
 
     let long = set(&"x".repeat(40_000));
     let long = cluster.alter(ConfigResource::ClusterDefault, ConfigChange::Incremental(long));
-    assert!(matches!(long, Err(Refusal::InvalidConfig { .. })), "{long:?}");
+    assert!(matches!(long, Err(ControllerError::InvalidConfig { .. })), "{long:?}");
 }
 
 #[test]
@@ -387,15 +398,18 @@ fn producer_id_blocks_never_overlap() {
     assert_eq!(ask(1, 1_000), Ok((0, 1_000)));
     assert_eq!(ask(1, 5), Ok((1_000, 5)));
     assert_eq!(ask(1, 1), Ok((1_005, 1)));
-    assert_eq!(ask(2, 1), Err(Refusal::UnknownBroker { node: NodeId(2) }));
+    assert_eq!(ask(2, 1), Err(ControllerError::UnknownBroker { node: NodeId(2) }));
 
     for count in [0, -1, 10_001] {
-        assert!(matches!(ask(1, count), Err(Refusal::InvalidRequest { .. })));
+        assert!(matches!(ask(1, count), Err(ControllerError::InvalidRequest { .. })));
     }
 
     cluster.image.next_producer_id = i64::MAX;
     let last = Operation::AllocateProducerIds { node: NodeId(1), count: 1 };
-    assert_eq!(cluster.run(&last), Outcome::ProducerIds(Err(Refusal::ProducerIdsExhausted)));
+    assert_eq!(
+        cluster.run(&last),
+        Outcome::ProducerIds(Err(ControllerError::ProducerIdsExhausted))
+    );
 }
 
 #[test]
@@ -411,14 +425,14 @@ fn registering_a_broker_again() {
     assert_eq!(*cluster.topic("t"), before, "a cluster of one keeps its leaderships");
     assert_eq!(
         cluster.register(1, 3, true),
-        Err(Refusal::DuplicateBroker { node: NodeId(1) }),
+        Err(ControllerError::DuplicateBroker { node: NodeId(1) }),
         "two processes under one id"
     );
 
     let stale = Operation::FenceBroker { node: NodeId(1), epoch: first };
     assert_eq!(
         cluster.run(&stale),
-        Outcome::BrokerFenced(Err(Refusal::StaleBrokerEpoch {
+        Outcome::BrokerFenced(Err(ControllerError::StaleBrokerEpoch {
             node: NodeId(1),
             given: first,
             current: second
@@ -475,7 +489,7 @@ fn leadership_moves_to_live_replicas() {
 
     // Node 2 restarts as a new process before the old one is fenced: the registration is refused.
     let duplicate = cluster.register(2, 99, true);
-    assert_eq!(duplicate, Err(Refusal::DuplicateBroker { node: NodeId(2) }));
+    assert_eq!(duplicate, Err(ControllerError::DuplicateBroker { node: NodeId(2) }));
     fence(&mut cluster, 2);
     cluster.register(2, 99, true).unwrap();
     check(&cluster, (-1, 4, 5, &[2]));
@@ -514,37 +528,43 @@ fn leader_changes_the_isr() {
     };
 
     let ok = broker_epoch;
-    assert!(matches!(ask(1, ok + 7, report(&[1])), Err(Refusal::StaleBrokerEpoch { .. })));
+    assert!(matches!(ask(1, ok + 7, report(&[1])), Err(ControllerError::StaleBrokerEpoch { .. })));
     assert_eq!(
         ask(2, ok + 1, report(&[2])).unwrap_err().to_string(),
         "Broker 2 does not lead the partition; broker 1 does."
     );
 
     let change = IsrChange { leader_epoch: 1, ..report(&[1]) };
-    assert!(matches!(ask(1, ok, change), Err(Refusal::UnknownLeaderEpoch { .. })));
+    assert!(matches!(ask(1, ok, change), Err(ControllerError::UnknownLeaderEpoch { .. })));
     let change = IsrChange { leader_epoch: -1, ..report(&[1]) };
-    assert!(matches!(ask(1, ok, change), Err(Refusal::FencedLeaderEpoch { .. })));
+    assert!(matches!(ask(1, ok, change), Err(ControllerError::FencedLeaderEpoch { .. })));
 
     let change = IsrChange { partition_epoch: 1, ..report(&[1]) };
-    assert!(matches!(ask(1, ok, change), Err(Refusal::InvalidUpdateVersion { .. })));
+    assert!(matches!(ask(1, ok, change), Err(ControllerError::InvalidUpdateVersion { .. })));
     let change = IsrChange { partition: 1, ..report(&[1]) };
-    assert!(matches!(ask(1, ok, change), Err(Refusal::UnknownPartition { .. })));
+    assert!(matches!(ask(1, ok, change), Err(ControllerError::UnknownPartition { .. })));
 
     for isr in [&[2, 3][..], &[], &[1, 2, 2], &[1, 9]] {
         let refused = ask(1, ok, report(isr));
-        assert!(matches!(refused, Err(Refusal::InvalidRequest { .. })), "{isr:?}: {refused:?}");
+        assert!(
+            matches!(refused, Err(ControllerError::InvalidRequest { .. })),
+            "{isr:?}: {refused:?}"
+        );
     }
 
     let mut restarted = report(&[1, 2]);
     restarted.isr[1].1 -= 1;
-    assert_eq!(ask(1, ok, restarted), Err(Refusal::IneligibleReplica { node: NodeId(2) }));
+    assert_eq!(ask(1, ok, restarted), Err(ControllerError::IneligibleReplica { node: NodeId(2) }));
     assert_eq!(ask(1, ok, report(&[1, 2, 3])), Ok((1, 0, 0, vec![1, 2, 3])));
     assert_eq!(ask(1, ok, report(&[1, 3])), Ok((1, 0, 1, vec![1, 3])));
 
     // The refusal of a fenced member also voids delayed copies of the request.
     let fenced = IsrChange { partition_epoch: 1, ..report(&[1, 4]) };
-    assert_eq!(ask(1, ok, fenced.clone()), Err(Refusal::IneligibleReplica { node: NodeId(4) }));
-    assert!(matches!(ask(1, ok, fenced), Err(Refusal::InvalidUpdateVersion { .. })));
+    assert_eq!(
+        ask(1, ok, fenced.clone()),
+        Err(ControllerError::IneligibleReplica { node: NodeId(4) })
+    );
+    assert!(matches!(ask(1, ok, fenced), Err(ControllerError::InvalidUpdateVersion { .. })));
 }
 
 #[test]
@@ -615,7 +635,7 @@ fn new_partitions_are_spread_over_directories() {
 
 #[test]
 fn the_groups_of_one_rule_leave_room_for_the_settings_of_others() {
-    let rule = MetadataRecord::Policy(Box::new(access::Change::AddAcl(access::Acl {
+    let rule = MetadataRecord::Policy(Box::new(access::PolicyChange::AddAcl(access::Acl {
         kind: access::ResourceKind::Group,
         name: "a-".to_owned(),
         is_prefix: true,
@@ -642,10 +662,10 @@ fn the_groups_of_one_rule_leave_room_for_the_settings_of_others() {
 
 /// A cluster with the user `app`, and with two tokens of another user. Each token's id is the name of its renewer: `app` or `other`.
 fn cluster_with_renewers() -> Cluster {
-    use access::{Change, Token};
+    use access::{DelegationToken, PolicyChange};
 
     let token = |renewer: &str| {
-        Change::AddToken(Token {
+        PolicyChange::AddToken(DelegationToken {
             id: renewer.to_owned(),
             owner: "User:job".to_owned(),
             requester: "User:job".to_owned(),
@@ -656,7 +676,7 @@ fn cluster_with_renewers() -> Cluster {
         })
     };
     let mut cluster = Cluster::new(1);
-    cluster.run(&Operation::ChangePolicy(Change::password("app", "secret", b"salt")));
+    cluster.run(&Operation::ChangePolicy(PolicyChange::set_password("app", "secret", b"salt")));
     cluster.run(&Operation::ChangePolicy(vec![token("app"), token("other")]));
     assert_eq!(cluster.image.policy().tokens().len(), 2);
     cluster
@@ -665,15 +685,19 @@ fn cluster_with_renewers() -> Cluster {
 #[test]
 fn a_disconnected_user_loses_the_tokens_that_it_may_renew() {
     let mut cluster = cluster_with_renewers();
-    cluster.run(&Operation::ChangePolicy(vec![access::Change::EndLogins("app".to_owned(), 1)]));
+    cluster
+        .run(&Operation::ChangePolicy(vec![access::PolicyChange::EndLogins("app".to_owned(), 1)]));
     assert_eq!(Vec::from_iter(cluster.image.policy().tokens().keys()), ["other"]);
 }
 
 #[test]
 fn a_deleted_user_loses_the_tokens_that_it_may_renew() {
-    let removal =
-        |hash| access::Change::SetCredential { user: "app".to_owned(), hash, credential: None };
-    let removals = access::Hash::ALL.map(removal);
+    let removal = |hash| access::PolicyChange::SetCredential {
+        user: "app".to_owned(),
+        hash,
+        credential: None,
+    };
+    let removals = access::ScramHash::ALL.map(removal);
 
     let mut cluster = cluster_with_renewers();
     cluster.run(&Operation::ChangePolicy(removals.to_vec()));
@@ -689,30 +713,31 @@ fn a_deleted_user_loses_the_tokens_that_it_may_renew() {
 
 #[test]
 fn a_change_needs_a_login_that_has_not_ended() {
-    use access::{Change, Login, Method, UserId};
+    use access::{AuthMethod, Login, PolicyChange, UserId};
 
     let key_id = "0".repeat(32);
-    let revocation = Change::RevokeKey { id: key_id.clone(), subject: String::new() };
-    let removal = Change::SetTokenExpiry { id: "other".to_owned(), expires_ms: None };
-    let disconnection = Change::EndLogins("app".to_owned(), 1);
+    let revocation = PolicyChange::RevokeKey { id: key_id.clone(), subject: String::new() };
+    let removal = PolicyChange::SetTokenExpiry { id: "other".to_owned(), expires_ms: None };
+    let disconnection = PolicyChange::EndLogins("app".to_owned(), 1);
 
-    let deletion = Change::DeleteUser { user: "app".to_owned(), at_ms: 1, successor: UserId(1) };
+    let deletion =
+        PolicyChange::DeleteUser { user: "app".to_owned(), at_ms: 1, successor: UserId(1) };
 
     for ending in [revocation, removal, disconnection, deletion] {
         let mut cluster = cluster_with_renewers();
         let policy = cluster.image.policy();
         let method = match &ending {
-            Change::RevokeKey { .. } => {
-                Method::Certificate { key_id: key_id.clone(), issued_ms: 0 }
+            PolicyChange::RevokeKey { .. } => {
+                AuthMethod::Certificate { key_id: key_id.clone(), issued_ms: 0 }
             }
-            Change::SetTokenExpiry { .. } => Method::Token("other".to_owned()),
-            Change::DeleteUser { .. } => Method::Jaas,
-            _ => Method::Password(policy.incarnation("app").unwrap()),
+            PolicyChange::SetTokenExpiry { .. } => AuthMethod::Token("other".to_owned()),
+            PolicyChange::DeleteUser { .. } => AuthMethod::Jaas,
+            _ => AuthMethod::Password(policy.password_version("app").unwrap()),
         };
         let login = Login::new(policy, "app", method).ok();
 
-        let early = [vec![ending], Change::password("early", "secret", b"salt")].concat();
-        for changes in [early, Change::password("late", "secret", b"salt")] {
+        let early = [vec![ending], PolicyChange::set_password("early", "secret", b"salt")].concat();
+        for changes in [early, PolicyChange::set_password("late", "secret", b"salt")] {
             let login = login.clone();
             cluster.run(&Operation::ChangePolicyAs { login, administrators: None, changes });
         }
@@ -722,14 +747,14 @@ fn a_change_needs_a_login_that_has_not_ended() {
 
         let topics = vec![spread("late", 1, 1)];
         let creation = Operation::CreateTopics { topics, directories: None };
-        let outcome = cluster.run(&Operation::As(login.unwrap(), Box::new(creation)));
+        let outcome = cluster.run(&Operation::AsUser(login.unwrap(), Box::new(creation)));
         assert_eq!((outcome, cluster.image.topic("late")), (Outcome::LoginEnded, None));
     }
 }
 
 #[test]
 fn a_deleted_users_limits_end_and_its_routes_keep_its_denials() {
-    use access::{Acl, Action, Change, Resource, UserId};
+    use access::{Acl, Action, PolicyChange, Resource, UserId};
 
     use crate::topology::{self, Author, Limit, Name, Parameter, Route};
 
@@ -745,13 +770,14 @@ fn a_deleted_users_limits_end_and_its_routes_keep_its_denials() {
 
     let pay = Resource::topic("pay");
     let denial = Acl { allows: false, ..Acl::allowing("User:app", Action::Write, pay) };
-    let deletion = Change::DeleteUser { user: "app".to_owned(), at_ms: 1, successor: UserId(1) };
-    cluster.run(&Operation::ChangePolicy(vec![Change::AddAcl(denial), deletion]));
+    let deletion =
+        PolicyChange::DeleteUser { user: "app".to_owned(), at_ms: 1, successor: UserId(1) };
+    cluster.run(&Operation::ChangePolicy(vec![PolicyChange::AddAcl(denial), deletion]));
 
     let (policy, topology) = (cluster.image.policy(), cluster.image.topology());
-    let (former, address) = topology.author(&route).unwrap().who();
-    assert!(policy.acls().denying(former, address, Action::Write, pay).is_some());
-    assert!(!policy.mentions("app"));
+    let (former, address) = topology.author(&route).unwrap().principal_and_address();
+    assert!(policy.acls().find_denial(former, address, Action::Write, pay).is_some());
+    assert!(!policy.references_user("app"));
     assert_eq!(topology.parameters().limit(&limit), None);
 }
 

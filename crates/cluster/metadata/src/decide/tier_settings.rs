@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
 use crate::record::MetadataRecord;
-use crate::tiers::{Generation, TIERING_ENABLE_KEY};
+use crate::tiers::{TIERING_ENABLE_KEY, TierGeneration};
 
 type Overrides = BTreeMap<String, String>;
 
@@ -19,7 +19,7 @@ pub(super) fn check_tiering_config(
     is_internal: bool,
     before: &Overrides,
     after: &Overrides,
-) -> Result<(), Refusal> {
+) -> Result<(), ControllerError> {
     let is_compacted = after
         .get("cleanup.policy")
         .is_some_and(|list| list.split(',').any(|policy| policy.trim() == "compact"));
@@ -36,7 +36,7 @@ pub(super) fn check_tiering_config(
         }
         _ => return Ok(()),
     };
-    Err(Refusal::InvalidConfig { reason: reason.to_owned() })
+    Err(ControllerError::InvalidConfig { reason: reason.to_owned() })
 }
 
 /// The records that mark a topic's objects in tiered storage for deletion, if the configs `after` switch its tiering off. Later uploads belong to the next generation of objects.
@@ -52,9 +52,9 @@ pub(super) fn disable_tiering_records(
     else {
         return Vec::new();
     };
-    let generation = Generation { topic: topic.id, number: topic.generation };
+    let generation = TierGeneration { topic: topic.id, number: topic.tier_generation };
     vec![
-        MetadataRecord::Discarded { generation, is_left: true },
-        MetadataRecord::Generation(Generation { number: generation.number + 1, ..generation }),
+        MetadataRecord::Discarded { generation, has_objects: true },
+        MetadataRecord::Generation(TierGeneration { number: generation.number + 1, ..generation }),
     ]
 }

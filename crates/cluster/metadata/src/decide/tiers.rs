@@ -6,43 +6,43 @@ use records::Offset;
 use super::changes::DecisionContext;
 use super::checks::invalid_request;
 use super::elections::find_partition_at_epoch;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::image::topic::TopicImage;
 use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
-use crate::tiers::{Remote, Tier};
+use crate::tiers::{RemoteLogRange, TierOperation};
 
 /// The record for an operation on tiered storage, or none if it changes nothing. Rejects the commit of an upload that is based on an outdated state of the remote log.
 pub(super) fn decide_tier_operation(
     view: DecisionContext<'_>,
-    operation: &Tier,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+    operation: &TierOperation,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let record = |target: &PartitionAtEpoch, remote| MetadataRecord::Remote {
         topic: target.topic,
         partition: target.partition,
         remote: Box::new(remote),
     };
     Ok(Vec::from_iter(match operation {
-        Tier::Claim(id) => {
+        TierOperation::ClaimPrefix(id) => {
             view.image.bucket_prefix.is_none().then_some(MetadataRecord::BucketFolder(*id))
         }
-        Tier::BackedUp(time_ms) => Some(MetadataRecord::BackedUp(*time_ms)),
-        Tier::Forget(generation) => {
-            Some(MetadataRecord::Discarded { generation: *generation, is_left: false })
+        TierOperation::BackedUp(time_ms) => Some(MetadataRecord::BackedUp(*time_ms)),
+        TierOperation::ForgetGeneration(generation) => {
+            Some(MetadataRecord::Discarded { generation: *generation, has_objects: false })
         }
-        Tier::Trim(target, new_start) => {
+        TierOperation::Trim(target, new_start) => {
             let (_, current) = find_tiered_partition(view, *target)?;
             let trimmed = current.map_or_else(
-                || Remote::empty(0, Offset(*new_start)),
+                || RemoteLogRange::empty(0, Offset(*new_start)),
                 |range| range.trimmed(Offset(*new_start)),
             );
             (current != Some(&trimmed)).then(|| record(target, trimmed))
         }
-        Tier::Commit { of: target, generation, previous: previous_revision, remote } => {
+        TierOperation::Commit { partition: target, generation, previous_revision, remote } => {
             let (topic, current) = find_tiered_partition(view, *target)?;
             let is_forward = current
                 .is_none_or(|range| remote.end >= range.end && remote.revision >= range.revision);
-            if topic.generation != *generation
+            if topic.tier_generation != *generation
                 || current.map(|range| range.revision) != *previous_revision
                 || !is_forward
                 || remote.start > remote.end
@@ -61,7 +61,7 @@ pub(super) fn decide_tier_operation(
 fn find_tiered_partition(
     view: DecisionContext<'_>,
     target: PartitionAtEpoch,
-) -> Result<(&TopicImage, Option<&Remote>), Refusal> {
+) -> Result<(&TopicImage, Option<&RemoteLogRange>), ControllerError> {
     let (topic, partition) = find_partition_at_epoch(view, target)?;
     if !view.image.is_tiered(topic) {
         return Err(invalid_request("The topic is not tiered.".to_owned()));

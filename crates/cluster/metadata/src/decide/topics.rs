@@ -7,7 +7,7 @@ use records::LeaderEpoch;
 
 use super::configs::check_config_values;
 use super::pending_changes::PendingChanges;
-use crate::controller_error::Refusal;
+use crate::controller_error::ControllerError;
 use crate::ids::{NodeId, TopicId};
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
@@ -18,11 +18,11 @@ use crate::new_topic::{NewTopic, Placement};
 use crate::node_list::NodeList;
 use crate::operation::{CreatedTopic, NewPartitions};
 use crate::placement::{BrokerLoads, assign_replicas};
-use crate::placement_control::{Placing, Service};
+use crate::placement_control::{PlacementMode, ServiceState};
 use crate::record::MetadataRecord;
 use crate::topic_name::{check_topic_name, find_colliding_topic};
 
-type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
+type Decision<T> = Result<(Vec<MetadataRecord>, T), ControllerError>;
 
 /// What a new topic is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(super) fn create_topics(
     topics: &[NewTopic],
     purpose: TopicPurpose,
     random: &dyn Random,
-) -> Vec<Result<CreatedTopic, Refusal>> {
+) -> Vec<Result<CreatedTopic, ControllerError>> {
     let duplicates = duplicates(topics.iter().map(|topic| topic.name.as_str()));
     let mut partitions_left = PARTITIONS_PER_OPERATION_MAX;
     let mut loads = BrokerLoads::for_placement(draft.image());
@@ -46,7 +46,7 @@ pub(super) fn create_topics(
         reject_duplicate(&duplicates, &topic.name)?;
         check_topic_name(&topic.name)?;
         if image.topic(&topic.name).is_some() {
-            return Err(Refusal::TopicExists { name: topic.name.clone() });
+            return Err(ControllerError::TopicExists { name: topic.name.clone() });
         }
 
         // Groups may differ only in `.` and `_`, and each needs a topic for its dead letters. So may queues.
@@ -58,7 +58,7 @@ pub(super) fn create_topics(
             && purpose != TopicPurpose::Queue
             && let Some(other) = find_colliding_topic(image, &topic.name)
         {
-            return Err(Refusal::InvalidTopicName {
+            return Err(ControllerError::InvalidTopicName {
                 name: topic.name.clone(),
                 reason: format!("Topic '{}' collides with existing topic: {other}", topic.name),
             });
@@ -75,8 +75,11 @@ pub(super) fn create_topics(
             Placement::Spread { partitions, replication_factor } => {
                 let count = positive_partition_count(*partitions)?;
                 take_from_budget(&mut partitions_left, count)?;
-                let factor =
-                    effective_replication_factor(image, topic.fixed_factor, *replication_factor);
+                let factor = effective_replication_factor(
+                    image,
+                    topic.has_fixed_replication_factor,
+                    *replication_factor,
+                );
                 assign_replicas(image, count, factor, &mut loads, random)?
             }
             Placement::Manual(assignments) => {
@@ -104,11 +107,11 @@ pub(super) fn create_topics(
             name: topic.name.clone(),
             internal: topic.internal,
         });
-        if topic.fixed_factor {
+        if topic.has_fixed_replication_factor {
             records.push(MetadataRecord::FixedFactor { topic: id });
         }
         if matches!(topic.placement, Placement::Manual(_)) {
-            records.push(MetadataRecord::Placing { topic: id, placing: Placing::Pinned });
+            records.push(MetadataRecord::Placing { topic: id, placing: PlacementMode::Manual });
         }
 
         add_partitions(&mut records, image, id, 0, replicas);
@@ -124,8 +127,8 @@ pub(super) fn initial_config_records(
     requested: &BTreeMap<String, String>,
 ) -> impl Iterator<Item = MetadataRecord> {
     let mut configs = requested.clone();
-    if is_internal && let Some(internal_topic) = InternalTopic::named(name) {
-        internal_topic.complete(&mut configs);
+    if is_internal && let Some(internal_topic) = InternalTopic::from_name(name) {
+        internal_topic.apply_defaults(&mut configs);
     }
     let resource = ConfigResource::Topic(name.to_owned());
     configs.into_iter().map(move |(key, value)| MetadataRecord::SetConfig {
@@ -136,7 +139,7 @@ pub(super) fn initial_config_records(
 }
 
 pub(super) fn delete_topic(image: &Image, id: TopicId) -> Decision<String> {
-    let topic = image.topic_by_id(id).ok_or(Refusal::UnknownTopicId { id })?;
+    let topic = image.topic_by_id(id).ok_or(ControllerError::UnknownTopicId { id })?;
     internal::check_deletion(image, topic)?;
     Ok((vec![MetadataRecord::RemoveTopic { id }], topic.name.to_string()))
 }
@@ -147,7 +150,7 @@ pub(super) fn create_partitions(
     topics: &[NewPartitions],
     requester: PartitionRequester,
     random: &dyn Random,
-) -> Vec<Result<(), Refusal>> {
+) -> Vec<Result<(), ControllerError>> {
     let duplicates = duplicates(topics.iter().map(|topic| topic.name.as_str()));
     let mut partitions_left = PARTITIONS_PER_OPERATION_MAX;
     let mut loads = BrokerLoads::for_placement(draft.image());
@@ -155,10 +158,10 @@ pub(super) fn create_partitions(
         reject_duplicate(&duplicates, &request.name)?;
         let topic = image
             .topic(&request.name)
-            .ok_or_else(|| Refusal::UnknownTopic { name: request.name.clone() })?;
+            .ok_or_else(|| ControllerError::UnknownTopic { name: request.name.clone() })?;
         if topic.internal {
             // The number of partitions determines the partition that a key is stored in.
-            return Err(Refusal::InvalidPartitions {
+            return Err(ControllerError::InvalidPartitions {
                 reason: format!(
                     "The number of partitions of the internal topic {} cannot be changed: what is \
                      stored in it would be looked for in other partitions and not be found.",
@@ -172,7 +175,7 @@ pub(super) fn create_partitions(
                 "The topic {} is a mirror, and gets its partitions from its source.",
                 request.name
             );
-            return Err(Refusal::InvalidPartitions { reason });
+            return Err(ControllerError::InvalidPartitions { reason });
         }
 
         let current_count = topic.partitions.len();
@@ -186,24 +189,24 @@ pub(super) fn create_partitions(
                     request.name, request.total
                 )
             };
-            return Err(Refusal::InvalidPartitions { reason });
+            return Err(ControllerError::InvalidPartitions { reason });
         }
 
         let added_count = total - current_count;
         take_from_budget(&mut partitions_left, added_count)?;
-        let factor = match topic.placing {
-            Placing::Factor(replicas) => usize::from(replicas),
-            Placing::Free | Placing::Pinned => topic.factor(0),
+        let factor = match topic.placement_mode {
+            PlacementMode::ReplicationFactor(replicas) => usize::from(replicas),
+            PlacementMode::Automatic | PlacementMode::Manual => topic.replication_factor(0),
         };
         let replicas = match &request.assignments {
             None => {
                 let existing_factor = i16::try_from(factor).unwrap_or(i16::MAX);
-                let factor = self::effective_replication_factor(image, topic.fixed_factor, existing_factor);
+                let factor = self::effective_replication_factor(image, topic.has_fixed_replication_factor, existing_factor);
                 assign_replicas(image, added_count, factor, &mut loads, random)?
             }
             Some(lists) => {
                 if lists.len() != added_count {
-                    return Err(Refusal::InvalidReplicaAssignment {
+                    return Err(ControllerError::InvalidReplicaAssignment {
                         reason: format!(
                             "Attempted to add {added_count} additional partition(s), but only {} \
                              assignment(s) were specified.",
@@ -222,11 +225,11 @@ pub(super) fn create_partitions(
         let mut records = Vec::with_capacity(replicas.len());
         add_partitions(&mut records, image, topic.id, first_index, replicas);
         if let PartitionRequester::User { now_ms } = requester {
-            let growth = crate::image::topic::Growth { partitions_before: current_count, time_ms: now_ms };
+            let growth = crate::image::topic::PartitionIncrease { partitions_before: current_count, time_ms: now_ms };
             records.push(MetadataRecord::Growth(topic.id, growth));
         }
         if request.assignments.is_some() {
-            records.extend(crate::decide::balancing::set_placement_mode(topic, Placing::Pinned));
+            records.extend(crate::decide::balancing::set_placement_mode(topic, PlacementMode::Manual));
         }
         Ok((records, ()))
     })
@@ -280,25 +283,27 @@ fn effective_replication_factor(image: &Image, is_fixed: bool, requested: i16) -
     }
 
     let live_count = image.brokers().filter(|broker| image.accepts_replicas(broker.id)).count();
-    let remaining_count =
-        image.brokers().filter(|broker| image.service(broker.id) != Service::Leaving).count();
+    let remaining_count = image
+        .brokers()
+        .filter(|broker| image.service_state(broker.id) != ServiceState::Leaving)
+        .count();
     let capacity = live_count.max(remaining_count.min(REPLICAS_DEFAULT)).max(1);
     let requested = usize::try_from(requested).unwrap_or(0).max(REPLICAS_DEFAULT);
     i16::try_from(requested.min(capacity)).unwrap_or(i16::MAX)
 }
 
-fn positive_partition_count(partitions: i32) -> Result<usize, Refusal> {
+fn positive_partition_count(partitions: i32) -> Result<usize, ControllerError> {
     match usize::try_from(partitions) {
         Ok(count) if count > 0 => Ok(count),
-        _ => Err(Refusal::InvalidPartitions {
+        _ => Err(ControllerError::InvalidPartitions {
             reason: "Number of partitions was set to an invalid non-positive value.".to_owned(),
         }),
     }
 }
 
 /// Subtracts `count` from the number of partitions that the operation may still create. Fails if too few are `left`.
-fn take_from_budget(left: &mut usize, count: usize) -> Result<(), Refusal> {
-    *left = left.checked_sub(count).ok_or_else(|| Refusal::PolicyViolation {
+fn take_from_budget(left: &mut usize, count: usize) -> Result<(), ControllerError> {
+    *left = left.checked_sub(count).ok_or_else(|| ControllerError::PolicyViolation {
         reason: format!(
             "Excessively large number of partitions per request: at most \
              {PARTITIONS_PER_OPERATION_MAX} are created at once."
@@ -310,9 +315,9 @@ fn take_from_budget(left: &mut usize, count: usize) -> Result<(), Refusal> {
 /// Returns the replica lists if the partitions are numbered 0, 1, 2 and so on.
 fn ordered_replica_lists(
     assignments: &BTreeMap<i32, Vec<NodeId>>,
-) -> Result<Vec<&[NodeId]>, Refusal> {
+) -> Result<Vec<&[NodeId]>, ControllerError> {
     let reject =
-        |reason: &str| Err(Refusal::InvalidReplicaAssignment { reason: reason.to_owned() });
+        |reason: &str| Err(ControllerError::InvalidReplicaAssignment { reason: reason.to_owned() });
     if assignments.is_empty() {
         return reject("The manual partition assignment includes no partitions.");
     }
@@ -331,8 +336,8 @@ pub(super) fn check_assignments(
     image: &Image,
     replica_lists: &[&[NodeId]],
     mut factor: Option<usize>,
-) -> Result<(), Refusal> {
-    let reject = |reason: String| Err(Refusal::InvalidReplicaAssignment { reason });
+) -> Result<(), ControllerError> {
+    let reject = |reason: String| Err(ControllerError::InvalidReplicaAssignment { reason });
     for list in replica_lists {
         if list.is_empty() {
             return reject(
@@ -388,9 +393,11 @@ fn duplicates<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
     names.filter(|name| !seen.insert(*name)).collect()
 }
 
-fn reject_duplicate(duplicates: &BTreeSet<&str>, name: &str) -> Result<(), Refusal> {
+fn reject_duplicate(duplicates: &BTreeSet<&str>, name: &str) -> Result<(), ControllerError> {
     if duplicates.contains(name) {
-        return Err(Refusal::InvalidRequest { reason: format!("Duplicate topic name {name}.") });
+        return Err(ControllerError::InvalidRequest {
+            reason: format!("Duplicate topic name {name}."),
+        });
     }
     Ok(())
 }

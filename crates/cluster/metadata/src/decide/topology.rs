@@ -6,9 +6,9 @@ use crate::image::settings::ConfigResource;
 use crate::new_topic::NewTopic;
 use crate::record::MetadataRecord;
 use crate::topology::arguments::QueueArguments;
-use crate::topology::error::TopologyRefusal;
+use crate::topology::error::TopologyError;
 use crate::topology::model::Author;
-use crate::topology::naming::topic_of;
+use crate::topology::naming::queue_topic_name;
 use crate::topology::request::TopologyRequest;
 use crate::topology::state::{Change, PROVISIONAL_END_MIN, Queue};
 
@@ -16,8 +16,8 @@ use crate::topology::state::{Change, PROVISIONAL_END_MIN, Queue};
 pub(crate) fn decide_topology_request(
     image: &Image,
     request: &TopologyRequest,
-    create_topic: impl FnOnce(&NewTopic) -> Result<TopicId, crate::controller_error::Refusal>,
-) -> Result<Option<MetadataRecord>, TopologyRefusal> {
+    create_topic: impl FnOnce(&NewTopic) -> Result<TopicId, crate::controller_error::ControllerError>,
+) -> Result<Option<MetadataRecord>, TopologyError> {
     let topology = image.topology();
     if !topology.is_changed_by(request)? {
         return Ok(None);
@@ -28,11 +28,11 @@ pub(crate) fn decide_topology_request(
         TopologyRequest::DeleteHost(host) => Change::RemoveHost(host),
         TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
         TopologyRequest::DeleteExchange { name, .. } => Change::RemoveExchange(name),
-        TopologyRequest::DeclareQueue { declared: declaration, id, topic, may_adopt } => {
+        TopologyRequest::DeclareQueue { declaration, id, topic, may_adopt } => {
             let (topic, owns_topic) = match image.topic(&topic.name) {
                 None => (
                     create_topic(&topic)
-                        .map_err(|error| TopologyRefusal::Refused(error.to_string()))?,
+                        .map_err(|error| TopologyError::PreconditionFailed(error.to_string()))?,
                     true,
                 ),
                 Some(existing) if may_adopt && topology.queue_of(existing.id).is_none() => {
@@ -42,19 +42,19 @@ pub(crate) fn decide_topology_request(
                     (existing.id, topology.queue_starts(existing.id).is_some() && !is_stream)
                 }
                 Some(existing) => {
-                    return Err(TopologyRefusal::Forbidden(format!(
+                    return Err(TopologyError::Forbidden(format!(
                         "access to topic '{}' refused",
                         existing.name
                     )));
                 }
             };
             Change::SetQueue(Queue {
-                declared: topology.with_default_type(declaration).into_stored(),
+                declaration: topology.with_default_type(declaration).into_stored(),
                 id,
                 topic,
                 owns_topic,
                 was_consumed: false,
-                rules: QueueArguments::default(),
+                arguments: QueueArguments::default(),
                 policy: None,
                 operator_policy: None,
             })
@@ -71,13 +71,13 @@ pub(crate) fn decide_topology_request(
             let Some(topic) = deletion.deleted_queue().filter(|_| is_due) else { return Ok(None) };
             Change::RemoveQueue(topic)
         }
-        TopologyRequest::NoteConsumer(topic, _) | TopologyRequest::ForgetConsumer(topic, _) => {
+        TopologyRequest::MarkConsumed(topic, _) | TopologyRequest::ClearConsumed(topic, _) => {
             let Some(queue) = topology.queue_of(topic) else { return Ok(None) };
-            let was_consumed = matches!(request, TopologyRequest::NoteConsumer(..));
+            let was_consumed = matches!(request, TopologyRequest::MarkConsumed(..));
             Change::SetQueue(Queue { was_consumed, ..(**queue).clone() })
         }
-        TopologyRequest::KeepLetters { topic, partition, end, .. } => {
-            Change::KeepLetters(topic, partition, end)
+        TopologyRequest::RetainDeadLetters { topic, partition, end, .. } => {
+            Change::RetainDeadLetters(topic, partition, end)
         }
         TopologyRequest::Bind(binding) => Change::Bind(binding),
         TopologyRequest::Unbind(binding) => Change::Unbind(binding),
@@ -176,12 +176,12 @@ pub(crate) fn dead_letter_retention_records(
 
     let provisional_end = PROVISIONAL_END_MIN.saturating_add_unsigned(image.version());
     let mut records = Vec::new();
-    for queue in image.topology().queues().filter(|queue| queue.rules.is_at_least_once()) {
-        if after.queue_of(queue.topic).is_some_and(|queue| !queue.rules.is_at_least_once()) {
+    for queue in image.topology().queues().filter(|queue| queue.arguments.is_at_least_once()) {
+        if after.queue_of(queue.topic).is_some_and(|queue| !queue.arguments.is_at_least_once()) {
             let count = image.topic_by_id(queue.topic).map_or(0, |topic| topic.partitions.len());
-            let changes = (0..)
-                .take(count)
-                .map(|partition| Change::KeepLetters(queue.topic, partition, provisional_end));
+            let changes = (0..).take(count).map(|partition| {
+                Change::RetainDeadLetters(queue.topic, partition, provisional_end)
+            });
             records.extend(changes.map(Box::new).map(MetadataRecord::Topology));
         }
     }
@@ -212,8 +212,8 @@ pub(crate) fn earlier_ttl_records(
     let mut records = Vec::new();
     for queue in after.iter().flat_map(|after| after.queues()) {
         let Some(before) = image.topology().queue_of(queue.topic) else { continue };
-        let ttl_ms = before.rules.message_ttl_ms;
-        if ttl_ms != queue.rules.message_ttl_ms {
+        let ttl_ms = before.arguments.message_ttl_ms;
+        if ttl_ms != queue.arguments.message_ttl_ms {
             let mut ttls = image.topology().earlier_ttls(queue.topic).to_vec();
             ttls.push(crate::topology::EarlierTtl { until_ms: now_ms, ttl_ms });
             ttls.drain(..ttls.len().saturating_sub(EARLIER_TTLS_MAX));
@@ -233,7 +233,7 @@ pub(crate) fn stream_retention_records(
 ) -> Vec<MetadataRecord> {
     let Some(MetadataRecord::Topology(change)) = record else { return Vec::new() };
     match &**change {
-        Change::SetQueue(queue) if queue.declared.is_stream() => {}
+        Change::SetQueue(queue) if queue.declaration.is_stream() => {}
         Change::SetPolicy(_)
         | Change::RemovePolicy(_)
         | Change::SetOperatorPolicy(_)
@@ -244,18 +244,18 @@ pub(crate) fn stream_retention_records(
     after.apply(change);
 
     let mut records = Vec::new();
-    for queue in after.queues().filter(|queue| queue.owns_topic && queue.rules.is_stream()) {
-        let name = &queue.declared.name;
-        let before = image.topology().queue_of(queue.topic).map(|queue| queue.rules.retention);
+    for queue in after.queues().filter(|queue| queue.owns_topic && queue.arguments.is_stream()) {
+        let name = &queue.declaration.name;
+        let before = image.topology().queue_of(queue.topic).map(|queue| queue.arguments.retention);
         let old_settings = before.unwrap_or_default().settings();
         let changed_settings = queue
-            .rules
+            .arguments
             .retention
             .settings()
             .into_iter()
             .filter(|setting| !old_settings.contains(setting));
         records.extend(changed_settings.map(|(key, value)| MetadataRecord::SetConfig {
-            resource: ConfigResource::Topic(topic_of(&name.host, &name.local)),
+            resource: ConfigResource::Topic(queue_topic_name(&name.host, &name.local)),
             key: key.to_owned(),
             value: value.to_string(),
         }));

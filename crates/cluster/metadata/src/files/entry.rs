@@ -85,7 +85,7 @@ pub(crate) fn take_records(cursor: &mut Cursor<'_>) -> Result<Vec<MetadataRecord
     let mut records =
         Vec::with_capacity(max_count.min(usize::try_from(count).unwrap_or(max_count)));
     for _ in 0..count {
-        let record = cursor.sized().ok_or("records are truncated")?;
+        let record = cursor.length_prefixed().ok_or("records are truncated")?;
         records.push(MetadataRecord::decode(record).map_err(|error| error.to_string())?);
     }
     Ok(records)
@@ -113,7 +113,7 @@ fn put_voters(membership: &Membership, bytes: &mut Vec<u8>) {
 
 /// Reads a Raft membership that has a length prefix and a format version.
 fn take_voters(cursor: &mut Cursor<'_>) -> Result<Membership, String> {
-    let bytes = cursor.sized().ok_or("voter set is truncated")?;
+    let bytes = cursor.length_prefixed().ok_or("voter set is truncated")?;
     match bytes.split_first() {
         Some((&VOTERS_VERSION, body)) => {
             let voters: Voters = postcard::from_bytes(body).map_err(|error| error.to_string())?;

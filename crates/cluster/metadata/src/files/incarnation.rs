@@ -28,8 +28,7 @@ const SLOT_BYTES: usize = 8_192;
 
 /// How far a node can rely on its metadata directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2574221:Trust:DirectoryTrust"]
-pub enum Trust {
+pub enum DirectoryTrust {
     /// There is no sign that the directory is a copy or has lost data.
     #[default]
     Whole,
@@ -47,7 +46,7 @@ pub(crate) struct IncarnationState {
     pub(crate) identity: Option<Identity>,
     /// The newest incarnation that is known of each node, this one included.
     pub(crate) incarnations: BTreeMap<NodeId, u64>,
-    pub(crate) trust: Trust,
+    pub(crate) trust: DirectoryTrust,
     /// The node has registered in a cluster, and has not shut down cleanly since.
     pub(crate) is_in_use: bool,
     /// The directory was copied while it was in use, and the node has not told the controller yet.
@@ -110,7 +109,7 @@ impl IncarnationFile {
 
     /// When the file was created, if it exists and the file system knows.
     pub(crate) fn created_ns(&self) -> Option<i128> {
-        self.file.as_ref()?.born_ns()
+        self.file.as_ref()?.created_ns()
     }
 
     /// Writes `state` durably to the older of the file's two slots, so that a crash leaves the old state or the new one.
@@ -120,7 +119,7 @@ impl IncarnationFile {
             None => self.disk.open(&path(&self.dir), OpenMode::Create)?,
         };
         let sequence = self.sequence.saturating_add(1);
-        let born_ns = state.created_ns.or_else(|| file.born_ns());
+        let born_ns = state.created_ns.or_else(|| file.created_ns());
         let mut bytes =
             encode(sequence, &IncarnationState { created_ns: born_ns, ..state.clone() });
         if bytes.len() > SLOT_BYTES {
@@ -162,7 +161,7 @@ pub(crate) fn decode(slot: &[u8]) -> Option<(u64, IncarnationState)> {
         return None;
     }
     let sequence = cursor.u64()?;
-    let content = cursor.sized()?;
+    let content = cursor.length_prefixed()?;
     let covered = slot.get(..slot.len() - cursor.0.len())?;
     if cursor.u32()? != crc32c(covered) {
         return None;

@@ -169,7 +169,7 @@ pub(crate) fn decode_entries(body: &[u8]) -> Result<Vec<Entry>, String> {
     let count = cursor.u32().ok_or_else(truncated)?;
     let mut entries = Vec::new();
     for delta in 0..u64::from(count) {
-        let bytes = cursor.sized().ok_or_else(truncated)?;
+        let bytes = cursor.length_prefixed().ok_or_else(truncated)?;
         let index = first_index.checked_add(delta).ok_or("entry index overflows")?;
         entries.push(entry::decode(bytes, index)?);
     }

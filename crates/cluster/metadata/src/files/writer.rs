@@ -296,7 +296,7 @@ impl WriterThread {
                             "the disk is full: the metadata log waits for free space"
                         );
                     }
-                    env::thread::rest(DISK_FULL_RETRY_INTERVAL);
+                    env::thread::pause(DISK_FULL_RETRY_INTERVAL);
                 }
                 result => return result,
             }

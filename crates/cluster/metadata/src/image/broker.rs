@@ -7,8 +7,7 @@ use crate::ids::NodeId;
 
 /// How a listener protects its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[deprecated = "RN:pub:1031299:Security:SecurityProtocol"]
-pub enum Security {
+pub enum SecurityProtocol {
     /// Neither encryption nor login.
     Plaintext,
     /// TLS.
@@ -19,16 +18,15 @@ pub enum Security {
     SaslTls,
 }
 
-impl Security {
+impl SecurityProtocol {
     /// The protocol with this name in Kafka's settings.
     #[must_use]
-    #[deprecated = "RN:pub:3977062:named:from_name"]
-    pub fn named(name: &str) -> Option<Security> {
+    pub fn from_name(name: &str) -> Option<SecurityProtocol> {
         match name.to_ascii_uppercase().as_str() {
-            "PLAINTEXT" => Some(Security::Plaintext),
-            "SSL" => Some(Security::Tls),
-            "SASL_PLAINTEXT" => Some(Security::SaslPlaintext),
-            "SASL_SSL" => Some(Security::SaslTls),
+            "PLAINTEXT" => Some(SecurityProtocol::Plaintext),
+            "SSL" => Some(SecurityProtocol::Tls),
+            "SASL_PLAINTEXT" => Some(SecurityProtocol::SaslPlaintext),
+            "SASL_SSL" => Some(SecurityProtocol::SaslTls),
             _ => None,
         }
     }
@@ -36,13 +34,13 @@ impl Security {
     /// Whether connections are encrypted.
     #[must_use]
     pub fn has_tls(self) -> bool {
-        matches!(self, Security::Tls | Security::SaslTls)
+        matches!(self, SecurityProtocol::Tls | SecurityProtocol::SaslTls)
     }
 
     /// Whether clients log in with SASL.
     #[must_use]
     pub fn has_sasl(self) -> bool {
-        matches!(self, Security::SaslPlaintext | Security::SaslTls)
+        matches!(self, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslTls)
     }
 }
 
@@ -56,7 +54,7 @@ pub struct Endpoint {
     /// The port.
     pub port: u16,
     /// How connections are protected.
-    pub security: Security,
+    pub security: SecurityProtocol,
 }
 
 /// A registered broker.

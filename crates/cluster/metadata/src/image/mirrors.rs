@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Image;
 use super::topic::TopicImage;
 use crate::ids::TopicId;
-use crate::mirrors::{Mirror, MirroredPartition, Phase, Reversal, Stage};
+use crate::mirrors::{Mirror, MirrorPhase, MirrorStage, MirroredPartition, Reversal};
 use crate::placement_control::PartitionAtEpoch;
 use crate::record::MetadataRecord;
 
@@ -27,7 +27,8 @@ impl Image {
         let mirror =
             self.topic_by_id(topic).and_then(|topic| self.mirror(&topic.mirror.as_ref()?.mirror));
         mirror.is_some_and(|mirror| {
-            mirror.is_restore() && !matches!(mirror.stage, Stage::Opening | Stage::Promoted)
+            mirror.is_restore()
+                && !matches!(mirror.stage, MirrorStage::Opening | MirrorStage::Promoted)
         })
     }
 
@@ -42,12 +43,11 @@ impl Image {
     }
 
     /// The partitions that mirror `name` copies or has copied, each with its current leader epoch.
-    #[deprecated = "RN:pub:4704573:mirrored:mirrored_partitions"]
-    pub fn mirrored<'a>(
+    pub fn mirrored_partitions<'a>(
         &'a self,
         name: &'a str,
     ) -> impl Iterator<Item = (PartitionAtEpoch, &'a MirroredPartition)> {
-        self.topics_of_mirror(name).flat_map(|topic| topic.mirrored())
+        self.topics_of_mirror(name).flat_map(|topic| topic.mirrored_partitions())
     }
 
     /// Checks whether a mirror can be reversed: whether the local `topic` can follow its `copy`, which another cluster has promoted to take writes. The error says why not.
@@ -58,7 +58,7 @@ impl Image {
         if let Some(queue) = self.topology().queue_of(topic.id) {
             return reject(&format!(
                 "the queue {} reads it; delete that queue",
-                queue.declared.name
+                queue.declaration.name
             ));
         }
 
@@ -70,12 +70,12 @@ impl Image {
         }
 
         for (local, (promoted, _)) in topic.partitions.iter().zip(&copy.partitions) {
-            let (Phase::Open(seal), Some(_)) = (&promoted.phase, local.leader) else {
+            let (MirrorPhase::Open(seal), Some(_)) = (&promoted.phase, local.leader) else {
                 return reject("a partition has no leader here, or is not promoted there");
             };
             // The seal marks the offset and epoch at which the copying ended.
             if local.leader_epoch.0 >= seal.epoch
-                || local.in_bucket().is_some_and(|range| range.end > seal.end)
+                || local.remote_range().is_some_and(|range| range.end > seal.end)
             {
                 return reject(
                     "it has gone on too far since the promotion; delete it to copy it anew",
@@ -88,8 +88,9 @@ impl Image {
 
 impl TopicImage {
     /// The topic's partitions that are or were mirrored, each with its current leader epoch.
-    #[deprecated = "RN:pub:2330224:mirrored:mirrored_partitions"]
-    pub fn mirrored(&self) -> impl Iterator<Item = (PartitionAtEpoch, &MirroredPartition)> {
+    pub fn mirrored_partitions(
+        &self,
+    ) -> impl Iterator<Item = (PartitionAtEpoch, &MirroredPartition)> {
         (0..).zip(&self.partitions).filter_map(|(partition, state)| {
             let partition_at_epoch =
                 PartitionAtEpoch { topic: self.id, partition, leader_epoch: state.leader_epoch.0 };
@@ -100,17 +101,19 @@ impl TopicImage {
     /// Whether only a mirror writes to some of its partitions.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.mirror.is_some() && self.mirrored().any(|(_, partition)| partition.is_read_only())
+        self.mirror.is_some()
+            && self.mirrored_partitions().any(|(_, partition)| partition.is_read_only())
     }
 
     /// The records that mark this topic and its partitions as copies from another cluster. Empty if it is not mirrored.
     pub(crate) fn mirror_records(&self) -> Vec<MetadataRecord> {
         let Some(mirror) = self.mirror.as_deref() else { return Vec::new() };
-        let partitions = self.mirrored().map(|(target, state)| MetadataRecord::MirroredPartition {
-            topic: self.id,
-            partition: target.partition,
-            mirror: Some(Box::new(state.clone())),
-        });
+        let partitions =
+            self.mirrored_partitions().map(|(target, state)| MetadataRecord::MirroredPartition {
+                topic: self.id,
+                partition: target.partition,
+                mirror: Some(Box::new(state.clone())),
+            });
         let mirror = Some(Box::new(mirror.clone()));
         partitions.chain([MetadataRecord::MirroredTopic { topic: self.id, mirror }]).collect()
     }

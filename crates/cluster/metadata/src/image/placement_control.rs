@@ -7,7 +7,7 @@ use super::topic::{PartitionImage, TopicImage};
 use crate::ids::{NodeId, TopicId};
 use crate::latencies::Symptom;
 use crate::limits::REPLICAS_DEFAULT;
-use crate::placement_control::{Balancing, Service};
+use crate::placement_control::{BalancerState, ServiceState};
 
 /// Why a replica should not lead, from the weakest reason to the strongest. An in-sync replica with a lower penalty takes over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,29 +26,26 @@ pub(crate) enum LeaderPenalty {
 impl Image {
     /// Whether a node serves, is drained or is leaving, as an operator has set it.
     #[must_use]
-    #[deprecated = "RN:pub:279127:service:service_state"]
-    pub fn service(&self, node: NodeId) -> Service {
+    pub fn service_state(&self, node: NodeId) -> ServiceState {
         self.service_states.get(&node).copied().unwrap_or_default()
     }
 
     /// The log directories of a node that are full or have failed.
     #[must_use]
-    #[deprecated = "RN:pub:3089789:ailing:unwritable_directories"]
-    pub fn ailing(&self, node: NodeId) -> &[Uuid] {
+    pub fn unwritable_directories(&self, node: NodeId) -> &[Uuid] {
         self.unwritable_directories.get(&node).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// The replicas of a node with damage that could not be repaired at once, in order.
     #[must_use]
-    #[deprecated = "RN:pub:6091911:damaged:damaged_replicas"]
-    pub fn damaged(&self, node: NodeId) -> &[(TopicId, i32)] {
+    pub fn damaged_replicas(&self, node: NodeId) -> &[(TopicId, i32)] {
         self.damaged_replicas.get(&node).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Whether the replica of a partition on `node` has damage that could not be repaired at once.
     #[must_use]
     pub fn is_damaged(&self, node: NodeId, topic: TopicId, partition: i32) -> bool {
-        self.damaged(node).binary_search(&(topic, partition)).is_ok()
+        self.damaged_replicas(node).binary_search(&(topic, partition)).is_ok()
     }
 
     /// Why a node is demoted, if it is.
@@ -61,12 +58,11 @@ impl Image {
     ///
     /// It is not excluded while another live node is drained or has a bad disk. Nor is it in a cluster with two racks, where it may have the only replicas of its site.
     #[must_use]
-    #[deprecated = "RN:pub:5679250:is_kept_out_of_sync:is_excluded_from_isr"]
-    pub fn is_kept_out_of_sync(&self, node: NodeId) -> bool {
+    pub fn is_excluded_from_isr(&self, node: NodeId) -> bool {
         let is_impaired = |other: NodeId| {
-            self.service(other) == Service::Drained
-                || !self.ailing(other).is_empty()
-                || !self.damaged(other).is_empty()
+            self.service_state(other) == ServiceState::Drained
+                || !self.unwritable_directories(other).is_empty()
+                || !self.damaged_replicas(other).is_empty()
         };
         self.demotion(node).is_some()
             && !self
@@ -81,8 +77,7 @@ impl Image {
 
     /// The state of the balancer.
     #[must_use]
-    #[deprecated = "RN:pub:2893963:balancing:balancer_state"]
-    pub fn balancing(&self) -> Balancing {
+    pub fn balancer_state(&self) -> BalancerState {
         self.balancer_state
     }
 
@@ -103,11 +98,11 @@ impl Image {
             let first_directory = || Some(self.directories(node).first()?.id);
             directory.or_else(first_directory).is_some_and(|id| unwritable.contains(&id))
         });
-        match self.service(node) {
+        match self.service_state(node) {
             _ if is_unwritable => LeaderPenalty::Unwritable,
-            Service::Drained | Service::Leaving => LeaderPenalty::Drained,
-            Service::Serving if self.demotion(node).is_some() => LeaderPenalty::Demoted,
-            Service::Serving => LeaderPenalty::None,
+            ServiceState::Drained | ServiceState::Leaving => LeaderPenalty::Drained,
+            ServiceState::Serving if self.demotion(node).is_some() => LeaderPenalty::Demoted,
+            ServiceState::Serving => LeaderPenalty::None,
         }
     }
 
@@ -132,18 +127,18 @@ impl Image {
         };
         let is_back = |node: &NodeId| self.is_alive(*node) && !absent.contains(node);
         // A topic with relaxed durability, which syncs late, has promised nothing for a crash.
-        let expects_loss = partition.safety.last_loss() > partition.leader_epoch;
-        if !partition.safety.awaits_longest
+        let expects_loss = partition.safety.last_loss_epoch() > partition.leader_epoch;
+        if !partition.safety.needs_log_comparison
             || expects_loss
-            || partition.complete().filter(is_back).count() != 1
+            || partition.isr_and_elr().filter(is_back).count() != 1
         {
             return false;
         }
 
-        match partition.complete().count() {
+        match partition.isr_and_elr().count() {
             // With a minimum of one in-sync replica, those that crashed with it are no longer eligible.
             1 => partition.replicas.iter().copied().any(is_down),
-            _ => partition.complete().any(is_down),
+            _ => partition.isr_and_elr().any(is_down),
         }
     }
 
@@ -151,13 +146,13 @@ impl Image {
     #[must_use]
     pub fn will_add_replica(&self, topic: &TopicImage, partition: &PartitionImage) -> bool {
         let is_free = |node| self.accepts_replicas(node) && !partition.replicas.contains(&node);
-        !topic.fixed_factor
+        !topic.has_fixed_replication_factor
             && partition.replicas.len() < REPLICAS_DEFAULT
             && self.brokers().any(|broker| is_free(broker.id))
     }
 
     /// Whether a node may get a new replica.
     pub(crate) fn accepts_replicas(&self, node: NodeId) -> bool {
-        self.is_alive(node) && self.service(node) != Service::Leaving
+        self.is_alive(node) && self.service_state(node) != ServiceState::Leaving
     }
 }

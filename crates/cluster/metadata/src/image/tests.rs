@@ -21,7 +21,8 @@ fn history(seed: u64, steps: u64) -> Vec<Vec<MetadataRecord>> {
     let mut entries = Vec::new();
     for step in 0..steps {
         let operation = any_operation(&image, random, step);
-        let (records, _) = decide(&image, &operation, &crate::Defaults::default(), random);
+        let (records, _) =
+            decide(&image, &operation, &crate::ControllerDefaults::default(), random);
         if !records.is_empty() {
             image = image.apply(&records).0;
             entries.push(records);
@@ -44,14 +45,14 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
         },
         1 | 2 => Operation::RegisterBroker {
             node,
-            previous: image.broker(node).map(|broker| broker.epoch),
+            previous_epoch: image.broker(node).map(|broker| broker.epoch),
             incarnation: Uuid::from_u128(u128::from(step)),
             endpoints: vec![],
             rack: None,
             directories: (0..below(3))
                 .map(|id| Directory { id: Uuid::from_u128(id.into()), path: format!("/{id}") })
                 .collect(),
-            replaced: (0..below(2)).map(|id| Uuid::from_u128(id.into())).collect(),
+            replaced_directories: (0..below(2)).map(|id| Uuid::from_u128(id.into())).collect(),
             fenced: below(2) == 0,
         },
         3 => Operation::FenceBroker { node, epoch },
@@ -82,7 +83,7 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
                 )]),
             }],
         },
-        10 => Operation::Tend,
+        10 => Operation::Reconcile,
         11 => Operation::ElectLeaders { partitions: None, unclean: below(2) == 0 },
         12 => Operation::UnregisterBroker { node },
         8 => Operation::AllocateProducerIds { node, count: 100 },
@@ -116,7 +117,7 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
                 },
                 configs: BTreeMap::from([("k0".to_owned(), "0".to_owned())]),
                 internal: below(2) == 0,
-                fixed_factor: below(2) == 0,
+                has_fixed_replication_factor: below(2) == 0,
             }],
             directories: directories(image, node),
         },

@@ -10,10 +10,10 @@ use uuid::Uuid;
 use crate::ids::{NodeId, TopicId};
 use crate::mirrors::{MirroredPartition, MirroredTopic};
 use crate::node_list::NodeList;
-use crate::placement_control::Placing;
-use crate::safety::Safety;
+use crate::placement_control::PlacementMode;
+use crate::safety::ElectionState;
 use crate::shared_list::SharedList;
-use crate::tiers::Remote;
+use crate::tiers::RemoteLogRange;
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,31 +26,26 @@ pub struct TopicImage {
     pub internal: bool,
     /// The partitions, indexed by partition number.
     pub partitions: SharedList<PartitionImage>,
-    /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Tend`] adds
+    /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Reconcile`] adds
     /// replicas when brokers join.
-    #[deprecated = "RN:pub:4498229:fixed_factor:has_fixed_replication_factor"]
-    pub fixed_factor: bool,
+    pub has_fixed_replication_factor: bool,
     /// Whether the cluster or an operator assigns the topic's replicas.
-    #[deprecated = "RN:pub:4959215:placing:placement_mode"]
-    pub placing: Placing,
+    pub placement_mode: PlacementMode,
     /// The log directory of each replica that is not in its node's home directory.
     pub directories: BTreeMap<(i32, NodeId), Uuid>,
     /// The partitions that are moving to other brokers.
     pub reassignments: BTreeMap<i32, Reassignment>,
-    /// The number of its [`crate::Generation`] in the bucket.
-    #[deprecated = "RN:pub:6123784:generation:tier_generation"]
-    pub generation: u32,
+    /// The number of its [`crate::TierGeneration`] in the bucket.
+    pub tier_generation: u32,
     /// Set if a mirror copies it, or has copied it.
     pub mirror: Option<Arc<MirroredTopic>>,
     /// Each time that a user has added partitions, the earliest first.
-    #[deprecated = "RN:pub:1336656:growths:partition_increases"]
-    pub growths: Vec<Growth>,
+    pub partition_increases: Vec<PartitionIncrease>,
 }
 
 /// An addition of partitions, after which keys belong to other partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:7506866:Growth:PartitionIncrease"]
-pub struct Growth {
+pub struct PartitionIncrease {
     /// How many partitions the topic had until then.
     pub partitions_before: usize,
     /// When, in milliseconds since 1970.
@@ -75,8 +70,7 @@ impl TopicImage {
 
     /// The number of a partition's replicas, without those that a move is adding.
     #[must_use]
-    #[deprecated = "RN:pub:6820741:factor:replication_factor"]
-    pub fn factor(&self, partition_index: i32) -> usize {
+    pub fn replication_factor(&self, partition_index: i32) -> usize {
         match self.reassignments.get(&partition_index) {
             Some(reassignment) => reassignment.origin.len(),
             None => self.partition(partition_index).map_or(0, |partition| partition.replicas.len()),
@@ -106,10 +100,10 @@ pub struct PartitionImage {
     pub isr: NodeList,
     /// What protects its committed records. An [`Outcome`](crate::Outcome) leaves it out.
     #[serde(skip)]
-    pub safety: Safety,
+    pub safety: ElectionState,
     /// Its records in the bucket. Not serialized in an outcome either.
     #[serde(skip)]
-    pub remote: Option<Arc<Remote>>,
+    pub remote: Option<Arc<RemoteLogRange>>,
     /// Set if a mirror copies it, or has copied it. Not part of an outcome either.
     #[serde(skip)]
     pub mirror: Option<Arc<MirroredPartition>>,
@@ -118,26 +112,23 @@ pub struct PartitionImage {
 impl PartitionImage {
     /// The range of its records that is in the bucket, if any.
     #[must_use]
-    #[deprecated = "RN:pub:970275:in_bucket:remote_range"]
-    pub fn in_bucket(&self) -> Option<&Remote> {
+    pub fn remote_range(&self) -> Option<&RemoteLogRange> {
         self.remote.as_deref()
     }
 
     /// Whether every replica is in sync.
     #[must_use]
-    #[deprecated = "RN:pub:3266554:is_whole:is_fully_in_sync"]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_fully_in_sync(&self) -> bool {
         self.isr.len() == self.replicas.len()
     }
 
     /// Whether it gets a leader only after the logs of its replicas were compared.
     pub(crate) fn awaits_log_comparison(&self) -> bool {
-        self.leader.is_none() && self.safety.awaits_longest
+        self.leader.is_none() && self.safety.needs_log_comparison
     }
 
     /// The replicas that hold all committed records: those in sync, and the eligible ones.
-    #[deprecated = "RN:pub:9519811:complete:isr_and_elr"]
-    pub fn complete(&self) -> impl Iterator<Item = NodeId> {
+    pub fn isr_and_elr(&self) -> impl Iterator<Item = NodeId> {
         self.isr.iter().chain(self.safety.eligible.iter()).copied()
     }
 }

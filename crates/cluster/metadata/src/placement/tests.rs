@@ -26,7 +26,7 @@ fn cluster(brokers: &[(i32, &str, bool)]) -> Image {
 fn check_error(image: &Image, factor: i16, expected: &str) {
     let error = assign_replicas(image, 1, factor, &mut BrokerLoads::default(), &SimRandom::new(1))
         .unwrap_err();
-    assert!(matches!(error, Refusal::InvalidReplicationFactor { .. }), "{error:?}");
+    assert!(matches!(error, ControllerError::InvalidReplicationFactor { .. }), "{error:?}");
     assert_eq!(error.to_string(), expected);
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use link::{Members, NodeEpoch, TrafficClass};
+use link::{ClusterMembership, NodeEpoch, TrafficClass};
 use parking_lot::Mutex;
 
 use super::published::PublishedImage;
@@ -103,7 +103,7 @@ impl Addresses {
     }
 }
 
-impl Members for Addresses {
+impl ClusterMembership for Addresses {
     fn cluster_id(&self) -> String {
         let image = self.published.image();
         let stored_id = Some(image.cluster_id()).filter(|id| !id.is_empty());

@@ -12,7 +12,7 @@ use openraft::SnapshotPolicy;
 use super::clocks::ClusterClock;
 use super::contact::LEADER_LEASE;
 use super::error::QuorumError;
-use crate::decide::defaults::Defaults;
+use crate::decide::defaults::ControllerDefaults;
 use crate::limits::{
     ENTRIES_BEHIND_SNAPSHOT, SEGMENT_BYTES_MAX, SNAPSHOT_ENTRIES, SNAPSHOT_LOG_BYTES,
 };
@@ -48,7 +48,7 @@ pub struct QuorumConfig {
     /// their cluster is new.
     pub expects_others: bool,
     /// The start settings that the controller reads.
-    pub defaults: Defaults,
+    pub defaults: ControllerDefaults,
     /// The clock that the quorum keeps at the cluster's time. The rest of the node reads it.
     pub clock: Option<Arc<ClusterClock>>,
 }
@@ -58,16 +58,16 @@ impl Default for QuorumConfig {
         QuorumConfig {
             cluster_id: None,
             features: BTreeMap::new(),
-            snapshot_entries: env::scheduler::limit(SNAPSHOT_ENTRIES, 20),
+            snapshot_entries: env::scheduler::limit_or_tiny(SNAPSHOT_ENTRIES, 20),
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
-            entries_behind_snapshot: env::scheduler::limit(ENTRIES_BEHIND_SNAPSHOT, 3),
-            segment_bytes: env::scheduler::limit(SEGMENT_BYTES_MAX, 8 << 10),
+            entries_behind_snapshot: env::scheduler::limit_or_tiny(ENTRIES_BEHIND_SNAPSHOT, 3),
+            segment_bytes: env::scheduler::limit_or_tiny(SEGMENT_BYTES_MAX, 8 << 10),
             address: None,
             node_listener: String::new(),
             join: Vec::new(),
             identity: None,
             expects_others: false,
-            defaults: Defaults::default(),
+            defaults: ControllerDefaults::default(),
             clock: None,
         }
     }

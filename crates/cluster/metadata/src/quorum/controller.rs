@@ -290,7 +290,7 @@ impl Controller {
         };
         let (mut records, outcome) = decide(operation);
         if matches!(outcome, Outcome::BrokerRegistered(Ok(_)))
-            && image.bucket_folder().is_some()
+            && image.bucket_prefix().is_some()
             && self.node.data_dir.is_new_copy()
         {
             tracing::warn!(

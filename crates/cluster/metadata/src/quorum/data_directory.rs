@@ -3,7 +3,7 @@
 //! A data directory stores an *incarnation*: a number that rises when the node registers, when it stops, and once a second while
 //! it writes. The number is durable before any other node hears of it. Every message carries the newest numbers that its sender
 //! knows ([`Stamp`]), and every node stores them. So a node that hears of a higher number for itself knows that its directory is
-//! an old copy. [`Trust`] says what follows from that.
+//! an old copy. [`DirectoryTrust`] says what follows from that.
 //!
 //! Lock order: `file`, which is held while it is written, then `state`, which is held for a comparison.
 
@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use super::error::QuorumError;
 use super::published::{Change, Observer};
 use crate::files::error::FileError;
-use crate::files::incarnation::{IncarnationFile, IncarnationState, Trust};
+use crate::files::incarnation::{DirectoryTrust, IncarnationFile, IncarnationState};
 use crate::ids::NodeId;
 use crate::limits::INCARNATIONS_MAX;
 use crate::safety::Identity;
@@ -138,11 +138,11 @@ impl DataDirectory {
             LogContent::Joining(identity) => {
                 stored = IncarnationState {
                     identity: identity.or(stored.identity),
-                    trust: Trust::Lost,
+                    trust: DirectoryTrust::Lost,
                     ..IncarnationState::default()
                 };
             }
-            LogContent::Entries { .. } if stored.trust == Trust::Forked => {
+            LogContent::Entries { .. } if stored.trust == DirectoryTrust::Forked => {
                 return Err(QuorumError::Halted { reason: old_copy_message(&path, node) });
             }
             LogContent::Entries { has_other_members } => {
@@ -151,15 +151,16 @@ impl DataDirectory {
                 stored.is_in_use |= has_other_members && !stored.incarnations.contains_key(&node);
                 if is_copy {
                     stored.was_copied_in_use |= stored.is_in_use;
-                    if stored.trust == Trust::Whole {
-                        stored.trust = Trust::Copied;
+                    if stored.trust == DirectoryTrust::Whole {
+                        stored.trust = DirectoryTrust::Copied;
                     }
                 }
             }
         }
 
-        let needs_write = stored.trust != Trust::Whole || on_disk.as_ref() != Some(&stored);
-        if stored.trust == Trust::Lost && on_disk.as_ref() != Some(&stored) {
+        let needs_write =
+            stored.trust != DirectoryTrust::Whole || on_disk.as_ref() != Some(&stored);
+        if stored.trust == DirectoryTrust::Lost && on_disk.as_ref() != Some(&stored) {
             // Entries must not arrive before this is durable. Everything else can be found out again.
             file.write(&stored).map_err(FileError::io(dir))?;
         }
@@ -182,12 +183,12 @@ impl DataDirectory {
         self.state.lock().stored.clone()
     }
 
-    pub(super) fn trust(&self) -> Trust {
+    pub(super) fn trust(&self) -> DirectoryTrust {
         self.state.lock().stored.trust
     }
 
     pub(super) fn may_vote(&self) -> bool {
-        self.trust() == Trust::Whole && !self.is_halted()
+        self.trust() == DirectoryTrust::Whole && !self.is_halted()
     }
 
     pub(super) fn is_halted(&self) -> bool {
@@ -278,13 +279,13 @@ impl DataDirectory {
         let local_incarnation = state.incarnation(self.node);
         let peer_incarnation = state.incarnation_seen_by_peers;
         if local_incarnation >= peer_incarnation
-            || matches!(state.stored.trust, Trust::Lost | Trust::Forked)
+            || matches!(state.stored.trust, DirectoryTrust::Lost | DirectoryTrust::Forked)
         {
             return false;
         }
 
         if state.has_served {
-            state.stored.trust = Trust::Forked;
+            state.stored.trust = DirectoryTrust::Forked;
             self.halt(old_copy_message(&self.path, self.node));
         } else {
             tracing::warn!(
@@ -292,7 +293,7 @@ impl DataDirectory {
                 "this data directory is older than what the other nodes know of it. The node does not vote or lead until it has \
                  copied what it lacks"
             );
-            state.stored.trust = Trust::Lost;
+            state.stored.trust = DirectoryTrust::Lost;
         }
         true
     }
@@ -306,12 +307,12 @@ impl DataDirectory {
 
     /// Trusts the copied directory of a node that is alone, because no other node has shown it to be old.
     pub(super) fn accept_copy(&self) {
-        self.state.lock().replace_trust(Trust::Copied, Trust::Whole);
+        self.state.lock().replace_trust(DirectoryTrust::Copied, DirectoryTrust::Whole);
     }
 
     /// Marks the directory as a copy, so that the next start listens for other nodes first.
     pub(super) fn mark_as_copy(&self) {
-        self.state.lock().replace_trust(Trust::Whole, Trust::Copied);
+        self.state.lock().replace_trust(DirectoryTrust::Whole, DirectoryTrust::Copied);
     }
 
     /// Notes that the node acts on its directory from now on, so that it must halt if that turns out to be old. Returns the
@@ -328,14 +329,17 @@ impl DataDirectory {
     pub(super) async fn confirm(self: &Arc<Self>, confirmation: Confirmation) -> io::Result<()> {
         let seen_by_peers = self.state.lock().incarnation_seen_by_peers;
         // A node that is down may know a higher incarnation of a lost directory.
-        let skipped =
-            if self.start_serving().trust == Trust::Lost { INCARNATIONS_SKIPPED } else { 0 };
+        let skipped = if self.start_serving().trust == DirectoryTrust::Lost {
+            INCARNATIONS_SKIPPED
+        } else {
+            0
+        };
         let node = self.node;
         self.save(move |stored| {
-            if stored.trust != Trust::Forked {
+            if stored.trust != DirectoryTrust::Forked {
                 let incarnation = stored.incarnations.entry(node).or_default();
                 *incarnation = seen_by_peers.max(*incarnation).saturating_add(1 + skipped);
-                stored.trust = Trust::Whole;
+                stored.trust = DirectoryTrust::Whole;
                 stored.is_in_use = true;
                 stored.was_copied_in_use = false;
                 if confirmation == Confirmation::Registration {
@@ -445,11 +449,11 @@ impl DirectoryState {
     /// Trusts a copied directory once all witnesses have been heard, and none has shown it to be old.
     fn trust_copy_if_witnessed(&mut self) {
         if !self.witnesses.is_empty() && self.witnesses.is_subset(&self.responded_nodes) {
-            self.replace_trust(Trust::Copied, Trust::Whole);
+            self.replace_trust(DirectoryTrust::Copied, DirectoryTrust::Whole);
         }
     }
 
-    fn replace_trust(&mut self, from: Trust, to: Trust) {
+    fn replace_trust(&mut self, from: DirectoryTrust, to: DirectoryTrust) {
         if self.stored.trust == from {
             self.stored.trust = to;
         }

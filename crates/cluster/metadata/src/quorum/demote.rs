@@ -11,7 +11,7 @@ use super::contact::PING_INTERVAL;
 use super::node::Node;
 use super::outliers::{DemotionChange, OutlierDetector};
 use crate::operation::Operation;
-use crate::placement_control::Steer;
+use crate::placement_control::PlacementCommand;
 
 /// A leader that steps aside resumes its pings if nobody has replaced it after this time.
 const STEP_DOWN_DURATION: Duration = Duration::from_secs(4);
@@ -31,7 +31,9 @@ pub(super) async fn demote_outliers(node: Arc<Node>) {
         if let Some(DemotionChange { node: slow_node, symptom }) =
             outliers.next_demotion_change(&node.compare_latencies(), node.contact.now())
             && node
-                .submit_as_leader(Operation::Steer(Steer::Demote(slow_node, symptom)))
+                .submit_as_leader(Operation::ManagePlacement(PlacementCommand::Demote(
+                    slow_node, symptom,
+                )))
                 .await
                 .is_ok()
         {

@@ -51,19 +51,16 @@ pub struct Admission {
 
 /// The result of an empty node's search for its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:8610714:SeekOutcome:DiscoveryOutcome"]
-pub enum SeekOutcome {
+pub enum DiscoveryOutcome {
     /// A cluster that it may join.
     Cluster(Admission),
     /// No cluster. This node founds it.
-    #[deprecated = "RN:pub:1642964:Nothing:NoCluster"]
-    Nothing,
+    NoCluster,
 }
 
 /// A node that looks for its cluster.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1637183:Seeker:ClusterDiscovery"]
-pub struct Seeker {
+pub struct ClusterDiscovery {
     env: Env,
     peers: Peers,
     join_addresses: Vec<String>,
@@ -98,7 +95,7 @@ enum AddressStatus {
     Unreachable(String),
 }
 
-impl Seeker {
+impl ClusterDiscovery {
     /// Prepares the search for a cluster by an empty node that others reach at `address`. `join_addresses` is its join list without itself, and `is_listed` says whether it was on that list. `requested_id` is the node id that the operator chose.
     #[must_use]
     pub fn new(
@@ -107,10 +104,10 @@ impl Seeker {
         join_addresses: Vec<String>,
         is_listed: bool,
         requested_id: Option<NodeId>,
-    ) -> Arc<Seeker> {
+    ) -> Arc<ClusterDiscovery> {
         let sender = LocalIdentity { node: None, address, cluster_id: String::new() };
         let addresses = Addresses::new(sender, Arc::new(PublishedImage::default()), String::new());
-        let discovery = Arc::new(Seeker {
+        let discovery = Arc::new(ClusterDiscovery {
             env: env.clone(),
             peers: Peers::new(env.clone(), addresses, None),
             join_addresses,
@@ -118,9 +115,12 @@ impl Seeker {
             process_id: u128::from_be_bytes(env.random.id()),
             state: Mutex::new(DiscoveryState { is_listed, ..DiscoveryState::default() }),
         });
-        discovery.link().serve(&discovery, async |discovery: Arc<Seeker>, envelope, _| {
-            discovery.handle_message(envelope)
-        });
+        discovery.link().serve(
+            &discovery,
+            async |discovery: Arc<ClusterDiscovery>, envelope, _| {
+                discovery.handle_message(envelope)
+            },
+        );
         discovery
     }
 
@@ -158,18 +158,17 @@ impl Seeker {
     }
 
     /// Polls the join addresses until there is a cluster to join, or this node has to found one. Fails after being rejected for too long, or if no address responds and this node may not found a cluster.
-    #[deprecated = "RN:pub:8273682:seek:discover"]
-    pub async fn seek(&self) -> Result<SeekOutcome, QuorumError> {
+    pub async fn discover(&self) -> Result<DiscoveryOutcome, QuorumError> {
         let started_at = self.env.clock.monotonic();
         let mut last_progress_at = started_at;
         loop {
             let statuses = match self.poll_addresses().await {
-                Ok(admission) => return Ok(SeekOutcome::Cluster(admission)),
+                Ok(admission) => return Ok(DiscoveryOutcome::Cluster(admission)),
                 Err(statuses) => statuses,
             };
             let now = self.env.clock.monotonic();
             if self.should_found_cluster(&statuses, now - started_at) {
-                return Ok(SeekOutcome::Nothing);
+                return Ok(DiscoveryOutcome::NoCluster);
             }
 
             let rejection =

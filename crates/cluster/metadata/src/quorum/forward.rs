@@ -55,7 +55,7 @@ impl Node {
                 Err(ForwardError::Unconfirmed(reason))
                     if submission.operation.effect().may_repeat() =>
                 {
-                    submission.may_have_effect = !submission.operation.is_validation();
+                    submission.may_have_effect = !submission.operation.is_dry_run();
                     Err(reason)
                 }
                 Ok(_) if !is_replayed => Ok(Err(QuorumError::Unconfirmed {

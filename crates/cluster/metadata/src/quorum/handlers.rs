@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use link::{Members, Validity};
+use link::{ClusterMembership, Validity};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 
 use super::clocks::ClockSync;
@@ -20,7 +20,7 @@ use super::messages::{
     Appended, Envelope, Message, Ping, Pong, Reply, Response, WireLogId, WireVote,
 };
 use super::node::Node;
-use super::status::Reach;
+use super::status::Reachability;
 use super::types::{LogId, Vote};
 use crate::files::segment;
 use crate::ids::NodeId;
@@ -64,7 +64,7 @@ fn observe_peer(node: &Node, envelope: &Envelope) -> ClusterMatch {
     let cluster_match = node.data_dir.observe_peer(Some(sender), stamp);
     if cluster_match == ClusterMatch::Same {
         node.peers.record_address(sender, &envelope.address);
-        node.peers.record_reachability(sender, Reach::of(stamp));
+        node.peers.record_reachability(sender, Reachability::of(stamp));
         node.sessions.record_message(sender, node.contact.now());
     }
     cluster_match

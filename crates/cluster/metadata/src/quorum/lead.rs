@@ -25,7 +25,7 @@ const ENTRIES_BEHIND_MAX: u64 = 100;
 /// How long a member that never got as far as registering may be silent before it is removed.
 const UNREGISTERED_MEMBER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The shortest time between two rounds of [`Operation::Tend`].
+/// The shortest time between two rounds of [`Operation::Reconcile`].
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The loop of the quorum's leader: pings all nodes, fences lost brokers, changes the voters, and runs the controller's periodic maintenance. Runs until dropped. `old_leader` is the leader before this one.
@@ -113,7 +113,8 @@ pub(super) async fn lead(node: Arc<Node>, leadership: Leadership, old_leader: Op
             let node = node.clone();
             tasks.spawn(async move {
                 let version = node.published.image().version();
-                let operation = upgradable_level(&node).map_or(Operation::Tend, Operation::Upgrade);
+                let operation =
+                    upgradable_level(&node).map_or(Operation::Reconcile, Operation::Upgrade);
                 match node.submit_as_leader(operation).await {
                     Ok(_) => FinishedTask::Reconciled(version),
                     Err(_) => FinishedTask::Reconciled(0),
@@ -146,7 +147,7 @@ enum FinishedTask {
     Reconciled(u64),
 }
 
-/// The last run of [`Operation::Tend`]. That decides by the image alone, so it is submitted only after changes.
+/// The last run of [`Operation::Reconcile`]. That decides by the image alone, so it is submitted only after changes.
 struct LastReconcile {
     finished_at: Duration,
     version: u64,

@@ -14,7 +14,7 @@ use super::node::Node;
 use super::outliers::{LatencyComparison, NodeReport};
 use crate::ids::NodeId;
 use crate::latencies::Latencies;
-use crate::placement_control::Service;
+use crate::placement_control::ServiceState;
 
 /// The average time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
@@ -61,8 +61,8 @@ impl Node {
             rack: image.broker(node).and_then(|broker| broker.rack.clone()),
             is_voter: self.is_voter(node),
             is_serving: image.is_alive(node)
-                && image.service(node) == Service::Serving
-                && image.ailing(node).is_empty(),
+                && image.service_state(node) == ServiceState::Serving
+                && image.unwritable_directories(node).is_empty(),
             is_demoted: image.demotion(node).is_some(),
             latencies: self.latencies_of(node),
         });

@@ -23,7 +23,7 @@ use super::sessions::Sessions;
 use super::state_machine::Snapshots;
 use super::status::{PeerStatus, QuorumStatus};
 use super::types::{Raft, ServerMetrics};
-use crate::decide::defaults::Defaults;
+use crate::decide::defaults::ControllerDefaults;
 use crate::ids::NodeId;
 use crate::operation::{Operation, Outcome};
 
@@ -60,7 +60,7 @@ pub(super) struct Node {
     pub(super) found_members: Notify,
     pub(super) data_dir: Arc<DataDirectory>,
     pub(super) snapshots: Arc<Snapshots>,
-    pub(super) defaults: Defaults,
+    pub(super) defaults: ControllerDefaults,
     /// See [`super::QuorumConfig::expects_others`].
     pub(super) expects_others: bool,
     /// The monotonic time until which this node's cluster counts as new. `None` if it was established before this start.
@@ -253,12 +253,14 @@ impl Node {
         let validity = self.validity();
         let removed = match *operation.without_user() {
             Operation::UnregisterBroker { node }
-            | Operation::Steer(crate::placement_control::Steer::Dismiss(node)) => Some(node),
+            | Operation::ManagePlacement(crate::placement_control::PlacementCommand::RemoveNode(
+                node,
+            )) => Some(node),
             _ => None,
         };
         // A node that is fenced for its shutdown hears of no new metadata versions, so its coordinators must serve no reads meanwhile.
         let _shutdown_guard = match operation {
-            Operation::HandOver { node, .. } if node == self.id => {
+            Operation::ControlledShutdown { node, .. } if node == self.id => {
                 Some(self.announcements.shutdown_lock.write().await)
             }
             _ => None,
@@ -327,7 +329,7 @@ impl Node {
             node,
             address: self.peers.address(node),
             is_voter: self.is_voter(node),
-            reach: self.peers.reachability(node),
+            reachability: self.peers.reachability(node),
             level: self.peers.level(node),
         };
 
@@ -344,8 +346,8 @@ impl Node {
                 .map(peer)
                 .collect(),
             trust: self.data_dir.trust(),
-            clocks_far_off: self.clock.skewed_nodes(),
-            stranger: foreign_caller.map(|(address, _)| address),
+            clock_skews: self.clock.skewed_nodes(),
+            foreign_caller: foreign_caller.map(|(address, _)| address),
             leader: leadership.leader,
             term: leadership.term,
             committed: self.published.image().version(),

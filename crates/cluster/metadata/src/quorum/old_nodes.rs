@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use env::Env;
 use futures_util::future::join_all;
-use link::{CallError, Cause};
+use link::{CallError, FailureCause};
 use openraft::EntryPayload;
 
 use super::addresses::{self, Addresses, LocalIdentity};
@@ -38,10 +38,10 @@ pub(super) async fn ensure_no_old_nodes(
     let addresses = Addresses::new(sender, Default::default(), String::new());
     let link = Peers::new(env.clone(), addresses, None).link;
     let probe = Envelope::anonymous(Message::Probe);
-    let probes = others.values().map(|address| link.call_at(address, &probe, PROBE_TIMEOUT));
+    let probes = others.values().map(|address| link.call_address(address, &probe, PROBE_TIMEOUT));
 
     for outcome in join_all(Vec::from_iter(probes)).await {
-        if let Err(CallError::NotSent(cause @ Cause::OldRelease(_))) = outcome {
+        if let Err(CallError::NotSent(cause @ FailureCause::OldRelease(_))) = outcome {
             let reason = format!(
                 "{cause}. This node has changed nothing, so it can also start with its previous release"
             );
@@ -83,8 +83,7 @@ fn old_members(files: &StoredFiles, node_listener: &str) -> Option<BTreeMap<Node
 
 /// The response to a quorum message from a node of release 1.0.0 or older, in that release's format. That node shows it as the reason why it has no majority. `None` if `message` is something else.
 #[must_use]
-#[deprecated = "RN:pub:4650852:refuse_old_node:reject_old_node"]
-pub fn refuse_old_node(message: &[u8]) -> Option<Vec<u8>> {
+pub fn reject_old_node(message: &[u8]) -> Option<Vec<u8>> {
     const VERSION: u8 = 1;
     const REFUSED: u8 = 0;
     const REASON: &str =

@@ -38,8 +38,9 @@ pub(super) struct LatencyComparison {
 
 impl NodeReport {
     fn is_much_faster(&self, than: Latencies, symptom: Symptom) -> bool {
-        self.latencies
-            .is_some_and(|latencies| latencies.of(symptom) <= than.of(symptom) / TIMES_SLOWER)
+        self.latencies.is_some_and(|latencies| {
+            latencies.for_symptom(symptom) <= than.for_symptom(symptom) / TIMES_SLOWER
+        })
     }
 }
 
@@ -120,7 +121,7 @@ impl OutlierDetector {
         comparison: &LatencyComparison,
         now: Duration,
     ) -> Option<DemotionChange> {
-        let first_probation = env::scheduler::limit(PROBATION, DEMOTE_AFTER);
+        let first_probation = env::scheduler::limit_or_tiny(PROBATION, DEMOTE_AFTER);
         let mut change = None;
 
         for report in &comparison.reports {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::Env;
-use link::{CallError, Cause, Link, Members, Rejection, Validity};
+use link::{CallError, ClusterMembership, FailureCause, Link, Rejection, Validity};
 use parking_lot::Mutex;
 
 use super::addresses::Addresses;
 use super::data_directory::{ClusterMatch, DataDirectory, Stamp};
 use super::messages::{Envelope, Message, Reply, Response};
-use super::status::Reach;
+use super::status::Reachability;
 use super::types::StoredMembership;
 use crate::ids::NodeId;
 use crate::level::Level;
@@ -39,8 +39,8 @@ pub(super) enum PeerError {
 impl From<CallError> for PeerError {
     fn from(error: CallError) -> PeerError {
         match error {
-            CallError::NotSent(Cause::NoListener(reason)) => PeerError::NoListener(reason),
-            CallError::NotSent(Cause::OldRelease(_)) => {
+            CallError::NotSent(FailureCause::NoListener(reason)) => PeerError::NoListener(reason),
+            CallError::NotSent(FailureCause::OldRelease(_)) => {
                 PeerError::RejectedByPeer(error.to_string())
             }
             CallError::NotSent(cause) => PeerError::Failed(cause.to_string()),
@@ -65,7 +65,7 @@ pub(super) struct Peers {
 #[derive(Clone, Debug, Default)]
 struct PeerState {
     /// What its last message or reply has shown, and when that arrived.
-    reach: Option<(Reach, Duration)>,
+    reach: Option<(Reachability, Duration)>,
     /// The highest level that it knew in its last reply.
     level: Option<Level>,
 }
@@ -85,18 +85,18 @@ impl Peers {
     }
 
     /// Notes what a message or a reply of a node has shown.
-    pub(super) fn record_reachability(&self, node: NodeId, reach: Reach) {
+    pub(super) fn record_reachability(&self, node: NodeId, reach: Reachability) {
         self.states.lock().entry(node).or_default().reach =
             Some((reach, self.env.clock.monotonic()));
     }
 
     /// What this node has lately heard from another.
-    pub(super) fn reachability(&self, node: NodeId) -> Reach {
+    pub(super) fn reachability(&self, node: NodeId) -> Reachability {
         let last = self.states.lock().get(&node).and_then(|state| state.reach.clone());
-        let is_recent = |(_, recorded_at): &(Reach, Duration)| {
+        let is_recent = |(_, recorded_at): &(Reachability, Duration)| {
             self.env.clock.monotonic() < *recorded_at + REACHABILITY_TTL
         };
-        last.filter(is_recent).map_or(Reach::Silent, |(reach, _)| reach)
+        last.filter(is_recent).map_or(Reachability::Silent, |(reach, _)| reach)
     }
 
     /// The highest level that a node knew in its last reply.
@@ -109,14 +109,16 @@ impl Peers {
         let nodes: Vec<NodeId> = self.states.lock().keys().copied().collect();
         nodes
             .into_iter()
-            .filter(|node| matches!(self.reachability(*node), Reach::Answers | Reach::CatchesUp))
+            .filter(|node| {
+                matches!(self.reachability(*node), Reachability::Answers | Reachability::CatchesUp)
+            })
             .collect()
     }
 
     /// Notes the address that a node gives itself.
     pub(super) fn record_address(&self, node: NodeId, address: &str) {
         if self.addresses.record_advertised(node, address) {
-            self.link.follow_address(node);
+            self.link.close_stale_connections(node);
         }
     }
 
@@ -162,8 +164,8 @@ impl Peers {
     ) -> Result<Reply, PeerError> {
         let response =
             self.link.call_with(node, &self.envelope(Some(node), message), validity).await;
-        if let Err(CallError::NotSent(Cause::OldRelease(_))) = response {
-            self.record_reachability(node, Reach::RunsOldRelease);
+        if let Err(CallError::NotSent(FailureCause::OldRelease(_))) = response {
+            self.record_reachability(node, Reachability::RunsOldRelease);
         }
         self.process_response(Some(node), response?, || self.address(node).unwrap_or_default())
     }
@@ -175,7 +177,8 @@ impl Peers {
         message: Message,
         timeout: Duration,
     ) -> Result<Reply, PeerError> {
-        let response = self.link.call_at(address, &self.envelope(None, message), timeout).await?;
+        let response =
+            self.link.call_address(address, &self.envelope(None, message), timeout).await?;
         self.process_response(None, response, || address.to_owned())
     }
 
@@ -205,9 +208,9 @@ impl Peers {
 
         if let Some(node) = node {
             let reachability = match &reply {
-                Reply::Stopping => Reach::Silent,
-                Reply::Rejected { reason } if !is_member => Reach::Refuses(reason.clone()),
-                _ => Reach::of(stamp.as_ref()),
+                Reply::Stopping => Reachability::Silent,
+                Reply::Rejected { reason } if !is_member => Reachability::Refuses(reason.clone()),
+                _ => Reachability::of(stamp.as_ref()),
             };
             self.record_reachability(node, reachability);
             self.states.lock().entry(node).or_default().level = Some(levels.newest);

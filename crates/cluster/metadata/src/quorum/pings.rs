@@ -12,7 +12,7 @@ use super::node::Node;
 use super::peers::PeerError;
 use super::sessions::Sessions;
 use super::stall::StallDetector;
-use super::status::{MemberStatus, Reach};
+use super::status::{MemberStatus, Reachability};
 use crate::ids::NodeId;
 
 impl Sessions {
@@ -90,7 +90,7 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, leader_vote: WireVo
                 let is_first =
                     node.sessions.get(peer).is_some_and(|session| session.last_response.is_none());
                 let countable_vote =
-                    (node.peers.reachability(peer) == Reach::Answers).then_some(leader_vote);
+                    (node.peers.reachability(peer) == Reachability::Answers).then_some(leader_vote);
                 let was_unreachable = node.sessions.record_pong(
                     peer,
                     sent_at,

@@ -9,7 +9,7 @@ use super::discovery::LISTEN_DURATION;
 use super::error::QuorumError;
 use super::types::{Batch, Voter};
 use super::{Quorum, StartMode, addresses, join};
-use crate::files::incarnation::Trust;
+use crate::files::incarnation::DirectoryTrust;
 use crate::ids::base64url;
 use crate::level::Level;
 use crate::operation::Operation;
@@ -101,11 +101,11 @@ impl Quorum {
     async fn listen_for_members(&self) -> Result<(), QuorumError> {
         let node = &self.inner.node;
         let deadline = env::clock::Deadline::after(LISTEN_DURATION);
-        while node.data_dir.trust() == Trust::Copied && !deadline.has_passed() {
+        while node.data_dir.trust() == DirectoryTrust::Copied && !deadline.has_passed() {
             env::clock::sleep(SLOW_POLL_INTERVAL).await;
         }
 
-        if node.data_dir.trust() != Trust::Lost {
+        if node.data_dir.trust() != DirectoryTrust::Lost {
             return self.lead_alone(StoredState { is_new: false, was_leader: false }).await;
         }
 
@@ -165,7 +165,7 @@ impl Quorum {
                 let has_timed_out =
                     now >= *caught_up_at.get_or_insert(now) + PEER_DISCOVERY_TIMEOUT;
                 if has_timed_out
-                    || node.data_dir.trust() == Trust::Lost
+                    || node.data_dir.trust() == DirectoryTrust::Lost
                     || join::has_leader_heard_all_brokers(node)
                 {
                     return Ok(());

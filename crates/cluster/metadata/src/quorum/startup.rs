@@ -24,7 +24,7 @@ use super::{
     Inner, Quorum, Running, announcements, handlers, latency_stats, network, old_nodes, removals,
     sessions, tasks,
 };
-use crate::files::incarnation::Trust;
+use crate::files::incarnation::DirectoryTrust;
 use crate::files::writer::Job;
 use crate::ids::NodeId;
 use crate::limits::OPERATIONS_WAITING_MAX;
@@ -57,18 +57,18 @@ impl StartMode {
         node: NodeId,
         files: &OpenedFiles,
         config: &QuorumConfig,
-        trust: Trust,
+        trust: DirectoryTrust,
     ) -> Option<StartMode> {
         let is_member = files.members.nodes().any(|(member, _)| *member == node);
         let has_address = config.address.is_some();
         match trust {
-            _ if files.members.nodes().next().is_none() && trust == Trust::Lost => {
+            _ if files.members.nodes().next().is_none() && trust == DirectoryTrust::Lost => {
                 Some(StartMode::Join)
             }
-            Trust::Copied if is_alone(node, &files.members) && has_address => {
+            DirectoryTrust::Copied if is_alone(node, &files.members) && has_address => {
                 Some(StartMode::Listen)
             }
-            Trust::Whole | Trust::Copied if is_alone(node, &files.members) => {
+            DirectoryTrust::Whole | DirectoryTrust::Copied if is_alone(node, &files.members) => {
                 Some(StartMode::Lead {
                     is_new: files.log_store_is_empty,
                     was_leader: files.last_leader == Some(node),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::data_directory::Stamp;
-use crate::files::incarnation::Trust;
+use crate::files::incarnation::DirectoryTrust;
 use crate::ids::NodeId;
 use crate::level::Level;
 
@@ -25,13 +25,11 @@ pub struct QuorumStatus {
     /// The other members, as this node hears them itself. While there is a leader, two observers do not call each other.
     pub peers: Vec<PeerStatus>,
     /// How far this node can rely on its data directory.
-    pub trust: Trust,
+    pub trust: DirectoryTrust,
     /// The address of a node of another cluster that has lately taken this one for a member.
-    #[deprecated = "RN:pub:2015123:stranger:foreign_caller"]
-    pub stranger: Option<String>,
+    pub foreign_caller: Option<String>,
     /// The nodes whose clocks are far from the cluster's time, with the milliseconds that they are ahead.
-    #[deprecated = "RN:pub:1140804:clocks_far_off:clock_skews"]
-    pub clocks_far_off: BTreeMap<NodeId, i64>,
+    pub clock_skews: BTreeMap<NodeId, i64>,
 }
 
 /// Another member, as this node hears it.
@@ -44,16 +42,14 @@ pub struct PeerStatus {
     /// Whether it is one of the voters.
     pub is_voter: bool,
     /// Whether and how it has lately answered.
-    #[deprecated = "RN:pub:7775781:reach:reachability"]
-    pub reach: Reach,
+    pub reachability: Reachability,
     /// The highest level that it knew in its last reply.
     pub level: Level,
 }
 
 /// Whether and how a node has lately answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:7187743:Reach:Reachability"]
-pub enum Reach {
+pub enum Reachability {
     /// It takes part.
     Answers,
     /// It answers, but does not vote, because its data directory is empty, old or a copy.
@@ -66,9 +62,13 @@ pub enum Reach {
     Silent,
 }
 
-impl Reach {
-    pub(super) fn of(stamp: Option<&Stamp>) -> Reach {
-        if stamp.is_none_or(|stamp| stamp.may_vote) { Reach::Answers } else { Reach::CatchesUp }
+impl Reachability {
+    pub(super) fn of(stamp: Option<&Stamp>) -> Reachability {
+        if stamp.is_none_or(|stamp| stamp.may_vote) {
+            Reachability::Answers
+        } else {
+            Reachability::CatchesUp
+        }
     }
 }
 

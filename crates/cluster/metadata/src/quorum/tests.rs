@@ -96,12 +96,12 @@ impl Drop for TestDir {
 fn register() -> Operation {
     Operation::RegisterBroker {
         node: NODE,
-        previous: None,
+        previous_epoch: None,
         incarnation: Uuid::from_u128(7),
         endpoints: vec![],
         rack: None,
         directories: vec![],
-        replaced: vec![],
+        replaced_directories: vec![],
         fenced: false,
     }
 }
@@ -113,7 +113,7 @@ fn create(name: &str, partitions: i32) -> Operation {
             placement: Placement::Spread { partitions, replication_factor: 1 },
             configs: BTreeMap::from([("retention.ms".to_owned(), "1000".to_owned())]),
             internal: false,
-            fixed_factor: false,
+            has_fixed_replication_factor: false,
         }],
         directories: None,
     }

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::Security;
+use crate::SecurityProtocol;
 
 fn samples() -> Vec<(MetadataRecord, &'static str)> {
     let recovery = crate::Recovery { previous: None, survivors: [NodeId(3)].into() };
     let identity = Identity { id: Uuid::from_u128(1), recovery: Some(recovery) };
-    let safety = Safety {
+    let safety = ElectionState {
         eligible: [NodeId(2)].into(),
-        awaits_longest: false,
+        needs_log_comparison: false,
         unclean_epoch: 5,
         replicated_offset: 7,
         log_comparison_epoch: 3,
-        losses: Losses::default(),
+        losses: LossEpochs::default(),
     };
 
     let topic = TopicId(Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10));
@@ -95,7 +95,7 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
                     name: text("L"),
                     host: text("h"),
                     port: 9092,
-                    security: Security::SaslTls,
+                    security: SecurityProtocol::SaslTls,
                 }],
                 rack: Some(text("r")),
                 fenced: false,
@@ -128,7 +128,7 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             MetadataRecord::Reassignment {
                 topic,
                 partition: 1,
-                moving: Some(Reassignment {
+                reassignment: Some(Reassignment {
                     origin: [NodeId(1)].into(),
                     target: [NodeId(2)].into(),
                 }),
@@ -148,7 +148,7 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             "01 14 10 00000000000000000000000000000001",
         ),
         (
-            MetadataRecord::Service { node: NodeId(1), service: crate::Service::Leaving },
+            MetadataRecord::Service { node: NodeId(1), service: crate::ServiceState::Leaving },
             "01 15 02 02",
         ),
         (
@@ -158,15 +158,15 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
         (
             MetadataRecord::Placing {
                 topic: TopicId(Uuid::from_u128(1)),
-                placing: crate::Placing::Factor(3),
+                placing: crate::PlacementMode::ReplicationFactor(3),
             },
             "01 17 10 00000000000000000000000000000001 02 03",
         ),
         (
-            MetadataRecord::Balancing(crate::Balancing {
-                is_awake: true,
+            MetadataRecord::Balancing(crate::BalancerState {
+                is_activated: true,
                 is_paused: false,
-                round: Some(crate::Round::Asked),
+                rebalance: Some(crate::RebalanceTrigger::Requested),
             }),
             "01 18 01 00 01 01",
         ),
@@ -196,7 +196,7 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             "01 1b 03 612e2a 01 00 00 00 a0f736 b0ea01 8008",
         ),
         (
-            MetadataRecord::Catalog(Box::new(templates::Change::Version {
+            MetadataRecord::Catalog(Box::new(templates::CatalogChange::Version {
                 id: 2,
                 names: ("a".into(), "t".into()),
                 number: 1,
@@ -225,7 +225,7 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             MetadataRecord::Losses {
                 topic,
                 partition: 1,
-                losses: Losses::default().with_loss(2).with_loss(5),
+                losses: LossEpochs::default().with_loss(2).with_loss(5),
             },
             "01 20 100102030405060708090a0b0c0d0e0f10 02 04 0a",
         ),

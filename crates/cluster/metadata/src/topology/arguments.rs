@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use fields::{Table, TableBuilder, Value};
 
-use super::error::TopologyRefusal;
-use super::model::{Declaration, Exchange, Name, QueueType, table};
-use super::stream::{Retention, age_ms};
+use super::error::TopologyError;
+use super::model::{Exchange, Name, QueueDeclaration, QueueType, parse_table};
+use super::stream::{Retention, parse_age_ms};
 
 /// RabbitMQ's limit for times: ten years.
 const MILLISECONDS_MAX: i64 = 315_360_000_000;
@@ -21,8 +21,7 @@ const PRIORITY_CLASSES: &str = "walser-priority-classes";
 /// The controller adds this one to a new queue with priorities above [`LEGACY_PRIORITY_MAX`].
 const ALL_PRIORITIES: &str = "walser-all-priorities";
 /// The arguments that only the controller sets. Clients do not see them.
-#[deprecated = "RN:pub:2456035:MARKS:INTERNAL_ARGUMENTS"]
-pub const MARKS: [&str; 2] = [PRIORITY_CLASSES, ALL_PRIORITIES];
+pub const INTERNAL_ARGUMENTS: [&str; 2] = [PRIORITY_CLASSES, ALL_PRIORITIES];
 /// A stream queue refuses these.
 const NOT_FOR_STREAMS: [&str; 11] = [
     "x-dead-letter-exchange",
@@ -84,8 +83,7 @@ pub struct QueueArguments {
     /// `x-dead-letter-routing-key`.
     pub dead_letter_key: Option<Arc<str>>,
     /// `x-dead-letter-strategy` is `at-least-once`: a dead letter waits until a queue is bound for it.
-    #[deprecated = "RN:pub:7814351:keeps_unroutable_letters:keeps_unroutable_dead_letters"]
-    pub keeps_unroutable_letters: bool,
+    pub keeps_unroutable_dead_letters: bool,
     /// `x-consumer-timeout`.
     pub consumer_timeout_ms: Option<i64>,
     /// `x-delivery-limit`: how often a message may come back.
@@ -102,11 +100,14 @@ pub struct QueueArguments {
     pub retention: Retention,
 }
 
-struct ArgumentReader<'a>(&'a Declaration);
+struct ArgumentReader<'a>(&'a QueueDeclaration);
 
 impl<'a> ArgumentReader<'a> {
-    fn invalid(&self, key: &str, why: impl std::fmt::Display) -> TopologyRefusal {
-        TopologyRefusal::Refused(format!("invalid arg '{key}' for queue {}: {why}", self.0.name))
+    fn invalid(&self, key: &str, why: impl std::fmt::Display) -> TopologyError {
+        TopologyError::PreconditionFailed(format!(
+            "invalid arg '{key}' for queue {}: {why}",
+            self.0.name
+        ))
     }
 
     /// Reads the argument `key` with `convert`. Fails if `convert` rejects its type.
@@ -114,19 +115,19 @@ impl<'a> ArgumentReader<'a> {
         &self,
         key: &str,
         convert: impl Fn(Value<'a>) -> Option<T>,
-    ) -> Result<Option<T>, TopologyRefusal> {
+    ) -> Result<Option<T>, TopologyError> {
         let refuse = |value: Value<'_>| {
             self.invalid(key, format_args!("{{unacceptable_type,{}}}", value.type_name()))
         };
-        table(&self.0.arguments)
+        parse_table(&self.0.arguments)
             .get(key)
             .map(|value| convert(value).ok_or_else(|| refuse(value)))
             .transpose()
     }
 
     /// Reads the integer argument `key` of an AMQP queue. Fails, with RabbitMQ's wording, unless it is between `min` and `max`, both included.
-    fn read_integer(&self, key: &str, min: i64, max: i64) -> Result<Option<i64>, TopologyRefusal> {
-        if let Some(value) = table(&self.0.arguments).get(key)
+    fn read_integer(&self, key: &str, min: i64, max: i64) -> Result<Option<i64>, TopologyError> {
+        if let Some(value) = parse_table(&self.0.arguments).get(key)
             && value.as_integer().is_none()
         {
             return Err(
@@ -149,25 +150,25 @@ impl<'a> ArgumentReader<'a> {
     }
 
     /// Reads the text argument `key`, which may have up to 255 bytes.
-    fn read_short_string(&self, key: &str) -> Result<Option<&'a str>, TopologyRefusal> {
+    fn read_short_string(&self, key: &str) -> Result<Option<&'a str>, TopologyError> {
         self.read_as(key, |value| value.as_text().filter(|text| text.len() <= u8::MAX.into()))
     }
 
     fn has(&self, key: &str) -> bool {
-        table(&self.0.arguments).get(key).is_some()
+        parse_table(&self.0.arguments).get(key).is_some()
     }
 
     /// Reads and checks the arguments of a stream queue.
-    fn read_stream_arguments(&self) -> Result<QueueArguments, TopologyRefusal> {
+    fn read_stream_arguments(&self) -> Result<QueueArguments, TopologyError> {
         if let Some(key) = NOT_FOR_STREAMS.into_iter().find(|key| self.has(key)) {
-            return Err(TopologyRefusal::Refused(format!(
+            return Err(TopologyError::PreconditionFailed(format!(
                 "invalid arg '{key}' for queue {} of queue type rabbit_stream_queue",
                 self.0.name
             )));
         }
 
         let read_age = |text| {
-            let age = age_ms(text).filter(|ms| *ms > 0);
+            let age = parse_age_ms(text).filter(|ms| *ms > 0);
             age.ok_or_else(|| self.invalid("x-max-age", "invalid_max_age"))
         };
         let retention = Retention {
@@ -186,7 +187,7 @@ impl<'a> ArgumentReader<'a> {
 
 impl QueueArguments {
     /// Reads and checks the `x-` arguments of an AMQP queue declaration. The errors have RabbitMQ's wording.
-    pub fn read(queue: &Declaration) -> Result<QueueArguments, TopologyRefusal> {
+    pub fn read(queue: &QueueDeclaration) -> Result<QueueArguments, TopologyError> {
         let reader = ArgumentReader(queue);
         let kind = match reader.read_short_string("x-queue-type")? {
             None | Some("classic") => QueueType::Classic,
@@ -205,7 +206,7 @@ impl QueueArguments {
         if let Some((property, _)) =
             classic_only.iter().find(|(_, is_set)| *is_set && kind != QueueType::Classic)
         {
-            return Err(TopologyRefusal::Refused(format!(
+            return Err(TopologyError::PreconditionFailed(format!(
                 "invalid property '{property}' for queue {}",
                 queue.name
             )));
@@ -232,7 +233,9 @@ impl QueueArguments {
                 .read_short_string("x-dead-letter-exchange")?
                 .map(Into::into),
             dead_letter_key: reader.read_short_string("x-dead-letter-routing-key")?.map(Into::into),
-            keeps_unroutable_letters: match reader.read_short_string("x-dead-letter-strategy")? {
+            keeps_unroutable_dead_letters: match reader
+                .read_short_string("x-dead-letter-strategy")?
+            {
                 None | Some("at-most-once") => false,
                 Some("at-least-once") => true,
                 Some(_) => {
@@ -263,8 +266,7 @@ impl QueueArguments {
 
     /// The level in which a message with this priority waits. Higher levels go first.
     #[must_use]
-    #[deprecated = "RN:pub:7108895:level_of:priority_level"]
-    pub fn level_of(&self, priority: u8) -> u8 {
+    pub fn priority_level(&self, priority: u8) -> u8 {
         if self.has_priority_classes {
             u8::from(priority > NORMAL_PRIORITY_MAX)
         } else {
@@ -281,7 +283,7 @@ impl QueueArguments {
     /// Whether the queue dead-letters at least once, which needs both the strategy and an exchange.
     #[must_use]
     pub fn is_at_least_once(&self) -> bool {
-        self.keeps_unroutable_letters && self.dead_letter_exchange.is_some()
+        self.keeps_unroutable_dead_letters && self.dead_letter_exchange.is_some()
     }
 
     /// Whether the queue has a limit on its length.
@@ -300,9 +302,9 @@ impl EquivalenceCheck<'_> {
         key: &str,
         received: &str,
         current: &str,
-    ) -> Result<(), TopologyRefusal> {
+    ) -> Result<(), TopologyError> {
         let EquivalenceCheck(object_kind, name) = self;
-        Err(TopologyRefusal::Refused(format!(
+        Err(TopologyError::PreconditionFailed(format!(
             "inequivalent arg '{key}' for {object_kind} {name}: received {received} but current is {current}"
         )))
     }
@@ -313,7 +315,7 @@ impl EquivalenceCheck<'_> {
         key: &str,
         received: T,
         current: T,
-    ) -> Result<(), TopologyRefusal> {
+    ) -> Result<(), TopologyError> {
         if received == current {
             Ok(())
         } else {
@@ -327,9 +329,9 @@ impl EquivalenceCheck<'_> {
         key: &str,
         received: Table<'_>,
         current: Table<'_>,
-    ) -> Result<(), TopologyRefusal> {
+    ) -> Result<(), TopologyError> {
         let quoted = |value: Value<'_>| {
-            format!("'{}'", String::from_utf8_lossy(&value.plain().unwrap_or_default()))
+            format!("'{}'", String::from_utf8_lossy(&value.to_untyped_bytes().unwrap_or_default()))
         };
         let with_type = |value: Option<Value<'_>>| {
             value.map_or_else(
@@ -351,17 +353,18 @@ impl EquivalenceCheck<'_> {
     }
 }
 
-impl Declaration {
+impl QueueDeclaration {
     /// The queue declaration as it is stored: without any internal arguments that the client sent, and with the one that says which priority format the queue uses.
-    pub(crate) fn into_stored(self) -> Declaration {
-        let is_internal =
-            |name: &[u8]| MARKS.iter().any(|internal_key| internal_key.as_bytes() == name);
-        let client_arguments = table(&self.arguments).filter(|(key, _)| !is_internal(key));
+    pub(crate) fn into_stored(self) -> QueueDeclaration {
+        let is_internal = |name: &[u8]| {
+            INTERNAL_ARGUMENTS.iter().any(|internal_key| internal_key.as_bytes() == name)
+        };
+        let client_arguments = parse_table(&self.arguments).filter(|(key, _)| !is_internal(key));
         let mut arguments: TableBuilder = client_arguments.collect();
 
         let is_quorum =
             QueueArguments::read(&self).is_ok_and(|parsed| parsed.kind == QueueType::Quorum);
-        let internal_key = match table(&self.arguments)
+        let internal_key = match parse_table(&self.arguments)
             .get("x-max-priority")
             .and_then(Value::as_integer)
         {
@@ -372,19 +375,19 @@ impl Declaration {
         if let Some(internal_key) = internal_key {
             arguments.put(internal_key, Value::Bool(true));
         }
-        Declaration { arguments: arguments.table().encoded().to_vec(), ..self }
+        QueueDeclaration { arguments: arguments.table().encoded().to_vec(), ..self }
     }
 
     /// Whether it asks for a stream queue.
     #[must_use]
     pub fn is_stream(&self) -> bool {
-        table(&self.arguments).get("x-queue-type") == Some(Value::text("stream"))
+        parse_table(&self.arguments).get("x-queue-type") == Some(Value::text("stream"))
     }
 
     /// Fails unless this declaration is equivalent to the `current` one of the existing queue.
-    pub(super) fn check_equivalent(&self, current: &Declaration) -> Result<(), TopologyRefusal> {
+    pub(super) fn check_equivalent(&self, current: &QueueDeclaration) -> Result<(), TopologyError> {
         if self.owner != current.owner {
-            return Err(TopologyRefusal::locked(&self.name));
+            return Err(TopologyError::locked(&self.name));
         }
 
         let check = EquivalenceCheck("queue", &self.name);
@@ -396,8 +399,8 @@ impl Declaration {
         )?;
         check.check_property("auto_delete", self.is_auto_delete, current.is_auto_delete)?;
 
-        let received = table(&self.arguments);
-        let current = table(&current.arguments);
+        let received = parse_table(&self.arguments);
+        let current = parse_table(&current.arguments);
         let [received_type, current_type] = [received, current].map(|arguments| {
             arguments.get("x-queue-type").and_then(Value::as_text).unwrap_or("classic")
         });
@@ -413,7 +416,7 @@ impl Declaration {
 
 impl Exchange {
     /// Fails unless this declaration is equivalent to the `current` one of the existing exchange.
-    pub(super) fn check_equivalent(&self, current: &Exchange) -> Result<(), TopologyRefusal> {
+    pub(super) fn check_equivalent(&self, current: &Exchange) -> Result<(), TopologyError> {
         let check = EquivalenceCheck("exchange", &self.name);
         check.check_property("type", self.kind.name(), current.kind.name())?;
         check.check_property("durable", self.is_durable, current.is_durable)?;
@@ -421,8 +424,8 @@ impl Exchange {
         check.check_property("internal", self.is_internal, current.is_internal)?;
         check.check_argument(
             "alternate-exchange",
-            table(&self.arguments),
-            table(&current.arguments),
+            parse_table(&self.arguments),
+            parse_table(&current.arguments),
         )
     }
 }

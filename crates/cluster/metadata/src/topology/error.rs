@@ -6,8 +6,7 @@ use super::model::Name;
 
 /// Why a request is not granted. The texts are RabbitMQ's, where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[deprecated = "RN:pub:3634408:TopologyRefusal:TopologyError"]
-pub enum TopologyRefusal {
+pub enum TopologyError {
     /// Something does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -19,22 +18,20 @@ pub enum TopologyRefusal {
     Locked(String),
     /// The request contradicts what exists, or is past a limit.
     #[error("{0}")]
-    #[deprecated = "RN:pub:8563306:Refused:PreconditionFailed"]
-    Refused(String),
+    PreconditionFailed(String),
 }
 
-impl TopologyRefusal {
+impl TopologyError {
     /// There is no such queue or exchange.
     #[must_use]
-    #[deprecated = "RN:pub:7983745:no:not_found"]
-    pub fn no(object_kind: &str, name: &Name) -> TopologyRefusal {
-        TopologyRefusal::NotFound(format!("no {object_kind} {name}"))
+    pub fn not_found(object_kind: &str, name: &Name) -> TopologyError {
+        TopologyError::NotFound(format!("no {object_kind} {name}"))
     }
 
     /// The queue belongs to another connection.
     #[must_use]
-    pub fn locked(name: &Name) -> TopologyRefusal {
-        TopologyRefusal::Locked(format!(
+    pub fn locked(name: &Name) -> TopologyError {
+        TopologyError::Locked(format!(
             "cannot obtain exclusive access to locked queue {name}. It could be originally declared on another connection or the \
              exclusive property value does not match that of the original declaration."
         ))

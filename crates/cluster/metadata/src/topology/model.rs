@@ -16,13 +16,13 @@ pub(super) const ALTERNATE_EXCHANGE_KEY: &str = "alternate-exchange";
 pub const DEFAULT_HOST: &str = "/";
 
 /// The exchanges of every virtual host. The one without a name routes to the queue that the key names.
-pub(super) const PREDECLARED: [(&str, Kind); 6] = [
-    ("", Kind::Direct),
-    ("amq.direct", Kind::Direct),
-    ("amq.fanout", Kind::Fanout),
-    ("amq.headers", Kind::Headers),
-    ("amq.match", Kind::Headers),
-    ("amq.topic", Kind::Topic),
+pub(super) const PREDECLARED: [(&str, ExchangeType); 6] = [
+    ("", ExchangeType::Direct),
+    ("amq.direct", ExchangeType::Direct),
+    ("amq.fanout", ExchangeType::Fanout),
+    ("amq.headers", ExchangeType::Headers),
+    ("amq.match", ExchangeType::Headers),
+    ("amq.topic", ExchangeType::Topic),
 ];
 
 /// The name of an exchange or a queue.
@@ -36,8 +36,7 @@ pub struct Name {
 
 /// How an exchange chooses among its bindings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6082911:Kind:ExchangeType"]
-pub enum Kind {
+pub enum ExchangeType {
     /// Those with the message's key.
     Direct,
     /// All.
@@ -58,7 +57,7 @@ pub struct Exchange {
     /// Its name.
     pub name: Name,
     /// Its kind.
-    pub kind: Kind,
+    pub kind: ExchangeType,
     /// Declarations have to agree on this. Every exchange outlives a restart.
     pub is_durable: bool,
     /// It is deleted with its last binding.
@@ -85,8 +84,7 @@ pub struct Owner {
 
 /// A queue as a client declares it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:7107975:Declaration:QueueDeclaration"]
-pub struct Declaration {
+pub struct QueueDeclaration {
     /// Its name.
     pub name: Name,
     /// Declarations have to agree on this. Every queue without an owner outlives a restart.
@@ -166,8 +164,7 @@ pub struct Author {
 impl Author {
     /// The principal and the address, as authorization checks take them.
     #[must_use]
-    #[deprecated = "RN:pub:950639:who:principal_and_address"]
-    pub fn who(&self) -> (&str, IpAddr) {
+    pub fn principal_and_address(&self) -> (&str, IpAddr) {
         (&self.principal, self.address)
     }
 }
@@ -192,8 +189,7 @@ impl std::fmt::Display for Name {
 
 /// What a policy is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:240695:Scope:PolicyScope"]
-pub enum Scope {
+pub enum PolicyScope {
     /// Queues and exchanges.
     All,
     /// Queues of any type.
@@ -216,7 +212,7 @@ pub struct Policy {
     /// Matches the names of the queues or exchanges that it applies to.
     pub pattern: Regex,
     /// The kinds of queues or exchanges that it applies to.
-    pub scope: Scope,
+    pub scope: PolicyScope,
     /// Of several matching policies, the one with the highest priority applies.
     pub priority: i64,
     /// Its keys and values, as an encoded AMQP table.
@@ -227,11 +223,11 @@ impl Policy {
     /// Its keys with their values.
     #[must_use]
     pub fn keys(&self) -> Table<'_> {
-        table(&self.definition)
+        parse_table(&self.definition)
     }
 }
 
-impl Kind {
+impl ExchangeType {
     /// Its name for clients.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -241,15 +237,14 @@ impl Kind {
 
     /// The kind with this name.
     #[must_use]
-    #[deprecated = "RN:pub:2249218:named:from_name"]
-    pub fn named(name: &str) -> Option<Kind> {
+    pub fn from_name(name: &str) -> Option<ExchangeType> {
         [
-            Kind::Direct,
-            Kind::Fanout,
-            Kind::Topic,
-            Kind::Headers,
-            Kind::Delayed,
-            Kind::ConsistentHash,
+            ExchangeType::Direct,
+            ExchangeType::Fanout,
+            ExchangeType::Topic,
+            ExchangeType::Headers,
+            ExchangeType::Delayed,
+            ExchangeType::ConsistentHash,
         ]
         .into_iter()
         .find(|kind| kind.name() == name)
@@ -260,18 +255,19 @@ impl Exchange {
     /// The exchange that gets what this one cannot route.
     #[must_use]
     pub fn alternate(&self) -> Option<&str> {
-        table(&self.arguments)
+        parse_table(&self.arguments)
             .get(ALTERNATE_EXCHANGE_KEY)
             .or_else(|| self.policy.as_ref()?.keys().get(ALTERNATE_EXCHANGE_KEY))?
             .as_text()
     }
 
-    /// The kind by which it chooses among its bindings. It stays [`Kind::Delayed`] only for an invalid declaration.
+    /// The kind by which it chooses among its bindings. It stays [`ExchangeType::Delayed`] only for an invalid declaration.
     #[must_use]
-    #[deprecated = "RN:pub:5617008:routing:routing_type"]
-    pub fn routing(&self) -> Kind {
-        let inner = || Kind::named(table(&self.arguments).get("x-delayed-type")?.as_text()?);
-        if self.kind == Kind::Delayed { inner().unwrap_or(self.kind) } else { self.kind }
+    pub fn routing_type(&self) -> ExchangeType {
+        let inner = || {
+            ExchangeType::from_name(parse_table(&self.arguments).get("x-delayed-type")?.as_text()?)
+        };
+        if self.kind == ExchangeType::Delayed { inner().unwrap_or(self.kind) } else { self.kind }
     }
 
     pub(super) fn is_predeclared(&self) -> bool {
@@ -281,7 +277,6 @@ impl Exchange {
 
 /// Parses stored arguments as an AMQP table. Invalid bytes give an empty one.
 #[must_use]
-#[deprecated = "RN:pub:1366965:table:parse_table"]
-pub fn table(arguments: &[u8]) -> Table<'_> {
+pub fn parse_table(arguments: &[u8]) -> Table<'_> {
     Table::parse(arguments).unwrap_or_default()
 }

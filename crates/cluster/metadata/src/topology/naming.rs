@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use access::{Hash, Secret};
+use access::{ScramHash, Secret};
 
 use super::model::DEFAULT_HOST;
 use crate::topic_name::check_topic_name;
@@ -32,8 +32,7 @@ pub fn escaped_host(host: &str) -> String {
 
 /// The name of the topic that stores an AMQP queue of the virtual host `host`; that topic's ACLs are the queue's. It is the queue's name where possible, and otherwise an escaped name, shortened with a digest if too long.
 #[must_use]
-#[deprecated = "RN:pub:4569225:topic_of:queue_topic_name"]
-pub fn topic_of(host: &str, queue: &str) -> String {
+pub fn queue_topic_name(host: &str, queue: &str) -> String {
     let is_reserved =
         [ESCAPED_TOPIC_PREFIX, "__", "walser-"].iter().any(|prefix| queue.starts_with(prefix));
     if host == DEFAULT_HOST && !is_reserved && check_topic_name(queue).is_ok() {
@@ -42,7 +41,7 @@ pub fn topic_of(host: &str, queue: &str) -> String {
 
     let mut topic = format!("{ESCAPED_TOPIC_PREFIX}{}--{}", escaped_host(host), escaped(queue));
     if topic.len() > ESCAPED_CHARS_MAX {
-        let digest = Hash::Sha256.sign(&Secret::new(ESCAPED_TOPIC_PREFIX), topic.as_bytes());
+        let digest = ScramHash::Sha256.sign(&Secret::new(ESCAPED_TOPIC_PREFIX), topic.as_bytes());
         topic.truncate(ESCAPED_CHARS_MAX);
         topic += &hex::encode(&digest.expose()[..16]);
     }
@@ -70,10 +69,10 @@ mod tests {
             ("prod", "a", "_amqp-prod--a"),
             ("prod--a", "b", "_amqp-prod-2D-2Da--b"),
         ] {
-            assert_eq!(topic_of(host, queue), expected);
+            assert_eq!(queue_topic_name(host, queue), expected);
         }
 
-        assert!(check_topic_name(&topic_of(&long, "a")).is_ok());
-        assert_ne!(topic_of(&long, "a"), topic_of(&long, "b"));
+        assert!(check_topic_name(&queue_topic_name(&long, "a")).is_ok());
+        assert_ne!(queue_topic_name(&long, "a"), queue_topic_name(&long, "b"));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use access::{Regex, Secret};
 use serde::{Deserialize, Serialize};
 
-use super::error::TopologyRefusal;
+use super::error::TopologyError;
 use super::model::Name;
 use crate::limits::{ARGUMENTS_BYTES_MAX, EXCHANGES_MAX};
 use crate::shared_map::SharedMap;
@@ -226,9 +226,9 @@ impl Parameters {
     }
 
     /// Validates an operator's RabbitMQ parameter, such as a limit or a topic permission, and returns whether it would change anything.
-    pub(super) fn is_changed_by(&self, parameter: &Parameter) -> Result<bool, TopologyRefusal> {
+    pub(super) fn is_changed_by(&self, parameter: &Parameter) -> Result<bool, TopologyError> {
         if parameter.text_bytes() > ARGUMENTS_BYTES_MAX {
-            return Err(TopologyRefusal::Refused(format!(
+            return Err(TopologyError::PreconditionFailed(format!(
                 "names, descriptions and tags take at most {ARGUMENTS_BYTES_MAX} bytes"
             )));
         }
@@ -245,8 +245,8 @@ impl Parameters {
             Parameter::TopicPermission(subject, new_value) => {
                 if let Some(new_value) = new_value {
                     let permission = TopicPermission::new(subject, new_value.clone());
-                    permission.write.check().map_err(TopologyRefusal::Refused)?;
-                    permission.read.check().map_err(TopologyRefusal::Refused)?;
+                    permission.write.check().map_err(TopologyError::PreconditionFailed)?;
+                    permission.read.check().map_err(TopologyError::PreconditionFailed)?;
                 }
                 match self.topic_permissions.get(subject).map(|permission| &permission.patterns) {
                     current if current == new_value.as_ref() => return Ok(false),
@@ -256,7 +256,7 @@ impl Parameters {
         };
 
         if is_new && self.limits.len() + self.topic_permissions.len() >= EXCHANGES_MAX {
-            return Err(TopologyRefusal::Refused(format!(
+            return Err(TopologyError::PreconditionFailed(format!(
                 "the cluster has {EXCHANGES_MAX} limits and topic permissions, which is its limit"
             )));
         }

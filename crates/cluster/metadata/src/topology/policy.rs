@@ -6,9 +6,11 @@
 use fields::{Table, TableBuilder, Value};
 
 use super::arguments::QueueArguments;
-use super::error::TopologyRefusal;
-use super::model::{ALTERNATE_EXCHANGE_KEY, Declaration, Name, Policy, QueueType, Scope, table};
-use super::stream::age_ms;
+use super::error::TopologyError;
+use super::model::{
+    ALTERNATE_EXCHANGE_KEY, Name, Policy, PolicyScope, QueueDeclaration, QueueType, parse_table,
+};
+use super::stream::parse_age_ms;
 
 /// Which value counts if a queue has both an argument and a policy's key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,14 +94,14 @@ const NON_STREAM_KEYS: [&str; 11] = [
     "target-group-size",
 ];
 
-impl Scope {
-    const ALL: [Scope; 6] = [
-        Scope::All,
-        Scope::Queues,
-        Scope::ClassicQueues,
-        Scope::QuorumQueues,
-        Scope::Streams,
-        Scope::Exchanges,
+impl PolicyScope {
+    const ALL: [PolicyScope; 6] = [
+        PolicyScope::All,
+        PolicyScope::Queues,
+        PolicyScope::ClassicQueues,
+        PolicyScope::QuorumQueues,
+        PolicyScope::Streams,
+        PolicyScope::Exchanges,
     ];
 
     /// Its value of `apply-to`.
@@ -110,9 +112,8 @@ impl Scope {
 
     /// The scope with this name.
     #[must_use]
-    #[deprecated = "RN:pub:5115577:named:from_name"]
-    pub fn named(name: &str) -> Option<Scope> {
-        Scope::ALL.into_iter().find(|scope| scope.name() == name)
+    pub fn from_name(name: &str) -> Option<PolicyScope> {
+        PolicyScope::ALL.into_iter().find(|scope| scope.name() == name)
     }
 }
 
@@ -123,16 +124,15 @@ fn has_any_prefix(key: &[u8], prefixes: &[&str]) -> bool {
 
 impl Policy {
     /// Its keys that do something in RabbitMQ, and nothing here.
-    #[deprecated = "RN:pub:8283252:unserved:unsupported_keys"]
-    pub fn unserved(&self) -> impl Iterator<Item = String> {
+    pub fn unsupported_keys(&self) -> impl Iterator<Item = String> {
         let keys = self.keys().filter(|(key, _)| has_any_prefix(key, &UNSUPPORTED_KEYS));
         keys.map(|(key, _)| String::from_utf8_lossy(key).into_owned())
     }
 
     /// Validates a RabbitMQ policy. Fails for an unknown key, which may be a typing error, and for an invalid value.
-    pub(super) fn check(&self) -> Result<(), TopologyRefusal> {
+    pub(super) fn check(&self) -> Result<(), TopologyError> {
         let invalid = |why: &dyn std::fmt::Display| {
-            TopologyRefusal::Refused(format!("invalid policy {}: {why}", self.name))
+            TopologyError::PreconditionFailed(format!("invalid policy {}: {why}", self.name))
         };
         self.pattern.check().map_err(|error| invalid(&error))?;
         self.keys().next().ok_or_else(|| invalid(&"its definition is empty"))?;
@@ -144,7 +144,7 @@ impl Policy {
             let is_valid = if key == ALTERNATE_EXCHANGE_KEY {
                 value.as_text().is_some()
             } else if key == "max-age" {
-                value.as_text().and_then(age_ms).is_some_and(|ms| ms > 0)
+                value.as_text().and_then(parse_age_ms).is_some_and(|ms| ms > 0)
             } else if key.starts_with("stream-") {
                 value.as_integer().is_some_and(|bytes| bytes >= 0)
             } else if QUEUE_KEYS.iter().any(|(queue_key, _)| *queue_key == key) {
@@ -156,7 +156,7 @@ impl Policy {
 
                 let name = self.name.clone();
                 let arguments = arguments.table().encoded().to_vec();
-                QueueArguments::read(&Declaration {
+                QueueArguments::read(&QueueDeclaration {
                     name,
                     is_durable: true,
                     is_auto_delete: false,
@@ -185,11 +185,11 @@ impl Policy {
     }
 
     /// Like [`Self::check`], but also fails for a key that only an ordinary policy may have.
-    pub(super) fn check_as_operator_policy(&self) -> Result<(), TopologyRefusal> {
+    pub(super) fn check_as_operator_policy(&self) -> Result<(), TopologyError> {
         self.check()?;
         match self.keys().find(|(key, _)| !has_any_prefix(key, &OPERATOR_KEYS)) {
             None => Ok(()),
-            Some((key, _)) => Err(TopologyRefusal::Refused(format!(
+            Some((key, _)) => Err(TopologyError::PreconditionFailed(format!(
                 "invalid policy {}: an operator policy cannot have the key '{}'",
                 self.name,
                 String::from_utf8_lossy(key)
@@ -200,17 +200,16 @@ impl Policy {
     /// Whether the policy's scope includes queues of this type.
     fn covers(&self, kind: QueueType) -> bool {
         let type_scope = match kind {
-            QueueType::Classic => Scope::ClassicQueues,
-            QueueType::Quorum => Scope::QuorumQueues,
-            QueueType::Stream => Scope::Streams,
+            QueueType::Classic => PolicyScope::ClassicQueues,
+            QueueType::Quorum => PolicyScope::QuorumQueues,
+            QueueType::Stream => PolicyScope::Streams,
         };
-        [Scope::All, Scope::Queues, type_scope].contains(&self.scope)
+        [PolicyScope::All, PolicyScope::Queues, type_scope].contains(&self.scope)
     }
 
     /// The first key of the policy that this type of queue does not support. `None` if there is none, or the policy's scope excludes the type.
     #[must_use]
-    #[deprecated = "RN:pub:7262104:lacked_key:inapplicable_key"]
-    pub fn lacked_key(&self, kind: QueueType) -> Option<String> {
+    pub fn inapplicable_key(&self, kind: QueueType) -> Option<String> {
         let is_inapplicable = |key: &[u8]| match kind {
             QueueType::Classic => {
                 has_any_prefix(key, &NON_CLASSIC_KEYS) || has_any_prefix(key, &STREAM_ONLY_KEYS)
@@ -228,11 +227,11 @@ impl Policy {
     }
 
     pub(super) fn is_for_queue(&self, name: &Name, kind: QueueType) -> bool {
-        self.covers(kind) && self.matches(name) && self.lacked_key(kind).is_none()
+        self.covers(kind) && self.matches(name) && self.inapplicable_key(kind).is_none()
     }
 
     pub(super) fn is_for_exchange(&self, name: &Name) -> bool {
-        [Scope::All, Scope::Exchanges].contains(&self.scope)
+        [PolicyScope::All, PolicyScope::Exchanges].contains(&self.scope)
             && !name.local.is_empty()
             && self.matches(name)
     }
@@ -270,10 +269,10 @@ pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Po
 /// The effective arguments of a queue, once the `policy_keys` are merged into those of its declaration. `None` if the result is invalid.
 pub(super) fn effective_arguments(
     policy_keys: Table<'_>,
-    queue: &Declaration,
+    queue: &QueueDeclaration,
     kind: QueueType,
 ) -> Option<QueueArguments> {
-    let declared = table(&queue.arguments);
+    let declared = parse_table(&queue.arguments);
     let supported_keys = if kind == QueueType::Stream { &STREAM_KEYS[..] } else { &QUEUE_KEYS };
     let has_dead_letter_exchange = declared
         .get("x-dead-letter-exchange")
@@ -301,5 +300,5 @@ pub(super) fn effective_arguments(
 
     // Of two entries with one name, the first counts. So the policy's winning values come first.
     let arguments = [merged.table().encoded(), declared.encoded()].concat();
-    QueueArguments::read(&Declaration { arguments, ..queue.clone() }).ok()
+    QueueArguments::read(&QueueDeclaration { arguments, ..queue.clone() }).ok()
 }

@@ -6,10 +6,10 @@ use fields::{TableBuilder, Value};
 use serde::{Deserialize, Serialize};
 
 use super::arguments::QueueArguments;
-use super::error::TopologyRefusal;
+use super::error::TopologyError;
 use super::model::{
-    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Policy, QueueType, Route, Target,
-    table,
+    Binding, DEFAULT_HOST, Exchange, ExchangeType, Name, Policy, QueueDeclaration, QueueType,
+    Route, Target, parse_table,
 };
 use super::parameters::{Limit, Parameter};
 use super::routing::weight_of;
@@ -37,8 +37,7 @@ pub enum TopologyRequest {
     /// Add a queue, or check the one that exists.
     DeclareQueue {
         /// The queue.
-        #[deprecated = "RN:pub:6108846:declared:declaration"]
-        declared: Declaration,
+        declaration: QueueDeclaration,
         /// Its [`Queue::id`](crate::topology::state::Queue::id).
         id: u64,
         /// Its topic.
@@ -49,8 +48,7 @@ pub enum TopologyRequest {
     /// Delete the queue with this topic and id, and the topic if the queue owns it.
     DeleteQueue(TopicId, u64),
     /// Note that the queue with this topic and id has had a consumer.
-    #[deprecated = "RN:pub:3083625:NoteConsumer:MarkConsumed"]
-    NoteConsumer(TopicId, u64),
+    MarkConsumed(TopicId, u64),
     /// Add a binding.
     Bind(Binding),
     /// Remove a binding.
@@ -61,9 +59,8 @@ pub enum TopologyRequest {
     DeletePolicy(Name),
     /// See [`Change::SetQuorumDefault`].
     SetQuorumDefault(Arc<str>, bool),
-    /// Lower the provisional [`Topology::kept_letters_end`] of a partition.
-    #[deprecated = "RN:pub:4463861:KeepLetters:RetainDeadLetters"]
-    KeepLetters {
+    /// Lower the provisional [`Topology::retained_dead_letters_end`] of a partition.
+    RetainDeadLetters {
         /// The queue's topic.
         topic: TopicId,
         /// The partition's index.
@@ -79,9 +76,8 @@ pub enum TopologyRequest {
     DeleteOperatorPolicy(Name),
     /// Set or remove a parameter.
     SetParameter(Parameter),
-    /// Undo [`TopologyRequest::NoteConsumer`], because a client has declared the queue while it had no consumer.
-    #[deprecated = "RN:pub:1612795:ForgetConsumer:ClearConsumed"]
-    ForgetConsumer(TopicId, u64),
+    /// Undo [`TopologyRequest::MarkConsumed`], because a client has declared the queue while it had no consumer.
+    ClearConsumed(TopicId, u64),
     /// [`TopologyRequest::DeleteQueue`] for a queue whose partitions were found empty or unused in these leader epochs. It
     /// changes nothing in later ones, because clients may have used the queue at the next leader.
     DeleteUnusedQueue(TopicId, u64, Vec<i32>),
@@ -109,8 +105,8 @@ impl TopologyRequest {
     #[must_use]
     pub fn route(&self) -> Option<Route> {
         match self {
-            TopologyRequest::DeclareQueue { declared, .. } => {
-                let exchange = table(&declared.arguments).get("x-dead-letter-exchange");
+            TopologyRequest::DeclareQueue { declaration: declared, .. } => {
+                let exchange = parse_table(&declared.arguments).get("x-dead-letter-exchange");
                 exchange.map(|_| Route::Queue(declared.name.clone()))
             }
             TopologyRequest::DeclareExchange(exchange) => {
@@ -124,15 +120,13 @@ impl TopologyRequest {
 }
 
 /// Fails with `message` unless `condition` is true.
-fn ensure(condition: bool, message: std::fmt::Arguments<'_>) -> Result<(), TopologyRefusal> {
-    if condition { Ok(()) } else { Err(TopologyRefusal::Refused(message.to_string())) }
+fn ensure(condition: bool, message: std::fmt::Arguments<'_>) -> Result<(), TopologyError> {
+    if condition { Ok(()) } else { Err(TopologyError::PreconditionFailed(message.to_string())) }
 }
 
-fn forbid_default_exchange(name: &str) -> Result<(), TopologyRefusal> {
+fn forbid_default_exchange(name: &str) -> Result<(), TopologyError> {
     if name.is_empty() {
-        Err(TopologyRefusal::Forbidden(
-            "operation not permitted on the default exchange".to_owned(),
-        ))
+        Err(TopologyError::Forbidden("operation not permitted on the default exchange".to_owned()))
     } else {
         Ok(())
     }
@@ -140,7 +134,7 @@ fn forbid_default_exchange(name: &str) -> Result<(), TopologyRefusal> {
 
 impl Topology {
     /// Validates a request about AMQP virtual hosts, exchanges, queues, bindings or policies, and returns whether it would change anything. Clients repeat their declarations all the time, so nodes check this before they ask the controller.
-    pub fn is_changed_by(&self, request: &TopologyRequest) -> Result<bool, TopologyRefusal> {
+    pub fn is_changed_by(&self, request: &TopologyRequest) -> Result<bool, TopologyError> {
         let queue =
             |topic: &TopicId, id: &u64| self.queue_of(*topic).filter(|queue| queue.id == *id);
         match request {
@@ -154,7 +148,7 @@ impl Topology {
             }
             TopologyRequest::DeleteHost(host) => {
                 ensure(**host != *DEFAULT_HOST, format_args!("vhost '/' cannot be deleted"))?;
-                let has_queues = self.queues().any(|queue| queue.declared.name.host == *host);
+                let has_queues = self.queues().any(|queue| queue.declaration.name.host == *host);
                 ensure(!has_queues, format_args!("vhost '{host}' has queues; delete them first"))?;
                 Ok(self.has_host(host))
             }
@@ -162,7 +156,7 @@ impl Topology {
             TopologyRequest::DeleteExchange { name, if_unused } => {
                 forbid_default_exchange(&name.local)?;
                 if name.local.starts_with("amq.") {
-                    return Err(TopologyRefusal::Forbidden(format!(
+                    return Err(TopologyError::Forbidden(format!(
                         "deletion of system exchange {name} not allowed"
                     )));
                 }
@@ -173,16 +167,16 @@ impl Topology {
                 )?;
                 Ok(self.exchanges.get(name).is_some())
             }
-            TopologyRequest::DeclareQueue { declared: declaration, .. } => match self
+            TopologyRequest::DeclareQueue { declaration, .. } => match self
                 .queues
                 .get(&declaration.name)
             {
                 // A queue that is older than its virtual host's default keeps working.
-                Some(current) if current.rules.kind == QueueType::Quorum => self
+                Some(current) if current.arguments.kind == QueueType::Quorum => self
                     .with_default_type(declaration.clone())
-                    .check_equivalent(&current.declared)
+                    .check_equivalent(&current.declaration)
                     .map(|()| false),
-                Some(current) => declaration.check_equivalent(&current.declared).map(|()| false),
+                Some(current) => declaration.check_equivalent(&current.declaration).map(|()| false),
                 None => {
                     self.check_new_object(&declaration.name, &declaration.arguments)?;
                     let kind = QueueArguments::read(declaration)?.kind;
@@ -190,7 +184,7 @@ impl Topology {
                     // checked.
                     ensure(
                         kind == QueueType::Stream
-                            || table(&declaration.arguments).get("x-max-age").is_none(),
+                            || parse_table(&declaration.arguments).get("x-max-age").is_none(),
                         format_args!(
                             "invalid arg 'x-max-age' for queue {} of queue type rabbit_{}_queue",
                             declaration.name,
@@ -204,10 +198,10 @@ impl Topology {
             TopologyRequest::DeleteQueue(topic, id)
             | TopologyRequest::DeleteUnusedQueue(topic, id, _) => Ok(queue(topic, id).is_some()),
             TopologyRequest::KeepTopic { deletion, .. } => self.is_changed_by(deletion),
-            TopologyRequest::NoteConsumer(topic, id) => {
+            TopologyRequest::MarkConsumed(topic, id) => {
                 Ok(queue(topic, id).is_some_and(|queue| !queue.was_consumed))
             }
-            TopologyRequest::ForgetConsumer(topic, id) => {
+            TopologyRequest::ClearConsumed(topic, id) => {
                 Ok(queue(topic, id).is_some_and(|queue| queue.was_consumed))
             }
             TopologyRequest::SetPolicy(policy) => {
@@ -240,8 +234,8 @@ impl Topology {
                 }
                 self.parameters().is_changed_by(parameter)
             }
-            TopologyRequest::KeepLetters { topic, partition, provisional, .. } => {
-                Ok(self.provisional_letters_end(*topic, *partition) == Some(*provisional))
+            TopologyRequest::RetainDeadLetters { topic, partition, provisional, .. } => {
+                Ok(self.provisional_dead_letters_end(*topic, *partition) == Some(*provisional))
             }
             TopologyRequest::DeletePolicy(name) => Ok(self.policies.get(name).is_some()),
             TopologyRequest::SetQuorumDefault(host, is_quorum) => {
@@ -255,14 +249,13 @@ impl Topology {
     }
 
     /// Checks a request as a dry run, and applies it to this copy of the AMQP topology if it adds something. Returns whether it changes anything. So an import can list its errors before it changes the real topology.
-    #[deprecated = "RN:pub:8443338:rehearse:dry_run"]
-    pub fn rehearse(&mut self, request: TopologyRequest) -> Result<bool, TopologyRefusal> {
+    pub fn dry_run(&mut self, request: TopologyRequest) -> Result<bool, TopologyError> {
         let is_changed = self.is_changed_by(&request)?;
         let change = match request {
             TopologyRequest::AddHost(host) => Change::AddHost(host),
             TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
-            TopologyRequest::DeclareQueue { declared: declaration, id, .. } => {
-                Change::SetQueue(Queue::on(
+            TopologyRequest::DeclareQueue { declaration, id, .. } => {
+                Change::SetQueue(Queue::on_topic(
                     TopicId(uuid::Uuid::from_u64_pair(0, id)),
                     self.with_default_type(declaration),
                 ))
@@ -282,8 +275,8 @@ impl Topology {
 
     /// Makes a declaration without `x-queue-type` a quorum queue, if that is the default of its virtual host and its other
     /// properties allow it.
-    pub(crate) fn with_default_type(&self, declaration: Declaration) -> Declaration {
-        let client_arguments = table(&declaration.arguments);
+    pub(crate) fn with_default_type(&self, declaration: QueueDeclaration) -> QueueDeclaration {
+        let client_arguments = parse_table(&declaration.arguments);
         let can_be_quorum =
             declaration.is_durable && !declaration.is_auto_delete && declaration.owner.is_none();
         if !can_be_quorum
@@ -295,13 +288,13 @@ impl Topology {
 
         let arguments: TableBuilder =
             client_arguments.chain([(&b"x-queue-type"[..], Value::text("quorum"))]).collect();
-        Declaration { arguments: arguments.table().encoded().to_vec(), ..declaration }
+        QueueDeclaration { arguments: arguments.table().encoded().to_vec(), ..declaration }
     }
 
     /// Checks what every new object needs: its virtual host exists, and its name and arguments are within their limits.
-    fn check_new_object(&self, name: &Name, arguments: &[u8]) -> Result<(), TopologyRefusal> {
+    fn check_new_object(&self, name: &Name, arguments: &[u8]) -> Result<(), TopologyError> {
         if !self.has_host(&name.host) {
-            return Err(TopologyRefusal::NotFound(format!("vhost '{}' not found", name.host)));
+            return Err(TopologyError::NotFound(format!("vhost '{}' not found", name.host)));
         }
         ensure((1..=255).contains(&name.local.len()), format_args!("a name has 1 to 255 bytes"))?;
         ensure(
@@ -311,7 +304,7 @@ impl Topology {
     }
 
     /// Fails if the virtual host has reached its `max-queues` limit.
-    fn check_queue_limit(&self, Name { host, local }: &Name) -> Result<(), TopologyRefusal> {
+    fn check_queue_limit(&self, Name { host, local }: &Name) -> Result<(), TopologyError> {
         let Some(queues_max) = self.parameters().limit(&Limit::HostQueues(host.clone())) else {
             return Ok(());
         };
@@ -327,38 +320,39 @@ impl Topology {
     fn check_exchange(
         &self,
         exchange @ Exchange { name, arguments, .. }: &Exchange,
-    ) -> Result<bool, TopologyRefusal> {
+    ) -> Result<bool, TopologyError> {
         forbid_default_exchange(&name.local)?;
         if let Some(current) = self.exchanges.get(name) {
             return exchange.check_equivalent(current).map(|()| false);
         }
 
         if name.local.starts_with("amq.") {
-            return Err(TopologyRefusal::Forbidden(format!(
+            return Err(TopologyError::Forbidden(format!(
                 "exchange name '{}' contains reserved prefix 'amq.*'",
                 name.local
             )));
         }
 
         self.check_new_object(name, arguments)?;
-        let has_alternate = table(arguments).get("alternate-exchange").is_some();
+        let has_alternate = parse_table(arguments).get("alternate-exchange").is_some();
         ensure(
             has_alternate == exchange.alternate().is_some(),
             format_args!("invalid arg 'alternate-exchange' for exchange {name}"),
         )?;
         ensure(
-            exchange.routing() != Kind::Delayed,
+            exchange.routing_type() != ExchangeType::Delayed,
             format_args!("Invalid argument, 'x-delayed-type' must be an existing exchange type"),
         )?;
 
         let [header, property] =
-            ["hash-header", "hash-property"].map(|key| table(arguments).get(key));
+            ["hash-header", "hash-property"].map(|key| parse_table(arguments).get(key));
         let is_valid_property = |value| {
             header.is_none()
                 && ["message_id", "correlation_id", "timestamp"].map(Value::text).contains(&value)
         };
         ensure(
-            exchange.routing() != Kind::ConsistentHash || property.is_none_or(is_valid_property),
+            exchange.routing_type() != ExchangeType::ConsistentHash
+                || property.is_none_or(is_valid_property),
             format_args!(
                 "hash-property is message_id, correlation_id or timestamp, and excludes hash-header"
             ),
@@ -370,20 +364,20 @@ impl Topology {
     fn check_binding(
         &self,
         binding @ Binding { source, key, target, arguments }: &Binding,
-    ) -> Result<bool, TopologyRefusal> {
+    ) -> Result<bool, TopologyError> {
         forbid_default_exchange(&source.local)?;
         let kind = self
             .exchanges
             .get(source)
-            .ok_or_else(|| TopologyRefusal::no("exchange", source))?
-            .routing();
+            .ok_or_else(|| TopologyError::not_found("exchange", source))?
+            .routing_type();
         let (target_kind, name, exists) = match target {
             Target::Queue(name) => ("queue", name, self.queue(&source.host, name).is_some()),
             Target::Exchange(name) => forbid_default_exchange(name)
                 .map(|()| ("exchange", name, self.exchange(&source.host, name).is_some()))?,
         };
         if !exists {
-            return Err(TopologyRefusal::no(
+            return Err(TopologyError::not_found(
                 target_kind,
                 &Name::new(source.host.clone(), name.clone()),
             ));
@@ -395,11 +389,15 @@ impl Topology {
         self.check_new_object(source, arguments)?;
         ensure(key.len() <= 255, format_args!("a routing key has at most 255 bytes"))?;
         ensure(
-            kind != Kind::ConsistentHash || weight_of(key).is_some(),
+            kind != ExchangeType::ConsistentHash || weight_of(key).is_some(),
             format_args!("The binding key must be an integer greater than 0"),
         )?;
 
-        let mode = if kind == Kind::Headers { table(arguments).get("x-match") } else { None };
+        let mode = if kind == ExchangeType::Headers {
+            parse_table(arguments).get("x-match")
+        } else {
+            None
+        };
         ensure(
             mode.is_none_or(|value| {
                 ["all", "any", "all-with-x", "any-with-x"].map(Value::text).contains(&value)
@@ -413,11 +411,7 @@ impl Topology {
 }
 
 /// Fails if the cluster already has `limit` objects of a kind. Otherwise returns `true`, which its callers pass on as "changed".
-fn check_count_limit(
-    object_kind: &str,
-    count: usize,
-    limit: usize,
-) -> Result<bool, TopologyRefusal> {
+fn check_count_limit(object_kind: &str, count: usize, limit: usize) -> Result<bool, TopologyError> {
     ensure(count < limit, format_args!("the cluster has {limit} {object_kind}, which is its limit"))
         .map(|()| true)
 }

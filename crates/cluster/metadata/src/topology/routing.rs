@@ -8,7 +8,9 @@ use std::sync::Arc;
 use fields::{Properties, Table, Value};
 use records::crc::crc32c_parts;
 
-use super::model::{Binding, DEFAULT_HOST, Exchange, Kind, Name, SHARED_EXCHANGE, Target, table};
+use super::model::{
+    Binding, DEFAULT_HOST, Exchange, ExchangeType, Name, SHARED_EXCHANGE, Target, parse_table,
+};
 use super::state::{Queue, Topology};
 
 /// The parts of a message by which exchanges route it.
@@ -112,34 +114,34 @@ impl Topology {
         on_match: &mut dyn FnMut(&'a Binding),
     ) {
         let bindings = || self.bindings_from(&exchange.name, "");
-        match exchange.routing() {
+        match exchange.routing_type() {
             // The default exchange has no bindings.
             _ if exchange.name.local.is_empty() => {}
             // Only an exchange without a valid `x-delayed-type` has this routing type.
-            Kind::Delayed => {}
-            Kind::ConsistentHash => {
-                let hash = routing_hash(table(&exchange.arguments), message);
+            ExchangeType::Delayed => {}
+            ExchangeType::ConsistentHash => {
+                let hash = routing_hash(parse_table(&exchange.arguments), message);
                 let scored = bindings().map(|binding| (rendezvous_score(binding, hash), binding));
                 if let Some((_, best)) = scored.max_by(|(one, _), (other, _)| one.total_cmp(other))
                 {
                     on_match(best);
                 }
             }
-            Kind::Direct => {
+            ExchangeType::Direct => {
                 message
                     .keys
                     .iter()
                     .for_each(|key| self.for_each_with_key(&exchange.name, key, on_match));
             }
-            Kind::Topic => message
+            ExchangeType::Topic => message
                 .keys
                 .iter()
                 .for_each(|key| self.for_each_matching_pattern(&exchange.name, key, on_match)),
-            Kind::Fanout => bindings().for_each(|binding| on_match(binding)),
-            Kind::Headers => bindings()
+            ExchangeType::Fanout => bindings().for_each(|binding| on_match(binding)),
+            ExchangeType::Headers => bindings()
                 .filter(|binding| {
                     matches_headers(
-                        table(&binding.arguments),
+                        parse_table(&binding.arguments),
                         message.properties.headers.unwrap_or_default(),
                     )
                 })
@@ -222,7 +224,7 @@ fn routing_hash(arguments: Table<'_>, Envelope { keys, properties }: Envelope<'_
     let [header, property] =
         ["hash-header", "hash-property"].map(|key| arguments.get(key).and_then(Value::as_text));
     let bytes = match (header, property) {
-        (Some(name), _) => properties.header(name).and_then(Value::plain),
+        (Some(name), _) => properties.header(name).and_then(Value::to_untyped_bytes),
         (_, Some("message_id")) => properties.message_id.map(Into::into),
         (_, Some("correlation_id")) => properties.correlation_id.map(Into::into),
         (_, Some(_)) => {

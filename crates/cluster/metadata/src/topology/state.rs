@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::arguments::QueueArguments;
 use super::model::{
-    Author, Binding, DEFAULT_HOST, Declaration, Exchange, Name, PREDECLARED, Policy, Route, Target,
-    table,
+    Author, Binding, DEFAULT_HOST, Exchange, Name, PREDECLARED, Policy, QueueDeclaration, Route,
+    Target, parse_table,
 };
 use super::parameters::{Parameter, Parameters};
 use super::policy::{effective_arguments, effective_definition};
@@ -19,8 +19,7 @@ use crate::shared_map::SharedMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queue {
     /// What its client has asked for.
-    #[deprecated = "RN:pub:9162389:declared:declaration"]
-    pub declared: Declaration,
+    pub declaration: QueueDeclaration,
     /// A random number that names its progress. Clients never see it.
     pub id: u64,
     /// Where its messages are.
@@ -31,8 +30,7 @@ pub struct Queue {
     pub was_consumed: bool,
     /// What its arguments mean.
     #[serde(skip)]
-    #[deprecated = "RN:pub:8330535:rules:arguments"]
-    pub rules: QueueArguments,
+    pub arguments: QueueArguments,
     /// The policy that applies to it; `rules` includes its effect. No policy applies to a queue on an existing topic, whose
     /// records it could redirect.
     #[serde(skip)]
@@ -45,17 +43,16 @@ pub struct Queue {
 impl Queue {
     /// A queue on an existing topic, which no topology has yet. Its id comes from that of the topic.
     #[must_use]
-    #[deprecated = "RN:pub:479080:on:on_topic"]
-    pub fn on(topic: TopicId, declaration: Declaration) -> Queue {
+    pub fn on_topic(topic: TopicId, declaration: QueueDeclaration) -> Queue {
         let id = topic.0.as_u64_pair().1;
         let arguments = QueueArguments::default();
         Queue {
-            declared: declaration,
+            declaration,
             id,
             topic,
             owns_topic: false,
             was_consumed: false,
-            rules: arguments,
+            arguments,
             policy: None,
             operator_policy: None,
         }
@@ -68,7 +65,7 @@ impl Queue {
     }
 }
 
-/// A provisional [`Topology::kept_letters_end`] is this number plus the version of the metadata. No log reaches it.
+/// A provisional [`Topology::retained_dead_letters_end`] is this number plus the version of the metadata. No log reaches it.
 pub(crate) const PROVISIONAL_END_MIN: i64 = 1 << 62;
 
 /// The message TTL that a queue had until a policy changed it.
@@ -107,9 +104,8 @@ pub enum Change {
     SetQuorumDefault(Arc<str>, bool),
     /// Sets or removes the author of a route.
     SetAuthor(Route, Option<Author>),
-    /// Sets [`Topology::kept_letters_end`] for a partition of a queue's topic.
-    #[deprecated = "RN:pub:4287769:KeepLetters:RetainDeadLetters"]
-    KeepLetters(TopicId, i32, i64),
+    /// Sets [`Topology::retained_dead_letters_end`] for a partition of a queue's topic.
+    RetainDeadLetters(TopicId, i32, i64),
     /// Adds an operator policy, or replaces it.
     SetOperatorPolicy(Policy),
     /// Removes an operator policy.
@@ -209,8 +205,7 @@ impl Topology {
     /// at-least-once dead-lettering for those messages. The change of that policy sets a provisional end above all offsets, and
     /// the partition's leader lowers it to the end of its committed records.
     #[must_use]
-    #[deprecated = "RN:pub:999878:kept_letters_end:retained_dead_letters_end"]
-    pub fn kept_letters_end(&self, topic: TopicId, partition: i32) -> i64 {
+    pub fn retained_dead_letters_end(&self, topic: TopicId, partition: i32) -> i64 {
         self.retained_dead_letters
             .get(&topic)
             .and_then(|ends| ends.get(&partition))
@@ -218,11 +213,11 @@ impl Topology {
             .unwrap_or(0)
     }
 
-    /// [`Topology::kept_letters_end`], if the partition's leader has not lowered it yet. Each change of a policy sets another value.
+    /// [`Topology::retained_dead_letters_end`], if the partition's leader has not lowered it yet. Each change of a policy sets another value.
     #[must_use]
-    #[deprecated = "RN:pub:8772104:provisional_letters_end:provisional_dead_letters_end"]
-    pub fn provisional_letters_end(&self, topic: TopicId, partition: i32) -> Option<i64> {
-        Some(self.kept_letters_end(topic, partition)).filter(|end| *end >= PROVISIONAL_END_MIN)
+    pub fn provisional_dead_letters_end(&self, topic: TopicId, partition: i32) -> Option<i64> {
+        Some(self.retained_dead_letters_end(topic, partition))
+            .filter(|end| *end >= PROVISIONAL_END_MIN)
     }
 
     /// The TTLs that a queue had before its present one, the oldest first.
@@ -270,8 +265,8 @@ impl Topology {
 
     /// A copy of `queue` with the policies that now apply to it, and with the effective arguments that follow from them.
     fn with_policies(&self, queue: &Queue) -> Queue {
-        let name = &queue.declared.name;
-        let declared_arguments = QueueArguments::read(&queue.declared).unwrap_or_default();
+        let name = &queue.declaration.name;
+        let declared_arguments = QueueArguments::read(&queue.declaration).unwrap_or_default();
         // A policy could redirect the records of a topic that existed before its queue.
         let applies = |policy: &Policy| {
             queue.owns_topic && policy.is_for_queue(name, declared_arguments.kind)
@@ -284,9 +279,13 @@ impl Topology {
         };
         let policy_keys = queue.policy_definition();
         let merged = (!policy_keys.is_empty()).then(|| {
-            effective_arguments(table(&policy_keys), &queue.declared, declared_arguments.kind)
+            effective_arguments(
+                parse_table(&policy_keys),
+                &queue.declaration,
+                declared_arguments.kind,
+            )
         });
-        queue.rules = merged.flatten().unwrap_or(declared_arguments);
+        queue.arguments = merged.flatten().unwrap_or(declared_arguments);
         queue
     }
 
@@ -429,7 +428,7 @@ impl Topology {
                 _ = self.authors.insert(route.clone(), author.clone());
             }
             Change::SetAuthor(route, None) => _ = self.authors.remove(route),
-            Change::KeepLetters(topic, partition, end) => {
+            Change::RetainDeadLetters(topic, partition, end) => {
                 let mut ends = self.retained_dead_letters.remove(topic).unwrap_or_default();
                 ends.insert(*partition, *end);
                 self.retained_dead_letters.insert(*topic, ends);
@@ -444,7 +443,7 @@ impl Topology {
             Change::SetQuorumDefault(host, false) => _ = self.quorum_hosts.remove(host),
             Change::RemoveExchange(name) => self.remove_exchanges(vec![name.clone()]),
             Change::SetQueue(queue) => {
-                let name = &queue.declared.name;
+                let name = &queue.declaration.name;
                 self.by_topic.insert(queue.topic, name.clone());
                 self.queues.insert(name.clone(), Arc::new(self.with_policies(queue)));
             }
@@ -485,7 +484,9 @@ impl Topology {
         let queues = self.queues().filter(|queue| {
             had_policy(&queue.policy)
                 || had_policy(&queue.operator_policy)
-                || new.is_some_and(|new| new.is_for_queue(&queue.declared.name, queue.rules.kind))
+                || new.is_some_and(|new| {
+                    new.is_for_queue(&queue.declaration.name, queue.arguments.kind)
+                })
         });
         let exchanges = self.exchanges().filter(|exchange| {
             had_policy(&exchange.policy)
@@ -546,7 +547,7 @@ impl Topology {
             .authors()
             .map(|(route, author)| Change::SetAuthor(route.clone(), Some(author.clone())));
         let retained_dead_letters = self.retained_dead_letters.iter().flat_map(|(topic, ends)| {
-            ends.iter().map(|(partition, end)| Change::KeepLetters(*topic, *partition, *end))
+            ends.iter().map(|(partition, end)| Change::RetainDeadLetters(*topic, *partition, *end))
         });
 
         hosts

@@ -31,8 +31,7 @@ impl Retention {
 
 /// Reads an age such as `7D` as milliseconds. The units are RabbitMQ's: `Y`, `M`, `D`, `h`, `m` and `s`.
 #[must_use]
-#[deprecated = "RN:pub:6116887:age_ms:parse_age_ms"]
-pub fn age_ms(text: &str) -> Option<i64> {
+pub fn parse_age_ms(text: &str) -> Option<i64> {
     const DAY: i64 = 86_400;
 
     let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -59,11 +58,11 @@ mod tests {
     #[test]
     fn an_age_is_a_count_and_a_unit() {
         assert_eq!(
-            ["90s", "2m", "1h", "7D", "1M", "1Y"].map(|text| age_ms(text).unwrap() / 1_000),
+            ["90s", "2m", "1h", "7D", "1M", "1Y"].map(|text| parse_age_ms(text).unwrap() / 1_000),
             [90, 120, 3_600, 604_800, 2_592_000, 31_536_000]
         );
         for text in ["", "s", "10", "1d", "-1s", "+1s", "1.5h", " 1h", "1é", "4000000000Y"] {
-            assert_eq!(age_ms(text), None, "{text}");
+            assert_eq!(parse_age_ms(text), None, "{text}");
         }
     }
 }

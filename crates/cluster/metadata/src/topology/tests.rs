@@ -8,7 +8,7 @@ use crate::ids::TopicId;
 
 fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
     let topic = TopicId(Uuid::from_u128(topology.queues.len() as u128));
-    let declared = Declaration {
+    let declared = QueueDeclaration {
         name: Name::new("/", name),
         is_durable: true,
         is_auto_delete: false,
@@ -17,12 +17,12 @@ fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
     };
 
     topology.apply(&Change::SetQueue(Queue {
-        declared,
+        declaration: declared,
         id: 0,
         topic,
         owns_topic: true,
         was_consumed: false,
-        rules: QueueArguments::default(),
+        arguments: QueueArguments::default(),
         policy: None,
         operator_policy: None,
     }));
@@ -37,7 +37,7 @@ fn add_exchange(topology: &mut Topology, name: &str, alternate: &str) {
     let name = Name::new("/", name);
     let exchange = Exchange {
         name,
-        kind: Kind::Direct,
+        kind: ExchangeType::Direct,
         is_durable: true,
         is_auto_delete: true,
         is_internal: false,
@@ -59,7 +59,7 @@ fn bind(topology: &mut Topology, source: &str, key: &str, target: Target) {
 fn routed(topology: &Topology, exchange: &str, key: &str) -> Vec<String> {
     let message = Envelope { keys: &[key], properties: &Properties::default() };
     let queues = topology.route(topology.exchange("/", exchange).unwrap(), message, &|_| true);
-    queues.iter().map(|it| it.declared.name.local.to_string()).collect()
+    queues.iter().map(|it| it.declaration.name.local.to_string()).collect()
 }
 
 /// All sequences of up to four of these words.
@@ -138,14 +138,20 @@ fn policy(name: &str, pattern: &str, priority: i64, keys: &[(&str, Value<'_>)]) 
     let keys: TableBuilder = keys.iter().map(|it| (it.0.as_bytes(), it.1)).collect();
     let name = Name::new("/", name);
     let pattern = pattern.to_owned().into();
-    Policy { name, pattern, scope: Scope::All, priority, definition: keys.table().normalized() }
+    Policy {
+        name,
+        pattern,
+        scope: PolicyScope::All,
+        priority,
+        definition: keys.table().normalized(),
+    }
 }
 
 #[test]
 fn the_best_policy_applies_to_old_and_new_queues_until_it_is_removed() {
     let mut topology = Topology::default();
     let limits = |it: &Topology| {
-        ["orders", "later", "amq.gen"].map(|name| it.queue("/", name).unwrap().rules.length_max)
+        ["orders", "later", "amq.gen"].map(|name| it.queue("/", name).unwrap().arguments.length_max)
     };
     add_queue(&mut topology, "orders");
     add_queue(&mut topology, "amq.gen");
@@ -192,7 +198,7 @@ fn a_hash_follows_the_weights_and_a_new_queue_takes_only_its_share() {
     let direct = (**topology.exchange("/", "amq.direct").unwrap()).clone();
     topology.apply(&Change::AddExchange(Exchange {
         name: Name::new("/", "hash"),
-        kind: Kind::ConsistentHash,
+        kind: ExchangeType::ConsistentHash,
         ..direct
     }));
 
@@ -210,9 +216,9 @@ fn a_hash_follows_the_weights_and_a_new_queue_takes_only_its_share() {
     assert!(before.iter().zip(&after).all(|(before, after)| before == after || after == "q3"));
 }
 
-fn declared(name: &str, arguments: &[(&str, Value<'_>)]) -> Declaration {
+fn declared(name: &str, arguments: &[(&str, Value<'_>)]) -> QueueDeclaration {
     let arguments: TableBuilder = arguments.iter().map(|it| (it.0.as_bytes(), it.1)).collect();
-    Declaration {
+    QueueDeclaration {
         name: Name::new("/", name),
         is_durable: true,
         is_auto_delete: false,
@@ -224,7 +230,8 @@ fn declared(name: &str, arguments: &[(&str, Value<'_>)]) -> Declaration {
 #[test]
 fn only_a_new_queue_of_an_upgraded_cluster_has_priorities_above_31() {
     let given = declared("jobs", &[("x-max-priority", Value::long(100))]);
-    let highest = |stored: &Declaration| QueueArguments::read(stored).unwrap().level_of(u8::MAX);
+    let highest =
+        |stored: &QueueDeclaration| QueueArguments::read(stored).unwrap().priority_level(u8::MAX);
 
     assert_eq!(highest(&given), 31, "the stored progress of an older queue has 32 levels");
     assert_eq!(highest(&given.into_stored()), 100);
@@ -237,7 +244,7 @@ fn an_operator_policy_only_lowers_the_limits_of_a_policy() {
     let keys =
         |length, ttl| [("max-length", Value::long(length)), ("message-ttl", Value::long(ttl))];
     let limits = |it: &Topology| {
-        let rules = &it.queue("/", "orders").unwrap().rules;
+        let rules = &it.queue("/", "orders").unwrap().arguments;
         [rules.length_max, rules.message_ttl_ms].map(Option::unwrap)
     };
 

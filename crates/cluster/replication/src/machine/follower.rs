@@ -3,8 +3,8 @@
 use metadata::{NodeId, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
-use super::ends::Ends;
-use super::history::{History, truncation_offset};
+use super::ends::LogEnds;
+use super::history::{EpochHistory, truncation_offset};
 use super::injected_bugs::{InjectedBug, is_injected_by_test};
 
 /// The state of a follower.
@@ -15,9 +15,9 @@ pub struct Follower {
     leader_high_watermark: Offset,
     /// All records below this offset are stored.
     stored_end: Offset,
-    /// The last leader epoch that may have lost committed records; see [`metadata::Safety::last_loss`]. Zero if this replica has been in sync since, and so has nothing left to discard.
+    /// The last leader epoch that may have lost committed records; see [`metadata::Safety::last_loss_epoch`]. Zero if this replica has been in sync since, and so has nothing left to discard.
     last_unclean_epoch: LeaderEpoch,
-    /// Compaction may have removed tombstones and transaction markers below this offset; see [`metadata::Safety::settled`]. Zero once this log is known to have missed none.
+    /// Compaction may have removed tombstones and transaction markers below this offset; see [`metadata::Safety::replicated_offset`]. Zero once this log is known to have missed none.
     tombstones_removed_below: Offset,
 }
 
@@ -32,8 +32,7 @@ pub struct FetchPosition {
 
 /// What a leader says about its log in a fetch response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5850594:LeaderState:LeaderLogState"]
-pub struct LeaderState {
+pub struct LeaderLogState {
     /// Its high watermark.
     pub high_watermark: Offset,
     /// Its first offset.
@@ -53,21 +52,18 @@ pub enum CommittedRecords {
 
 /// What a follower has to do with its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:3512447:Step:FollowerAction"]
-pub enum Step {
+pub enum FollowerAction {
     /// Append the batches of the response, if it has any.
     Append,
     /// Truncate the log to this offset and fetch again.
     Truncate(Offset),
     /// Remove all records, start the log at this offset and fetch again.
-    #[deprecated = "RN:pub:1445993:Restart:TruncateFully"]
-    Restart(Offset),
+    TruncateFully(Offset),
     /// The leader's log lacks committed records from this offset on. Keep them, stop following, and tell the controller: only an
     /// operator can decide to discard them.
     KeepCommitted(Offset),
     /// The leader may lack committed records, but an operator has decided to discard them, or nothing proves it. Quarantine the records, truncate the log to this offset and fetch again.
-    #[deprecated = "RN:pub:3349399:GiveUp:QuarantineAndTruncate"]
-    GiveUp(Offset),
+    QuarantineAndTruncate(Offset),
     /// The response is stale: the log has changed since the fetch.
     Ignore,
 }
@@ -78,22 +74,22 @@ impl Follower {
         local_node: NodeId,
         leader: NodeId,
         image: &PartitionImage,
-        ends: Option<Ends>,
+        ends: Option<LogEnds>,
         high_watermark: Offset,
     ) -> Follower {
-        let has_all_committed = image.complete().any(|node| node == local_node);
+        let has_all_committed = image.isr_and_elr().any(|node| node == local_node);
         let last_unclean_epoch = if has_all_committed {
             // It has been in sync since any unclean election, so it has nothing left to discard.
             LeaderEpoch(0)
         } else {
-            image.safety.forced_epoch().max(image.safety.last_loss())
+            image.safety.unclean_epoch().max(image.safety.last_loss_epoch())
         };
         Follower {
             leader,
             leader_high_watermark: high_watermark,
-            stored_end: ends.map_or(high_watermark, |ends| ends.held),
+            stored_end: ends.map_or(high_watermark, |ends| ends.stored_end),
             last_unclean_epoch,
-            tombstones_removed_below: image.safety.settled(),
+            tombstones_removed_below: image.safety.replicated_offset(),
         }
     }
 
@@ -106,18 +102,18 @@ impl Follower {
     /// Decides what to do with the leader's response to the fetch from `fetch_position`: append its batches, or truncate a log that diverges from the leader's or is too old to continue.
     pub(super) fn on_fetch_response(
         &mut self,
-        log: &impl History,
+        log: &impl EpochHistory,
         fetch_position: FetchPosition,
-        leader: &LeaderState,
+        leader: &LeaderLogState,
         high_watermark: Offset,
         committed_records: CommittedRecords,
-    ) -> Step {
+    ) -> FollowerAction {
         // Logs with the same end and the same last epoch are the same. The end alone does not tell: the log
         // may have been truncated and have grown again since.
         if fetch_position
             != (FetchPosition { log_end: log.log_end(), last_epoch: log.last_epoch() })
         {
-            return Step::Ignore;
+            return FollowerAction::Ignore;
         }
 
         // This log may have missed tombstones or transaction markers that compaction has removed since. It is an old copy, or it began with another leader.
@@ -127,11 +123,11 @@ impl Follower {
 
         if let Some((epoch, end)) = leader.diverging {
             if is_injected_by_test(InjectedBug::NoTruncation) {
-                return Step::Append;
+                return FollowerAction::Append;
             }
             // The leader's log begins where this one ends, so they share no record to compare.
             if leader.log_start == log.log_end() {
-                return Step::Restart(leader.log_start);
+                return FollowerAction::TruncateFully(leader.log_start);
             }
 
             let missed_unclean_election =
@@ -149,27 +145,27 @@ impl Follower {
             let may_discard = committed_records == CommittedRecords::MayDiscard;
             return if missed_unclean_election || (loses_committed && may_discard) {
                 // The high watermark is always a little behind, so any of the records may have been acknowledged.
-                Step::GiveUp(truncate_to)
+                FollowerAction::QuarantineAndTruncate(truncate_to)
             } else if loses_committed && lacks_evidence && may_miss_tombstones {
-                Step::Restart(leader.log_start)
+                FollowerAction::TruncateFully(leader.log_start)
             } else if loses_committed && lacks_evidence {
-                Step::GiveUp(truncate_to)
+                FollowerAction::QuarantineAndTruncate(truncate_to)
             } else if loses_committed {
-                Step::KeepCommitted(truncate_to)
+                FollowerAction::KeepCommitted(truncate_to)
             } else if truncate_to < log.log_start() {
-                Step::Restart(truncate_to)
+                FollowerAction::TruncateFully(truncate_to)
             } else {
-                Step::Truncate(truncate_to)
+                FollowerAction::Truncate(truncate_to)
             };
         }
 
         if leader.log_start > log.log_end() || may_miss_tombstones {
-            return Step::Restart(leader.log_start);
+            return FollowerAction::TruncateFully(leader.log_start);
         }
 
         self.tombstones_removed_below = Offset::ZERO;
         self.leader_high_watermark = self.leader_high_watermark.max(leader.high_watermark);
-        Step::Append
+        FollowerAction::Append
     }
 
     pub(super) fn on_stored(&mut self, stored_end: Offset) {

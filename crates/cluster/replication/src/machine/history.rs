@@ -9,8 +9,7 @@ use records::{LeaderEpoch, Offset};
 use super::injected_bugs::{InjectedBug, is_injected_by_test};
 
 /// The offsets and leader epochs of a log, which is all that a comparison of two logs needs.
-#[deprecated = "RN:pub:8677033:History:EpochHistory"]
-pub trait History {
+pub trait EpochHistory {
     /// The first offset.
     fn log_start(&self) -> Offset;
     /// The offset after the last record.
@@ -24,7 +23,7 @@ pub trait History {
     fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)>;
 }
 
-impl History for log::Log {
+impl EpochHistory for log::Log {
     fn log_start(&self) -> Offset {
         self.log_start()
     }
@@ -39,12 +38,12 @@ impl History for log::Log {
 
     fn last_epoch(&self) -> LeaderEpoch {
         let log_end = self.log_end();
-        let last_epoch = (log_end > self.log_start()).then(|| self.epoch_of(log_end - 1));
+        let last_epoch = (log_end > self.log_start()).then(|| self.epoch_for_offset(log_end - 1));
         last_epoch.flatten().unwrap_or(LeaderEpoch::NONE)
     }
 
     fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.end_of_epoch(epoch)
+        self.end_offset_for_epoch(epoch)
     }
 }
 
@@ -64,9 +63,8 @@ pub enum LogComparison {
 }
 
 /// Compares a follower's log, which ends at `fetch_offset` with a record of `last_epoch`, with the leader's `log` (KIP-595). That log has already begun `leader_epoch`. An empty follower reports [`LeaderEpoch::NONE`].
-#[deprecated = "RN:pub:592654:stand:compare_logs"]
-pub fn stand(
-    log: &impl History,
+pub fn compare_logs(
+    log: &impl EpochHistory,
     leader_epoch: LeaderEpoch,
     fetch_offset: Offset,
     last_epoch: LeaderEpoch,
@@ -110,7 +108,7 @@ pub fn stand(
 /// If the leader has no record of a follower's `last_epoch`: the offset at which its first later epoch begins, unless that is its log start.
 ///
 /// A gap right before that offset may have held the follower's records, because a replica that copies a compacted log never learns of epochs whose batches are all gone. The leader then responds with [`LeaderEpoch::NONE`] as the diverging epoch: it cannot compare the logs below that offset.
-pub fn end_of_unknown_epoch(log: &impl History, last_epoch: LeaderEpoch) -> Option<Offset> {
+pub fn end_of_unknown_epoch(log: &impl EpochHistory, last_epoch: LeaderEpoch) -> Option<Offset> {
     let (floor_epoch, epoch_end) = log.end_of_epoch(last_epoch)?;
     let is_unknown = floor_epoch < last_epoch || log.oldest_epoch() > Some(last_epoch);
     (is_unknown && last_epoch != LeaderEpoch::NONE && epoch_end > log.log_start())
@@ -119,7 +117,7 @@ pub fn end_of_unknown_epoch(log: &impl History, last_epoch: LeaderEpoch) -> Opti
 
 /// The offset to which a follower's log has to be truncated if it diverges from the leader's after `epoch`, which ends at `leader_end` on the leader. If the follower does not know the epoch, it truncates to an older one, and the leader compares again.
 pub(super) fn truncation_offset(
-    log: &impl History,
+    log: &impl EpochHistory,
     epoch: LeaderEpoch,
     leader_end: Offset,
 ) -> Offset {

@@ -7,15 +7,14 @@ use std::time::Duration;
 use metadata::{NodeId, PartitionImage};
 use records::Offset;
 
-use super::ends::Ends;
+use super::ends::LogEnds;
 use super::injected_bugs::{InjectedBug, is_injected_by_test};
 
 /// A replica that is about to join the ISR counts for the high watermark during this many lag checks. It normally takes one more fetch. If it stops fetching just then, the high watermark must not wait for it for long.
 const JOINING_TICKS: u8 = 2;
 
 /// The in-sync replicas other than the leader, with the broker epoch in which each of them had all committed records.
-#[deprecated = "RN:pub:5940136:Members:IsrFollowers"]
-pub type Members = Vec<(NodeId, i64)>;
+pub type IsrFollowers = Vec<(NodeId, i64)>;
 
 /// The state of a leader.
 #[derive(Debug)]
@@ -66,7 +65,7 @@ struct CatchUpTarget {
 /// An ISR that was proposed to the controller.
 #[derive(Debug)]
 struct PendingIsrChange {
-    followers: Members,
+    followers: IsrFollowers,
     /// The controller did not respond, so the proposal has to be sent again.
     needs_retry: bool,
 }
@@ -77,15 +76,13 @@ pub struct FollowerFetch {
     /// The follower.
     pub node: NodeId,
     /// Its broker epoch.
-    #[deprecated = "RN:pub:1573707:node_epoch:broker_epoch"]
-    pub node_epoch: i64,
+    pub broker_epoch: i64,
     /// It has stored all records below this offset.
     pub offset: Offset,
     /// The follower counts as alive, so it may join the ISR.
     pub is_alive: bool,
     /// Its log begins after the leader's.
-    #[deprecated = "RN:pub:1187936:starts_later:starts_after_leader"]
-    pub starts_later: bool,
+    pub starts_after_leader: bool,
 }
 
 /// Where a follower's log begins, compared with the leader's.
@@ -112,12 +109,12 @@ impl Leader {
     pub(super) fn new(
         local_node: NodeId,
         image: &PartitionImage,
-        ends: Option<Ends>,
+        ends: Option<LogEnds>,
         high_watermark: Offset,
     ) -> Leader {
         let mut leader = Leader {
             epoch_start_offset: ends.map(|ends| ends.log_end),
-            stored_end: ends.map_or(high_watermark, |ends| ends.held),
+            stored_end: ends.map_or(high_watermark, |ends| ends.stored_end),
             followers: Vec::new(),
             pending_isr_change: None,
             has_eligible_leader_replicas: false,
@@ -146,7 +143,7 @@ impl Leader {
         }
     }
 
-    pub(super) fn on_log_opened(&mut self, ends: Ends) {
+    pub(super) fn on_log_opened(&mut self, ends: LogEnds) {
         self.epoch_start_offset.get_or_insert(ends.log_end);
     }
 
@@ -166,14 +163,14 @@ impl Leader {
         else {
             return;
         };
-        if fetch.node_epoch < follower.broker_epoch {
+        if fetch.broker_epoch < follower.broker_epoch {
             // Sent by a process that has ended. What it had stored may be lost.
             return;
         }
 
-        if fetch.node_epoch > follower.broker_epoch {
+        if fetch.broker_epoch > follower.broker_epoch {
             *follower = FollowerProgress {
-                broker_epoch: fetch.node_epoch,
+                broker_epoch: fetch.broker_epoch,
                 is_in_isr: follower.is_in_isr,
                 is_proposed_for_isr: follower.is_proposed_for_isr,
                 stored_end: follower
@@ -184,7 +181,7 @@ impl Leader {
         }
 
         follower.stored_end = follower.stored_end.max(Some(fetch.offset));
-        follower.log_start_state = if fetch.starts_later {
+        follower.log_start_state = if fetch.starts_after_leader {
             follower.log_start_state.max(LogStartState::LaterUnchecked)
         } else {
             LogStartState::Complete
@@ -223,8 +220,7 @@ impl Leader {
     }
 
     /// The followers that cannot join the ISR because their logs begin too late.
-    #[deprecated = "RN:pub:1112326:kept_out_by_start:followers_blocked_by_log_start"]
-    pub fn kept_out_by_start(&self) -> impl Iterator<Item = NodeId> {
+    pub fn followers_blocked_by_log_start(&self) -> impl Iterator<Item = NodeId> {
         self.followers
             .iter()
             .filter(|follower| {
@@ -250,8 +246,7 @@ impl Leader {
 
     /// Whether all followers are in the ISR and have reached `log_end`, so that no lag check is needed.
     #[must_use]
-    #[deprecated = "RN:pub:8019929:is_settled:are_followers_caught_up"]
-    pub fn is_settled(&self, log_end: Offset) -> bool {
+    pub fn are_followers_caught_up(&self, log_end: Offset) -> bool {
         self.followers.iter().all(|follower| {
             follower.is_in_isr && !follower.is_behind(log_end) && follower.joining_ticks_left == 0
         })
@@ -262,7 +257,7 @@ impl Leader {
         &mut self,
         high_watermark: Offset,
         is_eligible: impl Fn(NodeId, i64) -> bool,
-    ) -> Option<Members> {
+    ) -> Option<IsrFollowers> {
         if let Some(pending) = &mut self.pending_isr_change {
             if !pending.needs_retry {
                 return None;
@@ -282,7 +277,7 @@ impl Leader {
             return None;
         }
 
-        let mut isr_followers = Members::new();
+        let mut isr_followers = IsrFollowers::new();
         for (follower, is_member) in self.followers.iter_mut().zip(desired_membership) {
             if is_member {
                 follower.is_proposed_for_isr = !follower.is_in_isr;
@@ -333,7 +328,7 @@ impl Leader {
             return Some(self.stored_end);
         }
         let replica_count = self.followers.len() + 1;
-        if self.has_eligible_leader_replicas || self.in_sync() < min_in_sync.min(replica_count) {
+        if self.has_eligible_leader_replicas || self.isr_size() < min_in_sync.min(replica_count) {
             return None;
         }
 
@@ -351,29 +346,25 @@ impl Leader {
 
     /// Whether a follower is in the ISR.
     #[must_use]
-    #[deprecated = "RN:pub:631197:has_in_sync:is_in_isr"]
-    pub fn has_in_sync(&self, node: NodeId) -> bool {
+    pub fn is_in_isr(&self, node: NodeId) -> bool {
         self.followers.iter().any(|follower| follower.node == node && follower.is_in_isr)
     }
 
     /// How many replicas are in sync, with the leader.
     #[must_use]
-    #[deprecated = "RN:pub:9770051:in_sync:isr_size"]
-    pub fn in_sync(&self) -> usize {
+    pub fn isr_size(&self) -> usize {
         1 + self.followers.iter().filter(|follower| follower.is_in_isr).count()
     }
 
     /// Whether the metadata names eligible leader replicas (KIP-966) outside the ISR. The leader then commits nothing, whatever this node's settings say.
     #[must_use]
-    #[deprecated = "RN:pub:7078612:is_held_up:has_eligible_leader_replicas"]
-    pub fn is_held_up(&self) -> bool {
+    pub fn has_eligible_leader_replicas(&self) -> bool {
         self.has_eligible_leader_replicas
     }
 
     /// The log end when the epoch began, if it is known.
     #[must_use]
-    #[deprecated = "RN:pub:8285255:start:epoch_start_offset"]
-    pub fn start(&self) -> Option<Offset> {
+    pub fn epoch_start_offset(&self) -> Option<Offset> {
         self.epoch_start_offset
     }
 

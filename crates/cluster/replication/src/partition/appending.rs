@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use log::{AppendError, AppendInfo, Intake, Log, LogError, Origin};
+use log::{AppendError, AppendInfo, AppendOptions, AppendOrigin, Log, LogError};
 use records::{LeaderEpoch, Offset};
 
-use super::{AppendRefusal, Appended, LeaderInfo, Partition, Unacknowledged, Writer};
+use super::{AckError, AppendedBatches, LeaderInfo, Partition, PartitionAppendError, Writer};
 use crate::machine;
 
 impl Partition {
@@ -15,9 +15,9 @@ impl Partition {
     pub fn append(
         self: &Arc<Partition>,
         batches: &[u8],
-        origin: Origin,
+        origin: AppendOrigin,
         min_isr_size: usize,
-    ) -> Result<Appended, AppendRefusal> {
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         self.append_with(min_isr_size, |log, epoch| log.append_as_leader(batches, epoch, origin))
     }
 
@@ -25,10 +25,10 @@ impl Partition {
     pub fn append_from_client(
         self: &Arc<Partition>,
         batches: &[u8],
-        origin: Origin,
-        append_options: Intake<'_>,
+        origin: AppendOrigin,
+        append_options: AppendOptions<'_>,
         min_isr_size: usize,
-    ) -> Result<Appended, AppendRefusal> {
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         self.append_with(min_isr_size, |log, epoch| {
             log.append_from_client(batches, epoch, origin, append_options)
         })
@@ -39,7 +39,7 @@ impl Partition {
         self: &Arc<Partition>,
         min_isr_size: usize,
         write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         self.append_as(Writer::Anybody, min_isr_size, write)
     }
 
@@ -49,12 +49,12 @@ impl Partition {
         writer: Writer,
         min_isr_size: usize,
         write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         // Borrows an open log instead of cloning the `Arc`: this is the hot path.
         if let Some(log) = &*self.log.load() {
             match self.append_to_open_log(log, writer, min_isr_size, &write) {
                 // Closed because it was idle.
-                Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
+                Err(PartitionAppendError::Log(AppendError::Storage(LogError::Closed))) => {}
                 result => return result,
             }
         }
@@ -64,7 +64,7 @@ impl Partition {
             Partition::ensure_leader_with_isr(*self.leader_info.read(), min_isr_size)?;
             let log = self.log().map_err(AppendError::Storage)?;
             match self.append_to_open_log(&log, writer, min_isr_size, &write) {
-                Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
+                Err(PartitionAppendError::Log(AppendError::Storage(LogError::Closed))) => {}
                 result => return result,
             }
         }
@@ -74,18 +74,18 @@ impl Partition {
     pub(super) fn ensure_leader_with_isr(
         leader_info: Option<LeaderInfo>,
         min_isr_size: usize,
-    ) -> Result<LeaderInfo, AppendRefusal> {
-        let leader_info = leader_info.ok_or(AppendRefusal::NotLeader)?;
+    ) -> Result<LeaderInfo, PartitionAppendError> {
+        let leader_info = leader_info.ok_or(PartitionAppendError::NotLeader)?;
         let isr_size = leader_info.isr_size;
         if isr_size < min_isr_size {
-            return Err(AppendRefusal::NotEnoughReplicas {
+            return Err(PartitionAppendError::NotEnoughReplicas {
                 in_sync: isr_size,
                 needed: min_isr_size,
             });
         }
         // While a replica outside the ISR may be elected (KIP-966), nothing is committed until one more replica is in sync.
         if leader_info.has_eligible_leader_replicas && min_isr_size > 0 {
-            return Err(AppendRefusal::NotEnoughReplicas {
+            return Err(PartitionAppendError::NotEnoughReplicas {
                 in_sync: isr_size,
                 needed: isr_size + 1,
             });
@@ -100,14 +100,14 @@ impl Partition {
         writer: Writer,
         min_isr_size: usize,
         write: &impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         let leader_info = self.leader_info.read();
         if leader_info.is_some_and(|info| info.allowed_writer != writer) {
-            return Err(AppendRefusal::Mirrored);
+            return Err(PartitionAppendError::Mirrored);
         }
         // This error makes producers retry, as they do during a change of leader.
-        if self.is_sealed() {
-            return Err(AppendRefusal::NotLeader);
+        if self.are_appends_blocked() {
+            return Err(PartitionAppendError::NotLeader);
         }
 
         let LeaderInfo { epoch, is_replicated, .. } =
@@ -118,37 +118,36 @@ impl Partition {
         self.trace_timeline("appended", info.log_end);
 
         // The batches count as stored once they are durable, or at once with `durability=relaxed`.
-        if log.durable_end() > info.last {
+        if log.durable_end() > info.last_offset {
             // Another sync, such as a checkpoint, may have included the batches. It notifies nobody.
             self.record_stored(|| log.durable_end());
-        } else if log.acknowledges_synced() {
-            self.storage.syncer.appended(log, &info);
+        } else if log.requires_sync_before_ack() {
+            self.storage.syncer.on_append(log, &info);
         } else {
-            self.record_stored(|| info.last.next());
+            self.record_stored(|| info.last_offset.next());
         }
 
         if is_replicated {
             self.notify_followers();
         }
-        Ok(Appended { acknowledged_at: info.last.next(), info, epoch })
+        Ok(AppendedBatches { end_offset: info.last_offset.next(), info, epoch })
     }
 
     /// Whether records that were appended in `epoch` and end at `end_offset` are committed, or why they will never be acknowledged here. `None` if that is not decided yet.
     #[must_use]
-    #[deprecated = "RN:pub:485012:outcome:ack_outcome"]
-    pub fn outcome(
+    pub fn ack_outcome(
         &self,
         end_offset: Offset,
         epoch: LeaderEpoch,
-    ) -> Option<Result<(), Unacknowledged>> {
+    ) -> Option<Result<(), AckError>> {
         // The high watermark is read first. If the epoch is unchanged afterwards, these very records have reached it.
         let high_watermark = self.high_watermark();
         let current_epoch = self.leader_epoch();
         match machine::is_committed(end_offset, epoch, high_watermark, current_epoch) {
             Some(true) => Some(Ok(())),
-            Some(false) => Some(Err(Unacknowledged::NotLeader)),
-            None if self.is_retired() => Some(Err(Unacknowledged::Deleted)),
-            None if self.fenced().is_some() => Some(Err(Unacknowledged::Fenced)),
+            Some(false) => Some(Err(AckError::NotLeader)),
+            None if self.is_stopped() => Some(Err(AckError::Deleted)),
+            None if self.log_dir_failure().is_some() => Some(Err(AckError::Fenced)),
             None => None,
         }
     }

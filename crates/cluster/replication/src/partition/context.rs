@@ -36,8 +36,7 @@ pub struct Peer {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ClusterNodes {
     /// The broker epoch of this node; -1 until it is registered.
-    #[deprecated = "RN:pub:8201567:own_epoch:local_broker_epoch"]
-    pub own_epoch: i64,
+    pub local_broker_epoch: i64,
     pub peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -63,16 +62,14 @@ impl<T> Default for WorkQueue<T> {
 }
 
 impl<T> WorkQueue<T> {
-    #[deprecated = "RN:pub:4456823:add:push"]
-    pub fn add(&self, item: T) {
+    pub fn push(&self, item: T) {
         if let Some(items) = &mut *self.items.lock() {
             items.push(item);
         }
         self.wake();
     }
 
-    #[deprecated = "RN:pub:4804411:take:take_all"]
-    pub fn take(&self) -> Vec<T> {
+    pub fn take_all(&self) -> Vec<T> {
         self.items.lock().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
@@ -80,8 +77,7 @@ impl<T> WorkQueue<T> {
         self.wakeup.notify_one();
     }
 
-    #[deprecated = "RN:pub:4925959:woken:wait_for_wakeup"]
-    pub async fn woken(&self) {
+    pub async fn wait_for_wakeup(&self) {
         self.wakeup.notified().await;
     }
 
@@ -99,8 +95,7 @@ impl<T> WorkQueue<T> {
 
 /// What the partitions of a node share.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1972963:Context:ReplicationContext"]
-pub struct Context {
+pub struct ReplicationContext {
     pub(crate) env: Env,
     pub(crate) node: NodeId,
     pub(crate) nodes: ArcSwap<ClusterNodes>,
@@ -116,8 +111,7 @@ pub struct Context {
     /// See [`ReplicationContext::mark_data_dir_stale`].
     may_data_dir_be_stale: AtomicBool,
     /// Notified when a follower's log start keeps it out of an ISR.
-    #[deprecated = "RN:pub:6800351:late_start:follower_starts_late"]
-    pub late_start: Notify,
+    pub follower_starts_late: Notify,
     /// The damaged offset ranges that every other replica has said to lack too.
     pub(super) lost_ranges: Mutex<BTreeMap<PartitionId, Vec<Range<Offset>>>>,
     /// For what leaders here send, and for what followers here receive.
@@ -125,20 +119,23 @@ pub struct Context {
     pub(crate) follower_throttle: Throttle,
 }
 
-impl Context {
+impl ReplicationContext {
     /// The context of a node that is not registered as a broker yet, and knows no other nodes.
-    pub(crate) fn new(env: Env, node: NodeId) -> Context {
-        Context {
+    pub(crate) fn new(env: Env, node: NodeId) -> ReplicationContext {
+        ReplicationContext {
             env,
             node,
-            nodes: ArcSwap::from_pointee(ClusterNodes { own_epoch: -1, peers: BTreeMap::new() }),
+            nodes: ArcSwap::from_pointee(ClusterNodes {
+                local_broker_epoch: -1,
+                peers: BTreeMap::new(),
+            }),
             fetcher_queues: Mutex::default(),
             new_leaders: WorkQueue::default(),
             isr_change_queue: WorkQueue::default(),
             lag_watch_queue: WorkQueue::default(),
             events: ReplicaEvents::default(),
             may_data_dir_be_stale: AtomicBool::new(false),
-            late_start: Notify::new(),
+            follower_starts_late: Notify::new(),
             lost_ranges: Mutex::default(),
             leader_throttle: Throttle::default(),
             follower_throttle: Throttle::default(),
@@ -149,7 +146,7 @@ impl Context {
     pub(crate) fn fetcher_queue(&self, leader: NodeId) -> Arc<WorkQueue> {
         let mut queues = self.fetcher_queues.lock();
         let queue = queues.entry(leader).or_insert_with(|| {
-            self.new_leaders.add(leader);
+            self.new_leaders.push(leader);
             Arc::default()
         });
         // Replication has stopped, so no task would ever empty the queue.
@@ -196,7 +193,7 @@ impl Context {
     }
 
     pub(crate) fn local_broker_epoch(&self) -> i64 {
-        self.nodes.load().own_epoch
+        self.nodes.load().local_broker_epoch
     }
 
     pub(crate) fn broker_epoch_of(&self, node: NodeId) -> Option<i64> {
@@ -208,8 +205,7 @@ impl Context {
     }
 
     /// Records that this node's data directory is, or may be, an old copy. Call it before any partition is created.
-    #[deprecated = "RN:pub:7310001:doubt_folder:mark_data_dir_stale"]
-    pub fn doubt_folder(&self) {
+    pub fn mark_data_dir_stale(&self) {
         self.may_data_dir_be_stale.store(true, Ordering::Release);
     }
 
@@ -218,32 +214,27 @@ impl Context {
     }
 
     /// Waits until the high watermark of any partition has moved since the last call.
-    #[deprecated = "RN:pub:7310002:until_progressed:wait_for_any_commit"]
-    pub async fn until_progressed(&self) {
+    pub async fn wait_for_any_commit(&self) {
         self.events.wait_for_any_commit().await;
     }
 
     /// Waits until the high watermark of a replicated partition has moved since the last call. Returns the partitions whose committed records were truncated meanwhile.
-    #[deprecated = "RN:pub:7310003:until_committed:wait_for_replicated_commit"]
-    pub async fn until_committed(&self) -> Vec<PartitionId> {
+    pub async fn wait_for_replicated_commit(&self) -> Vec<PartitionId> {
         self.events.wait_for_replicated_commit().await
     }
 
     /// Waits until followers on this node cannot store records, and takes their partitions. They come again while that lasts.
-    #[deprecated = "RN:pub:7310004:stuck:wait_for_unwritable_followers"]
-    pub async fn stuck(&self) -> Vec<PartitionAtEpoch> {
+    pub async fn wait_for_unwritable_followers(&self) -> Vec<PartitionAtEpoch> {
         self.events.wait_for_unwritable_followers().await
     }
 
     /// Waits until replicas on this node seem to be damaged, and takes them.
-    #[deprecated = "RN:pub:7310005:damaged:wait_for_damaged_replicas"]
-    pub async fn damaged(&self) -> Vec<Arc<Partition>> {
+    pub async fn wait_for_damaged_replicas(&self) -> Vec<Arc<Partition>> {
         self.events.wait_for_damaged_replicas().await
     }
 
     /// Waits until replicas on this node ask for another leader, and takes their partitions. Either a follower has committed records that its leader lacks, or a leader cannot use its log.
-    #[deprecated = "RN:pub:7310006:disputes:wait_for_election_requests"]
-    pub async fn disputes(&self) -> Vec<PartitionAtEpoch> {
+    pub async fn wait_for_election_requests(&self) -> Vec<PartitionAtEpoch> {
         self.events.wait_for_election_requests().await
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use log::{Damage, ReadError};
+use log::{DamagedRange, ReadError};
 use metadata::PartitionAtEpoch;
 use records::Offset;
 
@@ -22,29 +22,27 @@ impl Partition {
     }
 
     /// Reports the error of a read, if it is damage. Returns whether the reader should wait for a repair from another replica. With other replicas and a working disk, it always does for damage that is not quarantined yet.
-    #[deprecated = "RN:pub:6659278:awaits_repair:report_read_error"]
-    pub fn awaits_repair(self: &Arc<Partition>, error: &ReadError) -> bool {
+    pub fn report_read_error(self: &Arc<Partition>, error: &ReadError) -> bool {
         let is_new = !matches!(error, ReadError::Quarantined { .. });
         error.is_damage()
             && (self.report_damage()
-                || (is_new && self.replica_count() > 1 && self.fenced().is_none()))
+                || (is_new && self.replica_count() > 1 && self.log_dir_failure().is_none()))
     }
 
     /// Whether the records of a damaged offset range have no good copy on any replica. A consumer may then skip them.
     #[must_use]
-    pub fn is_lost(&self, damage: &Damage) -> bool {
+    pub fn is_lost(&self, damage: &DamagedRange) -> bool {
         self.replica_count() == 1
             || self
                 .context
                 .lost_ranges
                 .lock()
                 .get(&self.id)
-                .is_some_and(|ranges| ranges.contains(&(damage.first..damage.end)))
+                .is_some_and(|ranges| ranges.contains(&(damage.start_offset..damage.end_offset)))
     }
 
     /// Sets the damaged offset ranges that no replica has a good copy of.
-    #[deprecated = "RN:pub:5302918:set_lost:set_lost_ranges"]
-    pub fn set_lost(&self, ranges: Vec<Range<Offset>>) {
+    pub fn set_lost_ranges(&self, ranges: Vec<Range<Offset>>) {
         let mut lost_ranges = self.context.lost_ranges.lock();
         if ranges.is_empty() {
             lost_ranges.remove(&self.id);
@@ -56,14 +54,13 @@ impl Partition {
     /// A hash of the offset ranges that are quarantined now. It is never 0.
     #[must_use]
     pub fn damage_digest(&self) -> u32 {
-        let ranges = self.open_log().map(|log| log.damages()).unwrap_or_default();
-        let bounds = ranges.iter().flat_map(|range| [range.first.0, range.end.0]);
+        let ranges = self.log_if_open().map(|log| log.damaged_ranges()).unwrap_or_default();
+        let bounds = ranges.iter().flat_map(|range| [range.start_offset.0, range.end_offset.0]);
         client::murmur2(&Vec::from_iter(bounds.flat_map(i64::to_le_bytes))) | 1
     }
 
     /// Sets the damage that no other replica can repair, so that readers stop waiting. They wait again when more is found.
-    #[deprecated = "RN:pub:9185281:set_beyond_repair:set_unrepairable_damage"]
-    pub fn set_beyond_repair(&self, digest: Option<u32>) {
+    pub fn set_unrepairable_damage(&self, digest: Option<u32>) {
         self.unrepairable_damage_digest.store(digest.unwrap_or(0), Ordering::Relaxed);
     }
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use log::{AppendError, Origin};
+use log::{AppendError, AppendOrigin};
 use records::{LeaderEpoch, Timestamp};
 
-use super::{AppendRefusal, Appended, Partition};
+use super::{AppendedBatches, Partition, PartitionAppendError};
 
 impl Partition {
     /// Whether the log may have records that consumers must not see yet (`delivery.delay`).
@@ -29,8 +29,7 @@ impl Partition {
 
     /// The timestamp for a new record. While the nodes' clocks disagree, it is the latest possible time, so that the record does not expire early.
     #[must_use]
-    #[deprecated = "RN:pub:1271972:stamp:new_record_timestamp"]
-    pub fn stamp(&self) -> Timestamp {
+    pub fn new_record_timestamp(&self) -> Timestamp {
         Timestamp(self.context.env.clock.latest_ms())
     }
 
@@ -39,11 +38,11 @@ impl Partition {
         self: &Arc<Partition>,
         batch: &[u8],
         epoch: LeaderEpoch,
-    ) -> Result<Appended, AppendRefusal> {
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         // With a minimum ISR size of 0, the append succeeds however few replicas are in sync.
         self.append_with(0, |log, current_epoch| {
             if current_epoch == epoch {
-                log.append_as_leader(batch, epoch, Origin::Delay)
+                log.append_as_leader(batch, epoch, AppendOrigin::Delay)
             } else {
                 Err(AppendError::StaleLeaderEpoch { epoch, latest: current_epoch })
             }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use client::{ReplicaPosition, ReplicaRecords};
-use log::{AppendError, Log, LogError, Wait};
+use log::{AppendError, DiskWait, Log, LogError};
 use metadata::{NodeId, PartitionAtEpoch};
 use records::{LeaderEpoch, Offset};
 
 use super::opening::LogBounds;
 use super::{Partition, log_ends_of};
 use crate::machine::Role;
-use crate::machine::follower::{FetchPosition, LeaderState, Step};
-use crate::machine::history::History;
+use crate::machine::follower::{FetchPosition, FollowerAction, LeaderLogState};
+use crate::machine::history::EpochHistory;
 
 /// Soft limit for one partition in a response, as in Kafka (`replica.fetch.max.bytes`).
 const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
@@ -59,7 +59,7 @@ impl Partition {
     pub(super) fn update_fetcher(self: &Arc<Partition>) {
         let mut state = self.state.lock();
         let leader = match state.replica.role() {
-            Role::Follower(follower) if !self.is_retired() => Some(follower.leader()),
+            Role::Follower(follower) if !self.is_stopped() => Some(follower.leader()),
             Role::Leader(_) | Role::Follower(_) | Role::None => None,
         };
         if leader.is_none() && state.fetcher_queue.is_none() {
@@ -75,10 +75,10 @@ impl Partition {
                 .as_ref()
                 .is_none_or(|current_queue| !Arc::ptr_eq(current_queue, previous_queue))
         {
-            previous_queue.add(self.clone());
+            previous_queue.push(self.clone());
         }
         if let Some(current_queue) = current_queue {
-            current_queue.add(self.clone());
+            current_queue.push(self.clone());
         }
     }
 
@@ -97,7 +97,7 @@ impl Partition {
     /// Whether this replica is a follower of `leader`.
     pub(crate) fn follows(&self, leader: NodeId) -> bool {
         let state = self.state.lock();
-        !self.is_retired()
+        !self.is_stopped()
             && matches!(state.replica.role(), Role::Follower(follower) if follower.leader() == leader)
     }
 
@@ -105,7 +105,7 @@ impl Partition {
     pub(crate) fn next_fetch_position(
         self: &Arc<Partition>,
         leader: NodeId,
-        wait: Wait,
+        wait: DiskWait,
     ) -> NextFetch {
         // Read before the log. If the role changes meanwhile, the leader or `apply_fetch_response` rejects this epoch.
         let epoch = self.leader_epoch();
@@ -113,12 +113,12 @@ impl Partition {
             return NextFetch::NotFollowing;
         }
 
-        let bounds = match (self.open_log(), self.closed_log_bounds()) {
+        let bounds = match (self.log_if_open(), self.closed_log_bounds()) {
             (Some(log), _) => {
                 let ends = log_ends_of(&log);
-                if ends.held < ends.log_end {
-                    self.storage.syncer.request(&log);
-                    if self.fenced().is_none() {
+                if ends.stored_end < ends.log_end {
+                    self.storage.syncer.request_sync(&log);
+                    if self.log_dir_failure().is_none() {
                         return NextFetch::Syncing;
                     }
                     self.report_unwritable();
@@ -126,11 +126,11 @@ impl Partition {
                 }
 
                 // Another sync, such as a checkpoint, may have included the records. It notifies nobody.
-                self.record_stored(|| log_ends_of(&log).held);
+                self.record_stored(|| log_ends_of(&log).stored_end);
                 bounds_of(&log)
             }
             (None, Some(bounds)) => bounds,
-            (None, None) if wait == Wait::Never => return NextFetch::WouldBlock,
+            (None, None) if wait == DiskWait::Never => return NextFetch::WouldBlock,
             (None, None) => match self.log() {
                 Ok(log) => bounds_of(&log),
                 Err(_) => {
@@ -158,17 +158,19 @@ impl Partition {
         self: &Arc<Partition>,
         position: &ReplicaPosition,
         response: &ReplicaRecords,
-        wait: Wait,
+        wait: DiskWait,
     ) -> FetchOutcome {
         loop {
             match self.try_apply_fetch_response(position, response, wait) {
                 // Closed because it was idle, or because too many logs are open.
-                Err(LogError::Closed) if !self.is_retired() && wait == Wait::ForDisk => {
+                Err(LogError::Closed) if !self.is_stopped() && wait == DiskWait::Allowed => {
                     if let Err(error) = self.log() {
                         return self.handle_storage_error(&error);
                     }
                 }
-                Err(LogError::Closed) if wait == Wait::Never => return FetchOutcome::WouldBlock,
+                Err(LogError::Closed) if wait == DiskWait::Never => {
+                    return FetchOutcome::WouldBlock;
+                }
                 Err(error) => return self.handle_storage_error(&error),
                 Ok(outcome) => return outcome,
             }
@@ -180,14 +182,14 @@ impl Partition {
         self: &Arc<Partition>,
         position: &ReplicaPosition,
         response: &ReplicaRecords,
-        wait: Wait,
+        wait: DiskWait,
     ) -> Result<FetchOutcome, LogError> {
         let has_batches = !response.batches.is_empty();
-        let (log, closed_bounds) = match self.open_log() {
+        let (log, closed_bounds) = match self.log_if_open() {
             Some(log) => (Some(log), None),
             None => (None, self.closed_log_bounds()),
         };
-        let leader = LeaderState {
+        let leader = LeaderLogState {
             high_watermark: response.high_watermark,
             log_start: response.log_start,
             diverging: response.diverging,
@@ -209,30 +211,32 @@ impl Partition {
 
         let log_start = response.log_start.min(self.high_watermark());
         let would_block = match action {
-            Step::Ignore => return Ok(FetchOutcome::PositionChanged),
+            FollowerAction::Ignore => return Ok(FetchOutcome::PositionChanged),
             // The epochs of damaged records may be unknown, so they are no evidence against the
             // leader. This replica waits for its repair.
-            Step::KeepCommitted(leader_end)
+            FollowerAction::KeepCommitted(leader_end)
                 if log.as_deref().is_some_and(|log| is_damaged_from(log, leader_end)) =>
             {
                 self.report_unwritable();
                 return Ok(FetchOutcome::RetryLater);
             }
-            Step::KeepCommitted(leader_end) => {
+            FollowerAction::KeepCommitted(leader_end) => {
                 self.report_leader_lacks_records(position.leader_epoch, leader_end);
                 return Ok(FetchOutcome::Stopped);
             }
             // The first batch may begin before the start of an empty log, which then starts anew.
-            Step::Append => {
+            FollowerAction::Append => {
                 let is_empty = |log: &Log| log.log_start() == log.log_end();
                 let starts_anew = has_batches
                     && position.offset > Offset::ZERO
                     && log.as_deref().is_some_and(is_empty);
                 log_start > self.local_start() || starts_anew
             }
-            Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_) => true,
+            FollowerAction::Truncate(_)
+            | FollowerAction::TruncateFully(_)
+            | FollowerAction::QuarantineAndTruncate(_) => true,
         };
-        if would_block && wait == Wait::Never {
+        if would_block && wait == DiskWait::Never {
             return Ok(FetchOutcome::WouldBlock);
         }
 
@@ -244,15 +248,19 @@ impl Partition {
 
         // The log start follows the leader's even if the append fails: that is how a full disk gets free space.
         let append_result = match action {
-            Step::Append if has_batches => {
+            FollowerAction::Append if has_batches => {
                 self.append_fetched_batches(&log, &response.batches, position.leader_epoch)
             }
             _ => Ok(FetchOutcome::Unchanged),
         };
 
         drop(role_guard);
-        let is_truncation =
-            matches!(action, Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_));
+        let is_truncation = matches!(
+            action,
+            FollowerAction::Truncate(_)
+                | FollowerAction::TruncateFully(_)
+                | FollowerAction::QuarantineAndTruncate(_)
+        );
         if !is_truncation && log_start <= log.log_start() {
             return append_result;
         }
@@ -266,25 +274,29 @@ impl Partition {
 
         match action {
             // Compaction may have removed earlier records in favour of those that go now.
-            Step::GiveUp(offset)
+            FollowerAction::QuarantineAndTruncate(offset)
                 if offset < log.log_start() || self.may_be_compacted(&log, offset) =>
             {
-                log.restart_at(offset.min(response.log_start))?;
+                log.truncate_fully_and_start_at(offset.min(response.log_start))?;
             }
-            Step::Truncate(truncate_to) | Step::GiveUp(truncate_to) => {
+            FollowerAction::Truncate(truncate_to)
+            | FollowerAction::QuarantineAndTruncate(truncate_to) => {
                 log.truncate_to(truncate_to)?;
-                if log.doubts_transactions() {
+                if log.may_have_missed_markers() {
                     self.report_damage();
                 }
             }
             // The leader's log start is not explicit, so this one must not become explicit either.
-            Step::Restart(offset) if response.high_watermark == QUARANTINE_SENTINEL => {
-                log.restart_at(offset)?;
+            FollowerAction::TruncateFully(offset)
+                if response.high_watermark == QUARANTINE_SENTINEL =>
+            {
+                log.truncate_fully_and_start_at(offset)?;
             }
-            Step::Restart(offset) => {
-                log.restart_at(offset).and_then(|()| log.advance_log_start(offset))?;
+            FollowerAction::TruncateFully(offset) => {
+                log.truncate_fully_and_start_at(offset)
+                    .and_then(|()| log.advance_log_start(offset))?;
             }
-            Step::Append | Step::KeepCommitted(_) | Step::Ignore => {
+            FollowerAction::Append | FollowerAction::KeepCommitted(_) | FollowerAction::Ignore => {
                 // What was committed below it is deleted everywhere.
                 log.advance_log_start(log_start)?;
                 return append_result;
@@ -303,7 +315,7 @@ impl Partition {
         );
 
         self.on_log_truncated(&log)?;
-        if matches!(action, Step::Restart(offset) if offset == response.log_start) {
+        if matches!(action, FollowerAction::TruncateFully(offset) if offset == response.log_start) {
             log.inherit_producers(&response.batches)?;
         }
         Ok(FetchOutcome::PositionChanged)
@@ -329,18 +341,20 @@ impl Partition {
     fn quarantine_before_truncation(
         &self,
         log: &Log,
-        action: Step,
+        action: FollowerAction,
         position: &ReplicaPosition,
         response: &ReplicaRecords,
     ) -> Result<(), LogError> {
         let missed_log_comparison =
             self.last_log_comparison_epoch.load(Ordering::Acquire) > position.last_epoch.0.max(0);
         match action {
-            Step::GiveUp(from) => self.quarantine_from(log, from),
+            FollowerAction::QuarantineAndTruncate(from) => self.quarantine_from(log, from),
             // This replica missed the last comparison of logs, which elects a leader after a crash. The leader may run from an old disk snapshot, which only this replica's records would have revealed.
-            Step::Truncate(from) if missed_log_comparison => self.quarantine_from(log, from),
+            FollowerAction::Truncate(from) if missed_log_comparison => {
+                self.quarantine_from(log, from)
+            }
             // The leader signals that it did not delete these older records on purpose.
-            Step::Restart(_) if response.high_watermark == QUARANTINE_SENTINEL => {
+            FollowerAction::TruncateFully(_) if response.high_watermark == QUARANTINE_SENTINEL => {
                 self.quarantine_from(log, log.log_start())
             }
             _ => Ok(()),
@@ -351,7 +365,7 @@ impl Partition {
     pub(super) fn on_log_truncated(&self, log: &Log) -> Result<(), LogError> {
         let mut state = self.state.lock();
         let previous_high_watermark = state.replica.high_watermark();
-        let high_watermark = state.replica.cut(log.log_start(), log.log_end());
+        let high_watermark = state.replica.on_truncated(log.log_start(), log.log_end());
         self.high_watermark.store(high_watermark.0, Ordering::Release);
 
         let wakeups = self.high_watermark_waiters.reset(high_watermark);
@@ -367,17 +381,17 @@ impl Partition {
     /// Asks the state machine what to do with the leader's response to the fetch from `position`, and publishes the high watermark if that moved.
     fn decide_follower_action(
         &self,
-        log: &impl History,
+        log: &impl EpochHistory,
         position: &ReplicaPosition,
-        leader: &LeaderState,
-    ) -> Step {
+        leader: &LeaderLogState,
+    ) -> FollowerAction {
         let committed_records = self.committed_records_policy();
         let mut state = self.state.lock();
         let fetch_position =
             FetchPosition { log_end: position.offset, last_epoch: position.last_epoch };
         let (action, new_high_watermark) =
-            state.replica.answered(log, fetch_position, leader, committed_records);
-        if let Step::Truncate(to) = action {
+            state.replica.on_fetch_response(log, fetch_position, leader, committed_records);
+        if let FollowerAction::Truncate(to) = action {
             assert!(
                 to >= state.replica.high_watermark(),
                 "{:?} would cut committed records at {to}",
@@ -421,7 +435,7 @@ impl Partition {
         match log.append_as_follower(batches) {
             Ok(info) => {
                 self.trace_timeline("copied", info.log_end);
-                if log.acknowledges_synced() {
+                if log.requires_sync_before_ack() {
                     self.storage.syncer.enqueue(log, &info);
                 } else {
                     // With `durability=relaxed`, records count as stored without a sync.
@@ -447,7 +461,7 @@ impl Partition {
         tracing::debug!(
             topic = %self.id.topic, partition = self.id.index, %error, "cannot copy from the leader"
         );
-        if self.is_retired() {
+        if self.is_stopped() {
             return FetchOutcome::Stopped;
         }
         self.report_unwritable();
@@ -467,7 +481,9 @@ fn skip_duplicate_batches(bytes: &[u8], log_end: Offset) -> &[u8] {
 
 /// Whether all records from `offset` on are quarantined.
 fn is_damaged_from(log: &Log, offset: Offset) -> bool {
-    log.damages().iter().any(|range| range.first <= offset && range.end >= log.log_end())
+    log.damaged_ranges()
+        .iter()
+        .any(|range| range.start_offset <= offset && range.end_offset >= log.log_end())
 }
 
 pub(super) fn bounds_of(log: &Log) -> LogBounds {
@@ -475,7 +491,7 @@ pub(super) fn bounds_of(log: &Log) -> LogBounds {
 }
 
 /// Enough for a response without records. A response with a diverging epoch opens the log.
-impl History for LogBounds {
+impl EpochHistory for LogBounds {
     fn log_start(&self) -> Offset {
         self.log_start
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use metadata::{IsrChange, NodeId, Refusal};
+use metadata::{ControllerError, IsrChange, NodeId};
 
 use super::context::DemotedBrokers;
 use super::{Partition, PartitionState};
@@ -22,7 +22,7 @@ impl Partition {
         self.queue_isr_change_if_needed(state);
         if !state.is_lag_watched {
             state.is_lag_watched = true;
-            self.context.lag_watch_queue.add(self.clone());
+            self.context.lag_watch_queue.push(self.clone());
         }
     }
 
@@ -41,11 +41,11 @@ impl Partition {
         max_lag: Duration,
     ) -> bool {
         // A closed log does not grow.
-        let log_end = self.open_log().map(|log| log.log_end());
+        let log_end = self.log_if_open().map(|log| log.log_end());
         let log_end = log_end.or_else(|| Some(self.closed_log_bounds()?.log_end));
         let mut state = self.state.lock();
         state.is_lag_watched = false;
-        if !matches!(state.replica.role(), Role::Leader(_)) || self.is_retired() {
+        if !matches!(state.replica.role(), Role::Leader(_)) || self.is_stopped() {
             return false;
         }
 
@@ -55,12 +55,12 @@ impl Partition {
             return state.is_lag_watched;
         };
 
-        let new_high_watermark = state.replica.tick(now, max_lag, log_end);
+        let new_high_watermark = state.replica.check_follower_lag(now, max_lag, log_end);
         let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
         self.queue_isr_change_if_needed(&mut state);
 
         let Role::Leader(leader) = state.replica.role() else { return false };
-        state.is_lag_watched = !leader.is_settled(log_end)
+        state.is_lag_watched = !leader.are_followers_caught_up(log_end)
             || (leader.is_replicated() && state.replica.high_watermark() < log_end);
         let needs_another_check = state.is_lag_watched;
         drop(state);
@@ -73,7 +73,7 @@ impl Partition {
         &'a self,
         state: &PartitionState,
     ) -> impl Fn(NodeId, i64) -> bool + use<'a> {
-        let demoted = if self.is_moving() || !state.replica.can_spare_demoted() {
+        let demoted = if self.is_reassigning() || !state.replica.can_exclude_demoted() {
             DemotedBrokers::Allowed
         } else {
             DemotedBrokers::Excluded
@@ -86,21 +86,25 @@ impl Partition {
         let mut state = self.state.lock();
         state.is_isr_change_queued = false;
         let is_eligible = self.isr_eligibility(&state);
-        let followers = state.replica.ask(is_eligible)?;
+        let followers = state.replica.propose_isr(is_eligible)?;
         let leader = (self.context.node, self.context.local_broker_epoch());
         Some(IsrChange {
             topic: self.id.topic_id,
             partition: self.id.index,
-            leader_epoch: state.replica.epoch().0,
+            leader_epoch: state.replica.leader_epoch().0,
             partition_epoch: state.replica.partition_epoch(),
             isr: std::iter::once(leader).chain(followers).collect(),
         })
     }
 
     /// Records that the controller rejected an ISR change, or did not respond if `error` is `None`. Returns whether to check the ISR again after a moment.
-    pub(crate) fn on_isr_change_failed(&self, change: &IsrChange, error: Option<&Refusal>) -> bool {
+    pub(crate) fn on_isr_change_failed(
+        &self,
+        change: &IsrChange,
+        error: Option<&ControllerError>,
+    ) -> bool {
         let mut state = self.state.lock();
-        let current_epochs = (state.replica.epoch().0, state.replica.partition_epoch());
+        let current_epochs = (state.replica.leader_epoch().0, state.replica.partition_epoch());
         // Newer metadata has already replaced the proposal.
         if (change.leader_epoch, change.partition_epoch) != current_epochs {
             return true;
@@ -108,19 +112,19 @@ impl Partition {
 
         let new_high_watermark = match error {
             None => {
-                state.replica.unanswered();
+                state.replica.on_isr_change_unanswered();
                 None
             }
             // The partition has changed, maybe through this very change, and the metadata will say how.
             Some(
-                Refusal::InvalidUpdateVersion { .. }
-                | Refusal::FencedLeaderEpoch { .. }
-                | Refusal::StaleBrokerEpoch { .. }
-                | Refusal::UnknownBroker { .. }
-                | Refusal::UnknownTopicId { .. }
-                | Refusal::UnknownPartition { .. },
+                ControllerError::InvalidUpdateVersion { .. }
+                | ControllerError::FencedLeaderEpoch { .. }
+                | ControllerError::StaleBrokerEpoch { .. }
+                | ControllerError::UnknownBroker { .. }
+                | ControllerError::UnknownTopicId { .. }
+                | ControllerError::UnknownPartition { .. },
             ) => return false,
-            Some(_) => state.replica.refused(),
+            Some(_) => state.replica.on_isr_change_rejected(),
         };
 
         let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
@@ -135,9 +139,11 @@ impl Partition {
     }
 
     fn queue_isr_change_if_needed(self: &Arc<Partition>, state: &mut PartitionState) {
-        if !state.is_isr_change_queued && state.replica.wants_change(self.isr_eligibility(state)) {
+        if !state.is_isr_change_queued
+            && state.replica.needs_isr_change(self.isr_eligibility(state))
+        {
             state.is_isr_change_queued = true;
-            self.context.isr_change_queue.add(self.clone());
+            self.context.isr_change_queue.push(self.clone());
         }
     }
 }

@@ -6,17 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use client::ReplicaPosition;
-use log::{Log, LogError, ReadError, Region, Slice, Wait};
+use log::{DiskWait, Log, LogError, LogSlice, ReadError, Region};
 use metadata::NodeId;
 use records::{LeaderEpoch, Offset};
 
 use super::opening::LogBounds;
-use super::response::{AnswerFault, AnswerPart, AnswerRecords, ReadLimit, ReadOutcome};
+use super::response::{
+    FollowerBatches, FollowerFetchError, FollowerResponse, ReadLimit, ReadOutcome,
+};
 use super::session::FetchSession;
 use super::{Partition, PartitionState};
 use crate::machine::Role;
-use crate::machine::ends::Ends;
-use crate::machine::history::{LogComparison, end_of_unknown_epoch, stand};
+use crate::machine::ends::LogEnds;
+use crate::machine::history::{LogComparison, compare_logs, end_of_unknown_epoch};
 use crate::machine::leader::FollowerFetch;
 use crate::throttle::throttled_bytes;
 use crate::waiters::PendingWakeups;
@@ -28,21 +30,17 @@ pub(super) struct AttachedFollower {
     /// Where the next batches for the follower begin.
     pub position: ReplicaPosition,
     /// The follower has stored all records below this offset. Only a [window](super::window) lets `position` pass it.
-    #[deprecated = "RN:pub:881068:held:stored_end"]
-    pub held: Offset,
+    pub stored_end: Offset,
     /// What was sent since the follower last acknowledged anything.
-    #[deprecated = "RN:pub:6755059:sent_bytes:unacked_bytes"]
-    pub sent_bytes: usize,
+    pub unacked_bytes: usize,
     /// The state machine knows what the follower has stored.
     is_progress_recorded: bool,
     /// The follower has everything, and gets the next records as soon as there are any.
-    #[deprecated = "RN:pub:992365:is_waiting:is_caught_up"]
-    pub is_waiting: bool,
+    pub is_caught_up: bool,
     /// The partition is in the session's queue of offset updates.
     is_offset_update_queued: bool,
     /// The offsets that the follower was last sent.
-    #[deprecated = "RN:pub:4357915:told:sent_offsets"]
-    pub told: LeaderOffsets,
+    pub sent_offsets: LeaderOffsets,
     /// For the session's queue of offset updates.
     partition: std::sync::Weak<Partition>,
 }
@@ -92,18 +90,18 @@ struct FollowerRead {
 impl AttachedFollower {
     /// Queues the new high watermark or log start for a follower that has caught up. Any other follower gets them with its next batches.
     pub(super) fn queue_offset_update(&mut self, timing: OffsetUpdateTiming) {
-        if !self.is_offset_update_queued && self.is_waiting {
+        if !self.is_offset_update_queued && self.is_caught_up {
             self.is_offset_update_queued = self.session.add_offset_update(&self.partition);
         }
-        if timing == OffsetUpdateTiming::Immediately && self.is_waiting {
-            self.session.hurry();
+        if timing == OffsetUpdateTiming::Immediately && self.is_caught_up {
+            self.session.flush_offset_updates();
         }
     }
 }
 
 impl PartitionState {
     pub(super) fn is_in_isr(&self, node: NodeId) -> bool {
-        matches!(self.replica.role(), Role::Leader(leader) if leader.has_in_sync(node))
+        matches!(self.replica.role(), Role::Leader(leader) if leader.is_in_isr(node))
     }
 
     /// The follower that fetches in `session`.
@@ -114,7 +112,7 @@ impl PartitionState {
     /// The followers that cannot join the ISR because their logs begin too late.
     fn followers_blocked_by_log_start(&self) -> Vec<NodeId> {
         let Role::Leader(leader) = self.replica.role() else { return Vec::new() };
-        leader.kept_out_by_start().collect()
+        leader.followers_blocked_by_log_start().collect()
     }
 }
 
@@ -126,12 +124,12 @@ impl Partition {
         position: ReplicaPosition,
     ) {
         let mut state = self.state.lock();
-        if self.is_retired() {
-            session.refuse(position);
+        if self.is_stopped() {
+            session.reject_position(position);
             return;
         }
         // A late report of a session that was replaced must not detach its successor.
-        if session.is_over() {
+        if session.is_closed() {
             return;
         }
 
@@ -141,12 +139,12 @@ impl Partition {
         let follower = AttachedFollower {
             session: session.clone(),
             position,
-            held: position.offset,
-            sent_bytes: 0,
+            stored_end: position.offset,
+            unacked_bytes: 0,
             is_progress_recorded: false,
-            is_waiting: false,
+            is_caught_up: false,
             is_offset_update_queued: false,
-            told: LeaderOffsets { high_watermark: NOT_SENT, log_start: NOT_SENT },
+            sent_offsets: LeaderOffsets { high_watermark: NOT_SENT, log_start: NOT_SENT },
             partition: Arc::downgrade(self),
         };
 
@@ -160,12 +158,12 @@ impl Partition {
                 return;
             }
             Some(existing) if Arc::ptr_eq(&existing.session, session) => {
-                let mut sent_offsets = existing.told;
+                let mut sent_offsets = existing.sent_offsets;
 
                 // The follower drops late responses to its last position, so it has to get the offsets again.
                 sent_offsets.log_start = NOT_SENT;
                 *existing = AttachedFollower {
-                    told: sent_offsets,
+                    sent_offsets,
                     is_offset_update_queued: existing.is_offset_update_queued,
                     ..follower
                 };
@@ -176,7 +174,7 @@ impl Partition {
         }
 
         drop(state);
-        session.add_due(self);
+        session.mark_ready(self);
     }
 
     /// Tells the followers about a new log start. To be called after records were deleted from the front of
@@ -189,8 +187,7 @@ impl Partition {
 
     /// The followers whose logs begin after this leader's, or did so at their last fetch. Each comes with its log start offset, and whether that keeps it out of the ISR.
     #[must_use]
-    #[deprecated = "RN:pub:5759230:followers_that_start_later:followers_with_later_log_start"]
-    pub fn followers_that_start_later(&self) -> Vec<(NodeId, Offset, bool)> {
+    pub fn followers_with_later_log_start(&self) -> Vec<(NodeId, Offset, bool)> {
         let leader_start = self.local_start();
         let state = self.state.lock();
         let blocked_followers = state.followers_blocked_by_log_start();
@@ -210,8 +207,7 @@ impl Partition {
     }
 
     /// Records that a consumer was sent to a follower (KIP-392). From now on, followers get each new high watermark at once.
-    #[deprecated = "RN:pub:1166926:note_read_elsewhere:enable_follower_reads"]
-    pub fn note_read_elsewhere(&self) {
+    pub fn enable_follower_reads(&self) {
         self.state.lock().offset_update_timing = OffsetUpdateTiming::Immediately;
     }
 
@@ -219,8 +215,8 @@ impl Partition {
     pub(super) fn requeue_unserved_followers(self: &Arc<Partition>) {
         let state = self.state.lock();
         for follower in &state.followers {
-            if !follower.is_waiting && !follower.is_progress_recorded {
-                follower.session.add_due(self);
+            if !follower.is_caught_up && !follower.is_progress_recorded {
+                follower.session.mark_ready(self);
             }
         }
     }
@@ -235,12 +231,12 @@ impl Partition {
             .throttled_replicas
             .load()
             .as_ref()
-            .is_some_and(|replicas| replicas.sent.contains(&session.node()));
+            .is_some_and(|replicas| replicas.followers.contains(&session.node()));
         if !is_throttled {
             return None;
         }
 
-        let last_sent = self.state.lock().follower(session)?.told.high_watermark;
+        let last_sent = self.state.lock().follower(session)?.sent_offsets.high_watermark;
         // A negative offset means that none was sent yet.
         let high_watermark =
             if last_sent < Offset::ZERO { self.high_watermark() } else { last_sent };
@@ -258,7 +254,7 @@ impl Partition {
     pub(super) fn requeue_followers(self: &Arc<Partition>, epoch_change: EpochChange) {
         let has_new_epoch = epoch_change == EpochChange::New;
         let mut state = self.state.lock();
-        let epoch = state.replica.epoch();
+        let epoch = state.replica.leader_epoch();
         state
             .followers
             .retain(|follower| follower.position.leader_epoch >= epoch || !has_new_epoch);
@@ -266,9 +262,9 @@ impl Partition {
             state.followers.iter_mut().filter(|follower| follower.position.leader_epoch == epoch)
         {
             // A follower that has not caught up reports its next position anyway.
-            if has_new_epoch || follower.is_waiting {
+            if has_new_epoch || follower.is_caught_up {
                 follower.is_progress_recorded = false;
-                follower.session.add_due(self);
+                follower.session.mark_ready(self);
             }
         }
     }
@@ -276,13 +272,13 @@ impl Partition {
     /// After an append, queues the partition for the followers that had caught up, and has the replicator check it for lagging followers.
     pub(super) fn notify_followers(self: &Arc<Partition>) {
         let mut state = self.state.lock();
-        for follower in state.followers.iter_mut().filter(|follower| follower.is_waiting) {
-            follower.is_waiting = false;
-            follower.session.add_due(self);
+        for follower in state.followers.iter_mut().filter(|follower| follower.is_caught_up) {
+            follower.is_caught_up = false;
+            follower.session.mark_ready(self);
         }
         if !state.is_lag_watched {
             state.is_lag_watched = true;
-            self.context.lag_watch_queue.add(self.clone());
+            self.context.lag_watch_queue.push(self.clone());
         }
     }
 
@@ -291,13 +287,13 @@ impl Partition {
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
         response_limit: ReadLimit,
-        wait: Wait,
+        wait: DiskWait,
     ) -> ReadOutcome {
         let Some(position) = self.follower_position(session) else { return ReadOutcome::Nothing };
         self.try_read_for_follower(session, position, response_limit, wait).unwrap_or_else(
             |error| {
                 self.detach_follower(session, position.serial);
-                ReadOutcome::Response(AnswerPart { position, outcome: Err(error) })
+                ReadOutcome::Response(FollowerResponse { position, outcome: Err(error) })
             },
         )
     }
@@ -308,20 +304,20 @@ impl Partition {
         session: &Arc<FetchSession>,
         position: ReplicaPosition,
         response_limit: ReadLimit,
-        wait: Wait,
-    ) -> Result<ReadOutcome, AnswerFault> {
+        wait: DiskWait,
+    ) -> Result<ReadOutcome, FollowerFetchError> {
         let throttled_high_watermark = self.high_watermark_if_throttled(session, &position);
         if throttled_high_watermark.is_some()
-            && !self.context.leader_throttle.wait(self.context.env.clock.monotonic()).is_zero()
+            && !self.context.leader_throttle.delay(self.context.env.clock.monotonic()).is_zero()
         {
             return Ok(ReadOutcome::Throttled);
         }
 
-        let log = match self.open_log() {
+        let log = match self.log_if_open() {
             Some(log) => Some(log),
             None if self.is_caught_up_with_closed_log(&position) => None,
-            None if wait == Wait::Never => return Ok(ReadOutcome::WouldBlock),
-            None => Some(self.log().map_err(|_| AnswerFault::Storage)?),
+            None if wait == DiskWait::Never => return Ok(ReadOutcome::WouldBlock),
+            None => Some(self.log().map_err(|_| FollowerFetchError::Storage)?),
         };
 
         // The role cannot change while the follower is judged by this log.
@@ -332,36 +328,41 @@ impl Partition {
             return Ok(ReadOutcome::Nothing);
         }
         if position.leader_epoch < current_epoch {
-            return Err(AnswerFault::FencedEpoch);
+            return Err(FollowerFetchError::FencedEpoch);
         }
 
-        let epoch = leader_info.ok_or(AnswerFault::NotLeader)?.epoch;
+        let epoch = leader_info.ok_or(FollowerFetchError::NotLeader)?.epoch;
         let comparison = match &log {
             None => LogComparison::Matches,
             Some(log) => {
                 if log.latest_epoch() != Some(epoch) {
-                    log.begin_epoch(epoch).map_err(|_| AnswerFault::Storage)?;
+                    log.begin_epoch(epoch).map_err(|_| FollowerFetchError::Storage)?;
                 }
-                stand(&**log, epoch, position.offset, position.last_epoch)
+                compare_logs(&**log, epoch, position.offset, position.last_epoch)
             }
         };
 
         let log_start = log.as_ref().map_or_else(|| self.local_start(), |log| log.log_start());
         let respond_without_batches = |high_watermark, diverging| {
-            let mut slice = Slice::empty(position.offset);
+            let mut slice = LogSlice::empty(position.offset);
             // A follower at or before the log start begins anew there, and needs the state of earlier producers.
             if position.offset <= log_start
                 && let Some(log) = &log
             {
-                slice.regions.extend(log.producers_below(log_start).map(Region::of));
+                slice.regions.extend(log.encode_producers_below(log_start).map(Region::from_bytes));
             }
             if slice.len() > response_limit.bytes_max && !response_limit.at_least_one {
                 return Ok(ReadOutcome::ResponseFull);
             }
 
-            let records =
-                AnswerRecords { slice, high_watermark, log_start, diverging, continues: false };
-            Ok(ReadOutcome::Response(AnswerPart { position, outcome: Ok(records) }))
+            let records = FollowerBatches {
+                slice,
+                high_watermark,
+                log_start,
+                diverging,
+                streams_more: false,
+            };
+            Ok(ReadOutcome::Response(FollowerResponse { position, outcome: Ok(records) }))
         };
 
         // The follower has records below this leader's log start, and that start was not set explicitly.
@@ -389,10 +390,13 @@ impl Partition {
                     && let Some(next_epoch_start) =
                         end_of_unknown_epoch(&**log, position.last_epoch)
                 {
-                    if wait == Wait::Never {
+                    if wait == DiskWait::Never {
                         return Ok(ReadOutcome::WouldBlock);
                     }
-                    if log.is_in_gap(next_epoch_start - 1).map_err(|_| AnswerFault::Storage)? {
+                    if log
+                        .is_in_gap(next_epoch_start - 1)
+                        .map_err(|_| FollowerFetchError::Storage)?
+                    {
                         let incomparable = (LeaderEpoch::NONE, next_epoch_start);
                         return respond_without_batches(
                             high_watermark_to_send(),
@@ -408,13 +412,13 @@ impl Partition {
                     at = %position.offset, last_epoch = %position.last_epoch, leader_epoch = %epoch,
                     "a follower has records of this leader that the leader does not have; it keeps them"
                 );
-                return Err(AnswerFault::Storage);
+                return Err(FollowerFetchError::Storage);
             }
         }
 
         let Some(leader_ends) = self.record_fetch_position(session, &position, log.as_ref()) else {
             // The log was closed or opened meanwhile, or the follower has moved on.
-            session.add_due(self);
+            session.mark_ready(self);
             return Ok(ReadOutcome::Nothing);
         };
         drop(leader_info);
@@ -444,8 +448,8 @@ impl Partition {
         log: &Arc<Log>,
         read: FollowerRead,
         response_limit: ReadLimit,
-        wait: Wait,
-    ) -> Result<ReadOutcome, AnswerFault> {
+        wait: DiskWait,
+    ) -> Result<ReadOutcome, FollowerFetchError> {
         let FollowerRead { position, leader_ends, log_start, throttled_high_watermark } = read;
         let LeaderEnds { log_end, high_watermark } = leader_ends;
         let throttle = &self.context.leader_throttle;
@@ -453,7 +457,7 @@ impl Partition {
 
         let limit = usize::try_from(position.bytes_max).unwrap_or(0).min(response_limit.bytes_max);
         let bytes_max = match throttled_high_watermark {
-            Some(_) => limit.min(usize::try_from(throttle.piece()).unwrap_or(limit)),
+            Some(_) => limit.min(usize::try_from(throttle.chunk_bytes()).unwrap_or(limit)),
             None => limit,
         };
         let at_least_one = throttled_high_watermark.is_some() || response_limit.at_least_one;
@@ -464,15 +468,15 @@ impl Partition {
                 // An empty follower may have missed the state of earlier producers, or lost it in a crash.
                 if position.offset == position.log_start
                     && !self.is_in_isr(session.node())
-                    && let Some(producers) = log.producers_below(position.offset)
+                    && let Some(producers) = log.encode_producers_below(position.offset)
                 {
-                    slice.regions.insert(0, Region::of(producers));
+                    slice.regions.insert(0, Region::from_bytes(producers));
                 }
 
                 if let Some(previous_high_watermark) = throttled_high_watermark {
                     let charged_bytes = throttled_bytes(
                         slice.len(),
-                        slice.next - position.offset,
+                        slice.next_offset - position.offset,
                         high_watermark - previous_high_watermark,
                     );
                     throttle.charge(charged_bytes, 0, self.context.env.clock.monotonic());
@@ -481,30 +485,32 @@ impl Partition {
                 let streams_more = throttled_high_watermark.is_none()
                     && self.advance_send_window(session, &position, &slice, log);
                 let log_start = self.log_start_to_send(&position, log_start);
-                let records = AnswerRecords {
+                let records = FollowerBatches {
                     slice,
                     high_watermark,
                     log_start,
                     diverging: None,
-                    continues: streams_more,
+                    streams_more,
                 };
-                Ok(ReadOutcome::Response(AnswerPart { position, outcome: Ok(records) }))
+                Ok(ReadOutcome::Response(FollowerResponse { position, outcome: Ok(records) }))
             }
             // The read would have to wait for the disk.
             Ok(None) => Ok(ReadOutcome::WouldBlock),
             // The log was closed or its start has moved since the comparison, so that has to be repeated.
             Err(ReadError::Storage(LogError::Closed) | ReadError::OutOfRange { .. }) => {
-                session.add_due(self);
+                session.mark_ready(self);
                 Ok(ReadOutcome::Nothing)
             }
             // Another replica can repair the damage. This error makes the follower fetch again in a moment.
-            Err(error) if error.is_damage() && self.report_damage() => Err(AnswerFault::NotLeader),
+            Err(error) if error.is_damage() && self.report_damage() => {
+                Err(FollowerFetchError::NotLeader)
+            }
             Err(error) => {
                 tracing::error!(
                     topic = %self.id.topic, partition = self.id.index, %error,
                     "a follower cannot be served"
                 );
-                Err(AnswerFault::Storage)
+                Err(FollowerFetchError::Storage)
             }
         }
     }
@@ -540,7 +546,7 @@ impl Partition {
         if state.followers.get(index).is_some_and(|follower| !follower.is_progress_recorded) {
             let new_high_watermark = match log {
                 Some(_) => None,
-                None => state.replica.opened(Ends { log_end, held: log_end }),
+                None => state.replica.on_log_opened(LogEnds { log_end, stored_end: log_end }),
             };
             let new_high_watermark =
                 self.record_follower_progress(state, index, log_end).or(new_high_watermark);
@@ -552,10 +558,10 @@ impl Partition {
         let offsets = LeaderOffsets { high_watermark, log_start: self.local_start() };
         if let Some(follower) = state.followers.get_mut(index) {
             follower.is_progress_recorded = true;
-            follower.is_waiting = position.offset >= log_end;
-            if !follower.is_waiting {
-                follower.told = offsets;
-            } else if follower.told != offsets {
+            follower.is_caught_up = position.offset >= log_end;
+            if !follower.is_caught_up {
+                follower.sent_offsets = offsets;
+            } else if follower.sent_offsets != offsets {
                 follower.queue_offset_update(state.offset_update_timing);
             }
         }
@@ -572,19 +578,18 @@ impl Partition {
         index: usize,
         log_end: Offset,
     ) -> Option<Offset> {
-        let AttachedFollower { session, position, held: stored_end, .. } =
-            state.followers.get(index)?;
+        let AttachedFollower { session, position, stored_end, .. } = state.followers.get(index)?;
         let fetch = FollowerFetch {
             node: session.node(),
-            node_epoch: session.node_epoch(),
+            broker_epoch: session.broker_epoch(),
             offset: *stored_end,
-            is_alive: self.isr_eligibility(state)(session.node(), session.node_epoch()),
-            starts_later: position.log_start > self.local_start(),
+            is_alive: self.isr_eligibility(state)(session.node(), session.broker_epoch()),
+            starts_after_leader: position.log_start > self.local_start(),
         };
 
-        let new_high_watermark = state.replica.fetched(fetch, log_end);
-        if fetch.starts_later && !state.followers_blocked_by_log_start().is_empty() {
-            self.context.late_start.notify_one();
+        let new_high_watermark = state.replica.on_follower_fetch(fetch, log_end);
+        if fetch.starts_after_leader && !state.followers_blocked_by_log_start().is_empty() {
+            self.context.follower_starts_late.notify_one();
         }
         new_high_watermark
     }
@@ -595,8 +600,8 @@ impl Partition {
 
     /// The log start to send to a follower, which then deletes its records below it. That is `leader_start`, unless it is later than the follower's and was not set explicitly: older releases let each replica apply retention by itself.
     fn log_start_to_send(&self, position: &ReplicaPosition, leader_start: Offset) -> Offset {
-        let is_explicit = || match self.open_log() {
-            Some(log) => log.is_start_decided(),
+        let is_explicit = || match self.log_if_open() {
+            Some(log) => log.is_start_explicit(),
             None => self.is_log_start_explicit.load(Ordering::Acquire),
         };
         if leader_start <= position.log_start || is_explicit() {
@@ -607,7 +612,10 @@ impl Partition {
     }
 
     /// A response without batches that carries the high watermark and the log start to a follower that has caught up. `None` if it already has them, or gets them with its next batches.
-    pub(crate) fn take_offset_update(&self, session: &Arc<FetchSession>) -> Option<AnswerPart> {
+    pub(crate) fn take_offset_update(
+        &self,
+        session: &Arc<FetchSession>,
+    ) -> Option<FollowerResponse> {
         let log_start = self.local_start();
         let mut state = self.state.lock();
         let high_watermark = state.replica.high_watermark();
@@ -616,19 +624,19 @@ impl Partition {
         follower.is_offset_update_queued = false;
 
         let offsets = LeaderOffsets { high_watermark, log_start };
-        if !follower.is_waiting || follower.told == offsets {
+        if !follower.is_caught_up || follower.sent_offsets == offsets {
             return None;
         }
 
-        follower.told = offsets;
-        let records = AnswerRecords {
-            slice: Slice::empty(follower.position.offset),
+        follower.sent_offsets = offsets;
+        let records = FollowerBatches {
+            slice: LogSlice::empty(follower.position.offset),
             high_watermark,
             log_start: self.log_start_to_send(&follower.position, log_start),
             diverging: None,
-            continues: false,
+            streams_more: false,
         };
-        Some(AnswerPart { position: follower.position, outcome: Ok(records) })
+        Some(FollowerResponse { position: follower.position, outcome: Ok(records) })
     }
 
     fn follower_position(&self, session: &Arc<FetchSession>) -> Option<ReplicaPosition> {

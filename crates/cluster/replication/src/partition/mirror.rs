@@ -5,12 +5,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use log::{AppendError, Log, LogError, Marker};
+use log::{AppendError, Log, LogError, TransactionMarker};
 use metadata::PartitionImage;
-use metadata::mirrors::Phase;
+use metadata::mirrors::MirrorPhase;
 use records::{LeaderEpoch, Offset};
 
-use super::{AppendRefusal, Appended, Partition, Writer};
+use super::{AppendedBatches, Partition, PartitionAppendError, Writer};
 
 impl Partition {
     /// Whether this node leads the partition, and only a mirror may write to it.
@@ -24,7 +24,7 @@ impl Partition {
         self: &Arc<Partition>,
         batches: &[u8],
         epoch: LeaderEpoch,
-    ) -> Result<Appended, AppendRefusal> {
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         self.append_as_mirror(epoch, |log| {
             let info = log.append_as_follower(batches)?;
             // The append has forgotten this epoch, which has no record.
@@ -34,16 +34,15 @@ impl Partition {
     }
 
     /// Writes abort markers for the transactions that the mirror's source cluster has left open, if the leader epoch is still `epoch`. Returns the log end offset.
-    #[deprecated = "RN:pub:8663378:abort_mirrored:abort_mirrored_transactions"]
-    pub fn abort_mirrored(
+    pub fn abort_mirrored_transactions(
         self: &Arc<Partition>,
         epoch: LeaderEpoch,
-    ) -> Result<Offset, AppendRefusal> {
+    ) -> Result<Offset, PartitionAppendError> {
         let log = self.log().map_err(AppendError::Storage)?;
         for producer in
             log.active_producers().iter().filter(|producer| producer.txn_start.is_some())
         {
-            let marker = Marker {
+            let marker = TransactionMarker {
                 producer_id: producer.producer_id,
                 epoch: producer.epoch,
                 committed: false,
@@ -56,8 +55,10 @@ impl Partition {
     }
 
     /// Deletes the acknowledged records below an offset.
-    #[deprecated = "RN:pub:6503521:trim_mirrored:delete_mirrored_records"]
-    pub fn trim_mirrored(self: &Arc<Partition>, before_offset: Offset) -> Result<(), LogError> {
+    pub fn delete_mirrored_records(
+        self: &Arc<Partition>,
+        before_offset: Offset,
+    ) -> Result<(), LogError> {
         self.log()?.advance_log_start(before_offset.min(self.high_watermark()))?;
         self.announce_log_start();
         Ok(())
@@ -68,7 +69,7 @@ impl Partition {
         self: &Arc<Partition>,
         epoch: LeaderEpoch,
         write: impl Fn(&Log) -> Result<log::AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         let result = self.append_as(Writer::Mirror, self.min_in_sync(), |log, current_epoch| {
             if current_epoch == epoch {
                 write(log)
@@ -76,22 +77,20 @@ impl Partition {
                 Err(AppendError::StaleLeaderEpoch { epoch, latest: current_epoch })
             }
         });
-        result.map_err(
-            |error| if self.leader_epoch() == epoch { error } else { AppendRefusal::NotLeader },
-        )
+        result.map_err(|error| {
+            if self.leader_epoch() == epoch { error } else { PartitionAppendError::NotLeader }
+        })
     }
 
     /// The log start offset of the mirror's source. No delayed record waits below it, because the source has deleted those.
     #[must_use]
-    #[deprecated = "RN:pub:7438180:source_start:mirror_source_start"]
-    pub fn source_start(&self) -> Offset {
+    pub fn mirror_source_start(&self) -> Offset {
         Offset(self.mirror_source_start.load(Ordering::Acquire))
     }
 
     /// Sets [`Partition::mirror_source_start`]. To be called once the replicas have all records that the source had when its log began
     /// at `start`.
-    #[deprecated = "RN:pub:3335678:set_source_start:set_mirror_source_start"]
-    pub fn set_source_start(&self, start: Offset) {
+    pub fn set_mirror_source_start(&self, start: Offset) {
         self.mirror_source_start.store(start.0, Ordering::Release);
     }
 
@@ -104,7 +103,7 @@ impl Partition {
             return false;
         }
 
-        matches!(mirror.phase, Phase::Cutting(_))
+        matches!(mirror.phase, MirrorPhase::Cutting(_))
             || (mirror.start > 0
                 && self.log_ends().is_none_or(|ends| ends.log_end.0 < mirror.start))
     }
@@ -126,16 +125,18 @@ impl Partition {
 
         let mut leader_info = self.leader_info.write();
         let ends = self.log_ends();
-        self.apply_event(|replica| replica.assign(&leaderless, ends));
+        self.apply_event(|replica| replica.apply_metadata(&leaderless, ends));
         *leader_info = None;
         drop(leader_info);
 
-        let aligned = self.open_log().ok_or(LogError::Closed).and_then(|log| {
+        let aligned = self.log_if_open().ok_or(LogError::Closed).and_then(|log| {
             match mirror.phase {
-                Phase::Cutting(offset) => self.quarantine_and_truncate(&log, Offset(offset))?,
+                MirrorPhase::Cutting(offset) => {
+                    self.quarantine_and_truncate(&log, Offset(offset))?
+                }
                 _ if log.log_end().0 >= mirror.start => return Ok(()),
                 _ => {
-                    log.restart_at(Offset(mirror.start))?;
+                    log.truncate_fully_and_start_at(Offset(mirror.start))?;
                     log.advance_log_start(Offset(mirror.start))?;
                 }
             }
@@ -157,7 +158,7 @@ impl Partition {
         // Compaction may have removed earlier records in favour of those that go now.
         if offset < log.log_start() || self.may_be_compacted(log, offset) {
             self.quarantine_from(log, log.log_start())?;
-            return log.restart_at(Offset::ZERO);
+            return log.truncate_fully_and_start_at(Offset::ZERO);
         }
         self.quarantine_from(log, offset)?;
         log.truncate_to(offset)

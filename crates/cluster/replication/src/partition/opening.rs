@@ -33,7 +33,7 @@ pub(super) struct LogBounds {
 impl Partition {
     /// The log. Opens it if it is closed. After a permanent failure to open it, returns that error again.
     pub fn log(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
-        if let Some(log) = self.log_at_hand() {
+        if let Some(log) = self.touch_log_if_open() {
             return Ok(log);
         }
 
@@ -48,7 +48,7 @@ impl Partition {
         }
 
         // Another caller may have opened it while this one waited for the lock.
-        if let Some(log) = self.open_log() {
+        if let Some(log) = self.log_if_open() {
             return Ok(log);
         }
 
@@ -100,9 +100,8 @@ impl Partition {
 
     /// The log, if it is open. Counts as a use, which keeps it from being closed as idle.
     #[must_use]
-    #[deprecated = "RN:pub:2492747:log_at_hand:touch_log_if_open"]
-    pub fn log_at_hand(&self) -> Option<Arc<Log>> {
-        let log = self.open_log()?;
+    pub fn touch_log_if_open(&self) -> Option<Arc<Log>> {
+        let log = self.log_if_open()?;
         log.touch();
         Some(log)
     }
@@ -112,7 +111,7 @@ impl Partition {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
             // The log is closed, but its listener has not cached the offset yet.
-            Some(closed_log) => closed_log.last_stable(high_watermark),
+            Some(closed_log) => closed_log.last_stable_offset(high_watermark),
             None => Offset(self.closed_last_stable.load(Ordering::Acquire)).min(high_watermark),
         }
     }
@@ -135,7 +134,7 @@ impl Partition {
         let listener: Weak<dyn DurableListener> = Arc::downgrade(self) as Weak<_>;
         log.set_listener(listener);
         // Sets the high watermark before other threads can find the log.
-        self.apply_event(|replica| replica.opened(log_ends_of(&log)));
+        self.apply_event(|replica| replica.on_log_opened(log_ends_of(&log)));
         self.update_tombstone_retention(&log);
         log.assume_stable(self.last_stable_of_closed_log());
         self.log.store(Some(log.clone()));
@@ -147,11 +146,11 @@ impl Partition {
         if let Some(leader_info) = leader_info {
             // If this fails, the log directory has failed, and appends say so.
             let _ = self.begin_epoch(leader_info.epoch);
-            self.apply_event(|replica| replica.opened(log_ends_of(&log)));
+            self.apply_event(|replica| replica.on_log_opened(log_ends_of(&log)));
         }
 
         self.are_offsets_known.store(true, Ordering::Release);
-        if !log.damages().is_empty() {
+        if !log.damaged_ranges().is_empty() {
             self.report_damage();
         }
         Ok(log)
@@ -172,15 +171,13 @@ impl Partition {
 
     /// The log, if it is open. Does not count as a use, so the log may still be closed as idle.
     #[must_use]
-    #[deprecated = "RN:pub:3013339:open_log:log_if_open"]
-    pub fn open_log(&self) -> Option<Arc<Log>> {
+    pub fn log_if_open(&self) -> Option<Arc<Log>> {
         self.log.load_full().filter(|log| !log.is_closed())
     }
 
     /// The log start offset and the high watermark of a closed log, without opening it. `None` if the log is open, was not recovered yet, or has records after its high watermark. So the second offset is also the log end.
     #[must_use]
-    #[deprecated = "RN:pub:6833553:at_rest:closed_log_offsets"]
-    pub fn at_rest(&self) -> Option<(Offset, Offset)> {
+    pub fn closed_log_offsets(&self) -> Option<(Offset, Offset)> {
         if self.log.load().is_some() {
             return None;
         }
@@ -198,15 +195,14 @@ impl Partition {
             && self
                 .storage
                 .dir
-                .resting(self.id.topic_id.0, self.id.index)
+                .closed_log_state(self.id.topic_id.0, self.id.index)
                 .is_some_and(|log| high_watermark < log.log_end);
         (!is_behind).then(|| (self.log_start(), high_watermark))
     }
 
     /// Whether the log may contain transaction markers. It opens no log, so it assumes markers in one that was never open.
     #[must_use]
-    #[deprecated = "RN:pub:6717485:has_ended_transactions:may_have_transaction_markers"]
-    pub fn has_ended_transactions(&self) -> bool {
+    pub fn may_have_transaction_markers(&self) -> bool {
         match &*self.log.load() {
             Some(log) => log.has_ended_transactions(),
             None => self.had_ended_transactions.load(Ordering::Acquire),
@@ -222,7 +218,7 @@ impl Partition {
         let last_epoch = self.closed_last_epoch.load(Ordering::Acquire);
         let closed_log = match last_epoch {
             NO_LOG => None,
-            _ => self.storage.dir.resting(self.id.topic_id.0, self.id.index),
+            _ => self.storage.dir.closed_log_state(self.id.topic_id.0, self.id.index),
         };
 
         let Some(closed_log) = closed_log else {
@@ -265,11 +261,11 @@ impl Partition {
     pub fn size_bytes(self: &Arc<Partition>) -> Result<u64, LogError> {
         let topic_id = self.id.topic_id.0;
         let index = self.id.index;
-        if let Some(log) = self.open_log() {
+        if let Some(log) = self.log_if_open() {
             Ok(log.size_bytes())
-        } else if let Some(closed_log) = self.storage.dir.resting(topic_id, index) {
-            Ok(closed_log.bytes)
-        } else if self.storage.dir.is_unrecovered(topic_id, index) {
+        } else if let Some(closed_log) = self.storage.dir.closed_log_state(topic_id, index) {
+            Ok(closed_log.size_bytes)
+        } else if self.storage.dir.needs_recovery(topic_id, index) {
             Ok(self.log()?.size_bytes())
         } else {
             Ok(0)

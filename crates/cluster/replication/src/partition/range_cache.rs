@@ -17,8 +17,7 @@ const HIDDEN_RUNS_MAX: usize = 64;
 
 /// A range of offsets from a known start, with the number of its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:6498097:Span:CountedRange"]
-pub struct Span {
+pub struct CountedRange {
     /// Its exclusive end.
     pub end: Offset,
     /// The number of messages that consumers get from it.
@@ -27,20 +26,18 @@ pub struct Span {
 
 /// What is known about ranges of one partition's log.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:200502:Spans:RangeCache"]
-pub struct Spans {
+pub struct RangeCache {
     epoch: LeaderEpoch,
     /// By their start. They can overlap.
-    counted: BTreeMap<Offset, Span>,
+    counted: BTreeMap<Offset, CountedRange>,
     /// The runs of offsets in which consumers have found only hidden records, oldest first. No two touch.
     hidden_runs: Vec<Range<Offset>>,
 }
 
-impl Spans {
+impl RangeCache {
     /// The counted range that begins at `start`.
     #[must_use]
-    #[deprecated = "RN:pub:7840267:at:counted_range_at"]
-    pub fn at(&self, start: Offset) -> Option<Span> {
+    pub fn counted_range_at(&self, start: Offset) -> Option<CountedRange> {
         self.counted.get(&start).copied()
     }
 
@@ -51,7 +48,7 @@ impl Spans {
     }
 
     /// Remembers a counted range.
-    pub fn insert(&mut self, start: Offset, range: Span) {
+    pub fn insert(&mut self, start: Offset, range: CountedRange) {
         if self.counted.len() >= COUNTED_RANGES_MAX {
             self.merge_pairs();
         }
@@ -85,9 +82,10 @@ impl Spans {
         let mut ranges = std::mem::take(&mut self.counted).into_iter();
         while let Some((start, range)) = ranges.next() {
             let (start, range) = match ranges.next() {
-                Some((next_start, next)) if next_start == range.end => {
-                    (start, Span { end: next.end, messages: range.messages + next.messages })
-                }
+                Some((next_start, next)) if next_start == range.end => (
+                    start,
+                    CountedRange { end: next.end, messages: range.messages + next.messages },
+                ),
                 Some(next) => next,
                 None => (start, range),
             };
@@ -98,11 +96,10 @@ impl Spans {
 
 impl Partition {
     /// Runs `work` on the cache of what this leader has learned about offset ranges, such as their message counts. `epoch` is the leader epoch that the caller looked up before it read the log. `None` unless this node leads in that epoch.
-    #[deprecated = "RN:pub:1929423:with_spans:with_range_cache"]
-    pub fn with_spans<T>(
+    pub fn with_range_cache<T>(
         &self,
         epoch: LeaderEpoch,
-        work: impl FnOnce(&mut Spans) -> T,
+        work: impl FnOnce(&mut RangeCache) -> T,
     ) -> Option<T> {
         if !self.is_leader() || self.leader_epoch() != epoch {
             return None;
@@ -111,7 +108,9 @@ impl Partition {
         let mut cache = self.range_cache.lock();
         // In a new leader epoch, the same offsets may have other records.
         cache.take_if(|cached| cached.epoch != epoch);
-        Some(work(cache.get_or_insert_with(|| Box::new(Spans { epoch, ..Spans::default() }))))
+        Some(work(
+            cache.get_or_insert_with(|| Box::new(RangeCache { epoch, ..RangeCache::default() })),
+        ))
     }
 }
 
@@ -121,7 +120,7 @@ mod tests {
 
     #[test]
     fn consumers_in_different_hidden_runs_do_not_undo_each_other() {
-        let mut spans = Spans::default();
+        let mut spans = RangeCache::default();
         for (start, end) in [(0, 10), (50, 60), (10, 20), (55, 70)] {
             spans.insert_hidden_run(Offset(start)..Offset(end));
         }
@@ -132,12 +131,14 @@ mod tests {
 
     #[test]
     fn a_long_log_keeps_its_count_in_few_spans() {
-        let mut spans = Spans::default();
+        let mut spans = RangeCache::default();
         for start in (0..30_000).step_by(3) {
-            spans.insert(Offset(start), Span { end: Offset(start + 3), messages: 2 });
+            spans.insert(Offset(start), CountedRange { end: Offset(start + 3), messages: 2 });
         }
 
-        let chain = std::iter::successors(spans.at(Offset::ZERO), |span| spans.at(span.end));
+        let chain = std::iter::successors(spans.counted_range_at(Offset::ZERO), |span| {
+            spans.counted_range_at(span.end)
+        });
         assert_eq!(chain.map(|span| span.messages).sum::<i64>(), 20_000);
         assert!(spans.counted.len() <= COUNTED_RANGES_MAX);
     }

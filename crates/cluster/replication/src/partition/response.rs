@@ -1,26 +1,24 @@
 //! What a leader sends to a follower for one partition. [`super::leading`] reads it, and [`super::session`] collects it.
 
 use client::ReplicaPosition;
-use log::Slice;
+use log::LogSlice;
 use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
 /// What a follower gets of one partition.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1332148:AnswerPart:FollowerResponse"]
-pub struct AnswerPart {
+pub struct FollowerResponse {
     /// The fetch position that this responds to.
     pub position: ReplicaPosition,
     /// The batches from the follower's position on, or why there are none.
-    pub outcome: Result<AnswerRecords, AnswerFault>,
+    pub outcome: Result<FollowerBatches, FollowerFetchError>,
 }
 
 /// Batches for a follower.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7896886:AnswerRecords:FollowerBatches"]
-pub struct AnswerRecords {
+pub struct FollowerBatches {
     /// Whole batches; may be empty.
-    pub slice: Slice,
+    pub slice: LogSlice,
     /// The leader's high watermark.
     pub high_watermark: Offset,
     /// The first offset of the leader's log. If it is after the follower's position, the follower
@@ -30,14 +28,12 @@ pub struct AnswerRecords {
     /// epoch that is not above the follower's last one, and its end.
     pub diverging: Option<(LeaderEpoch, Offset)>,
     /// The leader sends the next batches without waiting for another position.
-    #[deprecated = "RN:pub:5795245:continues:streams_more"]
-    pub continues: bool,
+    pub streams_more: bool,
 }
 
 /// Why a follower gets no batches of a partition. Variants are encoded by their position, so new ones go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9556973:AnswerFault:FollowerFetchError"]
-pub enum AnswerFault {
+pub enum FollowerFetchError {
     /// There is no such partition here, or not yet.
     UnknownPartition,
     /// This node does not lead the partition.
@@ -56,7 +52,7 @@ pub enum AnswerFault {
 #[derive(Debug)]
 pub(crate) enum ReadOutcome {
     /// Records, or why there are none.
-    Response(AnswerPart),
+    Response(FollowerResponse),
     /// There is nothing to send now.
     Nothing,
     /// The follower has to wait for the throttle.

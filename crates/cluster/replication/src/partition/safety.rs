@@ -23,8 +23,7 @@ pub struct LogSummary {
     /// The offset after its last record.
     pub log_end: Offset,
     /// It knows that the records below this offset were committed.
-    #[deprecated = "RN:pub:3756084:committed:high_watermark"]
-    pub committed: Offset,
+    pub high_watermark: Offset,
     /// Its newest epochs with their end offsets, the newest first. They show where two logs diverge.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
 }
@@ -33,21 +32,22 @@ impl Partition {
     /// Applies the metadata that protects committed records: from which offset on compaction has to keep tombstones and transaction markers, and the last leader epoch that began by comparing the replicas' logs. A replica from a stale data directory is trusted again once it is in the ISR.
     pub(super) fn apply_safety_metadata(&self, image: &PartitionImage) {
         // A replica that is not in sync may be copying a record whose tombstone it has yet to get.
-        let all_in_sync = image.is_whole();
+        let all_in_sync = image.is_fully_in_sync();
         let kept_from = match image.replicas.len() {
             // Any other node may have an old replica, and be assigned again.
             1 if !self.context.has_peers() => Offset::MAX,
             // All replicas have passed this offset.
-            _ if all_in_sync => image.safety.settled(),
+            _ if all_in_sync => image.safety.replicated_offset(),
             _ => Offset::ZERO,
         };
 
         self.tombstones_kept_from.store(kept_from.0, Ordering::SeqCst);
-        if let Some(log) = self.open_log() {
+        if let Some(log) = self.log_if_open() {
             self.update_tombstone_retention(&log);
         }
 
-        self.last_log_comparison_epoch.store(image.safety.compared_epoch().0, Ordering::Release);
+        self.last_log_comparison_epoch
+            .store(image.safety.log_comparison_epoch().0, Ordering::Release);
         if image.isr.contains(&self.storage.node) {
             self.may_be_stale.store(false, Ordering::Release);
         }
@@ -57,7 +57,7 @@ impl Partition {
     pub(super) fn update_tombstone_retention(&self, log: &Log) {
         // Under the lock, so that an older value cannot follow a newer one.
         let _state = self.state.lock();
-        log.keep_marks_from(Offset(self.tombstones_kept_from.load(Ordering::SeqCst)));
+        log.retain_tombstones_from(Offset(self.tombstones_kept_from.load(Ordering::SeqCst)));
     }
 
     /// Whether this replica quarantines and truncates committed records that its leader lacks, instead of deposing that leader. It does if unclean elections are allowed, if its data directory may be an old copy, or if the topic has `durability=relaxed`.
@@ -93,7 +93,7 @@ impl Partition {
     /// Quarantines the records from `from` on: copies them to a directory of their own, and logs a warning.
     pub(super) fn quarantine_from(&self, log: &Log, from: Offset) -> Result<(), LogError> {
         if log.log_start().max(from) < log.log_end() {
-            let dir = log.set_aside_from(from)?;
+            let dir = log.save_stray_copy(from)?;
             tracing::warn!(
                 topic = %self.id.topic, partition = self.id.index, %from, end = %log.log_end(), dir = %dir.display(),
                 "the leader lacks records that may have been acknowledged. This replica gives them up and keeps a copy; \
@@ -119,14 +119,12 @@ impl Partition {
 
     /// The high watermark to checkpoint for the next process. Unlike [`Partition::high_watermark`], it needs no open log.
     #[must_use]
-    #[deprecated = "RN:pub:5992414:committed:high_watermark_to_checkpoint"]
-    pub fn committed(&self) -> Offset {
-        self.state.lock().replica.committed()
+    pub fn high_watermark_to_checkpoint(&self) -> Offset {
+        self.state.lock().replica.high_watermark_to_checkpoint()
     }
 
     /// Summarizes this replica's log for an election that compares logs: its end, its high watermark, and where its last leader epochs end. Opens the log unless it is known to be empty.
-    #[deprecated = "RN:pub:7961402:holding:log_summary"]
-    pub fn holding(self: &Arc<Partition>) -> Result<LogSummary, LogError> {
+    pub fn log_summary(self: &Arc<Partition>) -> Result<LogSummary, LogError> {
         let (bounds, epochs) = match self.closed_log_bounds() {
             Some(bounds) if bounds.last_epoch == LeaderEpoch::NONE => (bounds, Vec::new()),
             _ => {
@@ -134,7 +132,7 @@ impl Partition {
                 let bounds = bounds_of(&log);
                 let previous_epoch = |&(epoch, end): &(LeaderEpoch, Offset)| {
                     let has_older = end > bounds.log_start && epoch.0 > 0;
-                    log.end_of_epoch(LeaderEpoch(epoch.0 - 1)).filter(|_| has_older)
+                    log.end_offset_for_epoch(LeaderEpoch(epoch.0 - 1)).filter(|_| has_older)
                 };
                 let epochs = std::iter::successors(
                     Some((bounds.last_epoch, bounds.log_end)),
@@ -143,11 +141,12 @@ impl Partition {
                 (bounds, epochs.take(REPORTED_EPOCHS_MAX).collect())
             }
         };
-        let high_watermark = self.committed().clamp(bounds.log_start, bounds.log_end);
+        let high_watermark =
+            self.high_watermark_to_checkpoint().clamp(bounds.log_start, bounds.log_end);
         Ok(LogSummary {
             last_epoch: bounds.last_epoch,
             log_end: bounds.log_end,
-            committed: high_watermark,
+            high_watermark,
             epochs,
         })
     }

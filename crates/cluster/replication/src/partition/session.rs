@@ -11,22 +11,21 @@ use std::time::Duration;
 
 use client::ReplicaPosition;
 use env::clock::sleep;
-use log::Wait;
+use log::DiskWait;
 use metadata::{NodeId, TopicId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::Partition;
-use super::context::Context;
-use super::response::{AnswerFault, AnswerPart, ReadLimit, ReadOutcome};
+use super::context::ReplicationContext;
+use super::response::{FollowerFetchError, FollowerResponse, ReadLimit, ReadOutcome};
 
 /// The first wait before a partition is looked up again that this node does not have yet. It doubles.
 const LOOKUP_BACKOFF_MIN: Duration = Duration::from_millis(5);
 
 /// Looks up a partition of this node.
-#[deprecated = "RN:pub:8239358:Find:PartitionLookup"]
-pub type Find<'a> = &'a (dyn Fn(TopicId, i32) -> Option<Arc<Partition>> + Sync);
+pub type PartitionLookup<'a> = &'a (dyn Fn(TopicId, i32) -> Option<Arc<Partition>> + Sync);
 
 /// The fetch session of one follower.
 #[derive(Debug)]
@@ -66,8 +65,7 @@ impl FetchSession {
         })
     }
 
-    #[deprecated = "RN:pub:5723475:is_over:is_closed"]
-    pub fn is_over(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.queues.lock().is_closed
     }
 
@@ -75,14 +73,12 @@ impl FetchSession {
         self.node
     }
 
-    #[deprecated = "RN:pub:352602:node_epoch:broker_epoch"]
-    pub fn node_epoch(&self) -> i64 {
+    pub fn broker_epoch(&self) -> i64 {
         self.broker_epoch
     }
 
     /// Queues a partition that has records or an error for the follower, and wakes the task that builds the next response.
-    #[deprecated = "RN:pub:4053855:add_due:mark_ready"]
-    pub fn add_due(&self, partition: &Arc<Partition>) {
+    pub fn mark_ready(&self, partition: &Arc<Partition>) {
         let mut queues = self.queues.lock();
         if !queues.is_closed {
             queues.ready.push_back(partition.clone());
@@ -101,15 +97,13 @@ impl FetchSession {
     }
 
     /// Queues an error for a position in a replica that is gone. The follower gets it with the next response.
-    #[deprecated = "RN:pub:421951:refuse:reject_position"]
-    pub fn refuse(&self, position: ReplicaPosition) {
+    pub fn reject_position(&self, position: ReplicaPosition) {
         self.queues.lock().rejected_positions.push(position);
         self.wakeup.notify_one();
     }
 
     /// Sends the offset updates at once, without waiting for records.
-    #[deprecated = "RN:pub:1175683:hurry:flush_offset_updates"]
-    pub fn hurry(&self) {
+    pub fn flush_offset_updates(&self) {
         let was_urgent = std::mem::replace(&mut self.queues.lock().has_urgent_offset_update, true);
         if !was_urgent {
             self.wakeup.notify_one();
@@ -117,10 +111,10 @@ impl FetchSession {
     }
 
     /// Moves the first throttled partition to the front of the ready queue, if the replication throttle allows more bytes.
-    fn release_throttled(&self, context: &Context) {
+    fn release_throttled(&self, context: &ReplicationContext) {
         let mut queues = self.queues.lock();
         if !queues.throttled.is_empty()
-            && context.leader_throttle.wait(context.env.clock.monotonic()).is_zero()
+            && context.leader_throttle.delay(context.env.clock.monotonic()).is_zero()
             && let Some(partition) = queues.throttled.pop_front()
         {
             queues.ready.push_front(partition);
@@ -128,12 +122,11 @@ impl FetchSession {
     }
 
     /// Applies a report of the follower: detaches it from the `forgotten` partitions (topic id and index), and records its new fetch positions.
-    #[deprecated = "RN:pub:2779537:update:apply_report"]
-    pub fn update(
+    pub fn apply_report(
         self: &Arc<Self>,
         forgotten: &[(Uuid, i32)],
         positions: Vec<ReplicaPosition>,
-        find_partition: Find<'_>,
+        find_partition: PartitionLookup<'_>,
     ) {
         for &(topic_id, index) in forgotten {
             if let Some(partition) = find_partition(TopicId(topic_id), index) {
@@ -156,7 +149,7 @@ impl FetchSession {
     fn attach_positions(
         self: &Arc<Self>,
         positions: Vec<ReplicaPosition>,
-        find_partition: Find<'_>,
+        find_partition: PartitionLookup<'_>,
     ) -> bool {
         let mut unattached = std::mem::take(&mut self.queues.lock().unknown_positions);
         unattached.extend(positions);
@@ -188,16 +181,17 @@ impl FetchSession {
     }
 
     /// Takes the error responses for the partitions that this node does not have.
-    fn take_rejections(&self) -> Vec<AnswerPart> {
+    fn take_rejections(&self) -> Vec<FollowerResponse> {
         let positions = std::mem::take(&mut self.queues.lock().rejected_positions);
-        let to_error =
-            |position| AnswerPart { position, outcome: Err(AnswerFault::UnknownPartition) };
+        let to_error = |position| FollowerResponse {
+            position,
+            outcome: Err(FollowerFetchError::UnknownPartition),
+        };
         positions.into_iter().map(to_error).collect()
     }
 
     /// Closes the session, drops its queues, and wakes the tasks that wait to build a response.
-    #[deprecated = "RN:pub:741064:end:close"]
-    pub fn end(&self) {
+    pub fn close(&self) {
         let mut queues = self.queues.lock();
         let closed = SessionQueues { is_closed: true, ..SessionQueues::default() };
         let old_queues = std::mem::replace(&mut *queues, closed);
@@ -210,14 +204,13 @@ impl FetchSession {
     }
 
     /// Builds the next response to the follower, of about `bytes_max` bytes at most. Waits until there is something to send, or until the future `deadline` completes. Until then, it keeps looking up the partitions that this node does not have yet. Returns `None` if the session is closed.
-    #[deprecated = "RN:pub:3486389:answer:next_response"]
-    pub async fn answer(
+    pub async fn next_response(
         self: &Arc<Self>,
-        context: &Context,
+        context: &ReplicationContext,
         bytes_max: usize,
         deadline: impl Future<Output = ()>,
-        find_partition: Find<'_>,
-    ) -> Option<Vec<AnswerPart>> {
+        find_partition: PartitionLookup<'_>,
+    ) -> Option<Vec<FollowerResponse>> {
         let mut deadline = pin!(deadline);
         let mut is_past_deadline = false;
         let mut has_unknown = self.attach_positions(Vec::new(), find_partition);
@@ -242,7 +235,7 @@ impl FetchSession {
 
             let has_throttled = !self.queues.lock().throttled.is_empty();
             let throttle_delay =
-                async { sleep(context.leader_throttle.wait(context.env.clock.monotonic())).await };
+                async { sleep(context.leader_throttle.delay(context.env.clock.monotonic())).await };
             tokio::select! {
                 () = self.wakeup.notified() => has_unknown = self.has_unknown_partitions(),
                 () = &mut deadline => is_past_deadline = true,
@@ -256,12 +249,12 @@ impl FetchSession {
     }
 
     /// Reads the ready partitions for the follower, up to `bytes_max`. Those that would block on the disk are read on a blocking thread.
-    async fn read_ready_partitions(self: &Arc<Self>, bytes_max: usize) -> Vec<AnswerPart> {
+    async fn read_ready_partitions(self: &Arc<Self>, bytes_max: usize) -> Vec<FollowerResponse> {
         let mut builder = ResponseBuilder { responses: Vec::new(), bytes_left: bytes_max };
         let mut needs_disk = Vec::new();
         while builder.bytes_left > 0 {
             let Some(partition) = self.queues.lock().ready.pop_front() else { break };
-            match builder.add_partition(self, &partition, Wait::Never) {
+            match builder.add_partition(self, &partition, DiskWait::Never) {
                 AddOutcome::Done => {}
                 AddOutcome::WouldBlock => needs_disk.push(partition),
                 AddOutcome::ResponseFull => {
@@ -283,7 +276,7 @@ impl FetchSession {
             for partition in needs_disk {
                 let is_full = builder.bytes_left == 0;
                 if is_full
-                    || builder.add_partition(&session, &partition, Wait::ForDisk)
+                    || builder.add_partition(&session, &partition, DiskWait::Allowed)
                         != AddOutcome::Done
                 {
                     session.queues.lock().ready.push_front(partition);
@@ -297,7 +290,7 @@ impl FetchSession {
     }
 
     /// Takes the responses that only carry a new high watermark or log start to the follower.
-    fn take_offset_updates(self: &Arc<Self>) -> Vec<AnswerPart> {
+    fn take_offset_updates(self: &Arc<Self>) -> Vec<FollowerResponse> {
         let offset_updates = {
             let mut queues = self.queues.lock();
             queues.has_urgent_offset_update = false;
@@ -312,7 +305,7 @@ impl FetchSession {
 
 /// A response that is being put together.
 struct ResponseBuilder {
-    responses: Vec<AnswerPart>,
+    responses: Vec<FollowerResponse>,
     bytes_left: usize,
 }
 
@@ -329,7 +322,7 @@ impl ResponseBuilder {
         &mut self,
         session: &Arc<FetchSession>,
         partition: &Arc<Partition>,
-        wait: Wait,
+        wait: DiskWait,
     ) -> AddOutcome {
         // The first batch of a response may exceed the limit, or a large one would never be sent.
         let limit =

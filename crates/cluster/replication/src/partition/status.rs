@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use records::{LeaderEpoch, Offset};
 
-use super::{Partition, Storage, Unacknowledged};
+use super::{AckError, Partition, Storage};
 use crate::machine::{self, Role};
 use crate::waiters::Waiters;
 
@@ -30,8 +30,7 @@ impl Partition {
 
     /// Whether this node leads the partition, but fewer replicas are in sync than acks=all needs.
     #[must_use]
-    #[deprecated = "RN:pub:1164597:lacks_replicas:is_under_min_isr"]
-    pub fn lacks_replicas(&self) -> bool {
+    pub fn is_under_min_isr(&self) -> bool {
         let min_in_sync = self.min_in_sync();
         min_in_sync > 1 && (1..min_in_sync).contains(&self.in_sync_count())
     }
@@ -40,16 +39,15 @@ impl Partition {
     #[must_use]
     pub fn in_sync_count(&self) -> usize {
         match self.state.lock().replica.role() {
-            Role::Leader(leader) => leader.in_sync(),
+            Role::Leader(leader) => leader.isr_size(),
             Role::Follower(_) | Role::None => 0,
         }
     }
 
     /// This replica has stored all records below this offset: on stable storage, unless the topic has `durability=relaxed`.
     #[must_use]
-    #[deprecated = "RN:pub:7095473:own_end:stored_end"]
-    pub fn own_end(&self) -> Offset {
-        self.log_ends().map_or(Offset::ZERO, |ends| ends.held)
+    pub fn stored_end(&self) -> Offset {
+        self.log_ends().map_or(Offset::ZERO, |ends| ends.stored_end)
     }
 
     /// Pauses or resumes the high watermark and all acknowledgements, as a backup does.
@@ -64,25 +62,23 @@ impl Partition {
 
     /// For acks=1: whether the leader has stored the records that were appended in `epoch` and end at `end_offset`, or why they will never be acknowledged. `None` if that is not decided yet. While a backup has paused acknowledgements, only committed records count.
     #[must_use]
-    #[deprecated = "RN:pub:9556651:outcome_here:leader_ack_outcome"]
-    pub fn outcome_here(
+    pub fn leader_ack_outcome(
         &self,
         end_offset: Offset,
         epoch: LeaderEpoch,
-    ) -> Option<Result<(), Unacknowledged>> {
+    ) -> Option<Result<(), AckError>> {
         // The epoch is read last, because it changes before the log is truncated.
-        let stored_end = self.own_end();
+        let stored_end = self.stored_end();
         let current_epoch = self.leader_epoch();
         match machine::is_committed(end_offset, epoch, stored_end, current_epoch) {
             Some(true) if !self.is_paused.load(Ordering::SeqCst) => Some(Ok(())),
-            _ => self.outcome(end_offset, epoch),
+            _ => self.ack_outcome(end_offset, epoch),
         }
     }
 
-    /// The tasks that wait for [`Partition::own_end`]. They are woken whenever it moves.
+    /// The tasks that wait for [`Partition::stored_end`]. They are woken whenever it moves.
     #[must_use]
-    #[deprecated = "RN:pub:6339601:own_waiters:leader_ack_waiters"]
-    pub fn own_waiters(&self) -> &Waiters {
+    pub fn leader_ack_waiters(&self) -> &Waiters {
         &self.leader_ack_waiters
     }
 }

@@ -3,23 +3,22 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use metadata::{NodeList, PartitionImage, Safety};
+use metadata::{ElectionState, NodeList, PartitionImage};
 use records::LeaderEpoch;
 
 use super::Partition;
 use super::opening::OpenState;
-use crate::throttle::Throttled;
+use crate::throttle::PartitionThrottle;
 
 impl Partition {
     /// Sets whether the partition is being reassigned to other brokers.
-    #[deprecated = "RN:pub:4669711:set_moving:set_reassigning"]
-    pub fn set_moving(&self, is_reassigning: bool) {
+    pub fn set_reassigning(&self, is_reassigning: bool) {
         self.is_reassigning.store(is_reassigning, Ordering::Relaxed);
     }
 
     /// Sets which replicas replicate at a limited rate.
-    pub fn set_throttled(self: &Arc<Partition>, throttled: Throttled) {
-        let new_value = (throttled != Throttled::default()).then(|| Arc::new(throttled));
+    pub fn set_throttled(self: &Arc<Partition>, throttled: PartitionThrottle) {
+        let new_value = (throttled != PartitionThrottle::default()).then(|| Arc::new(throttled));
         if *self.throttled_replicas.load() != new_value {
             self.throttled_replicas.store(new_value);
             // Followers that wait for the throttle may no longer have to.
@@ -30,7 +29,10 @@ impl Partition {
 
     /// Whether this follower fetches at a limited rate, even if it did not begin empty.
     pub(crate) fn is_follower_throttled(&self) -> bool {
-        self.throttled_replicas.load().as_ref().is_some_and(|throttled| throttled.is_received)
+        self.throttled_replicas
+            .load()
+            .as_ref()
+            .is_some_and(|throttled| throttled.is_follower_throttled)
     }
 
     /// Whether this follower fetches at a limited rate, given that it began empty and has not caught up yet.
@@ -38,46 +40,43 @@ impl Partition {
         self.throttled_replicas
             .load()
             .as_ref()
-            .is_some_and(|throttled| throttled.is_received || throttled.is_behind)
+            .is_some_and(|throttled| throttled.is_follower_throttled || throttled.is_out_of_sync)
     }
 
     /// Whether the partition is being reassigned. Records that only the leader has may be dropped with its replica.
     #[must_use]
-    #[deprecated = "RN:pub:700073:is_moving:is_reassigning"]
-    pub fn is_moving(&self) -> bool {
+    pub fn is_reassigning(&self) -> bool {
         self.is_reassigning.load(Ordering::Relaxed)
     }
 
     /// Stops a replica whose partition lives on elsewhere. It first applies a made-up leader epoch without a leader, so that waiting producers get the same error as after a change of the leader. Once this returns, nothing is appended or truncated.
-    #[deprecated = "RN:pub:1175783:resign:resign_and_stop"]
-    pub fn resign(self: &Arc<Partition>) {
+    pub fn resign_and_stop(self: &Arc<Partition>) {
         // Only beginning an epoch as the leader can fail.
-        let _ = self.update(&PartitionImage {
+        let _ = self.apply_metadata(&PartitionImage {
             leader: None,
             leader_epoch: LeaderEpoch(self.leader_epoch().0.saturating_add(1)),
             partition_epoch: i32::MAX,
             replicas: [self.storage.node].into(),
             isr: NodeList::default(),
-            safety: Safety::default(),
-            remote: self.remote(),
+            safety: ElectionState::default(),
+            remote: self.remote_log(),
             mirror: None,
         });
-        self.retire();
+        self.stop_replica();
     }
 
     /// Stops this replica for good, as when its topic is deleted. The log is never opened again, followers get an error, fetching ends, and all waiting tasks are woken.
-    #[deprecated = "RN:pub:1115028:retire:stop_replica"]
-    pub fn retire(self: &Arc<Partition>) {
+    pub fn stop_replica(self: &Arc<Partition>) {
         let previous_state = std::mem::replace(&mut *self.open_state.lock(), OpenState::Deleted);
         if !matches!(previous_state, OpenState::Deleted) {
-            self.storage.partitions.fetch_sub(1, Ordering::Relaxed);
+            self.storage.partition_count.fetch_sub(1, Ordering::Relaxed);
         }
 
         // Set before tasks are woken: a task that registers afterwards checks the flag.
         self.is_stopped.store(true, Ordering::Release);
         let followers = std::mem::take(&mut self.state.lock().followers);
         for follower in followers {
-            follower.session.refuse(follower.position);
+            follower.session.reject_position(follower.position);
         }
 
         self.update_fetcher();
@@ -87,8 +86,7 @@ impl Partition {
 
     /// Whether this replica was stopped for good. Records that were not acknowledged by then never are.
     #[must_use]
-    #[deprecated = "RN:pub:4518986:is_retired:is_stopped"]
-    pub fn is_retired(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Acquire)
     }
 }

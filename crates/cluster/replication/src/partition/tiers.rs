@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use log::{AppendError, Log, LogError, Marker};
-use metadata::{PartitionAtEpoch, PartitionImage, Remote};
+use log::{AppendError, Log, LogError, TransactionMarker};
+use metadata::{PartitionAtEpoch, PartitionImage, RemoteLogRange};
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 use super::Partition;
@@ -29,33 +29,31 @@ pub(super) struct RemoteLogCheck {
 impl Partition {
     /// The part of the log that is in tiered storage, as the metadata has it.
     #[must_use]
-    #[deprecated = "RN:pub:9969699:remote:remote_log"]
-    pub fn remote(&self) -> Option<Arc<Remote>> {
+    pub fn remote_log(&self) -> Option<Arc<RemoteLogRange>> {
         self.remote_log.load_full()
     }
 
     /// The first offset of the partition, on the disk or in tiered storage.
     #[must_use]
     pub fn log_start(&self) -> Offset {
-        self.start_beside(self.local_start())
+        self.log_start_given_local(self.local_start())
     }
 
     /// The first offset over both tiers, for a given local log start. The caller has to read the local start first: it moves only after an upload is known here, so the two values then fit together.
     #[must_use]
     #[inline]
-    #[deprecated = "RN:pub:912974:start_beside:log_start_given_local"]
-    pub fn start_beside(&self, local_start: Offset) -> Offset {
+    pub fn log_start_given_local(&self, local_start: Offset) -> Offset {
         match self.remote_log_start.load(Ordering::Acquire) {
             NO_REMOTE_LOG => local_start,
             start => Offset(start),
         }
     }
 
-    /// Like [`Log::end_of_epoch`], over both tiers.
+    /// Like [`Log::end_offset_for_epoch`], over both tiers.
     #[must_use]
     pub fn end_of_epoch(&self, log: &Log, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        let (floor_epoch, local_end) = log.end_of_epoch(epoch)?;
-        let remote_end = self.remote().and_then(|remote| remote.end_of_epoch(epoch));
+        let (floor_epoch, local_end) = log.end_offset_for_epoch(epoch)?;
+        let remote_end = self.remote_log().and_then(|remote| remote.end_of_epoch(epoch));
         Some((floor_epoch, remote_end.map_or(local_end, |remote_end| remote_end.min(local_end))))
     }
 
@@ -87,12 +85,12 @@ impl Partition {
         // An unclean election or a crash since the last upload may have replaced the uploaded records here.
         let may_diverge = remote
             .last_epoch
-            .is_some_and(|last_epoch| image.safety.may_be_cut_after(LeaderEpoch(last_epoch)));
+            .is_some_and(|last_epoch| image.safety.may_be_truncated_after(LeaderEpoch(last_epoch)));
         // This replica already leads in this epoch.
         if image.leader_epoch <= self.leader_epoch() && self.is_leader() {
             return false;
         }
-        let has_unfinished_transactions = !remote.crossing.is_empty();
+        let has_unfinished_transactions = !remote.crossing_transactions.is_empty();
         let continues_remote_log = !may_diverge
             && !has_unfinished_transactions
             && self.log_ends().is_some_and(|ends| ends.log_end.0 >= remote.end);
@@ -115,7 +113,7 @@ impl Partition {
         }
 
         // A log that is closed now is compared when it opens.
-        let log = self.open_log()?;
+        let log = self.log_if_open()?;
         match self.run_pending_remote_check(&log) {
             Ok(()) | Err(LogError::Closed) => None,
             Err(error) => {
@@ -149,7 +147,7 @@ impl Partition {
     /// Carries out the pending comparison of a new leader's log with the remote log (tiered storage), if there is one. A leader that lacks uploaded records, after an unclean election or a crash, continues after them. They were acknowledged, and the remote log has the last copy.
     pub(super) fn run_pending_remote_check(&self, log: &Log) -> Result<(), LogError> {
         let pending = *self.pending_remote_check.lock();
-        if let Some((pending, remote)) = pending.zip(self.remote()) {
+        if let Some((pending, remote)) = pending.zip(self.remote_log()) {
             self.continue_after_remote_log(log, &remote, pending)?;
             *self.pending_remote_check.lock() = None;
         }
@@ -160,14 +158,14 @@ impl Partition {
     fn continue_after_remote_log(
         &self,
         log: &Log,
-        remote: &Remote,
+        remote: &RemoteLogRange,
         check: RemoteLogCheck,
     ) -> Result<(), LogError> {
         let remote_end = Offset(remote.end);
         let has_other_records = check.may_diverge
             && log.log_start() < remote_end
             && remote.last_epoch.is_some_and(|last_epoch| {
-                log.epoch_of(remote_end - 1) != Some(LeaderEpoch(last_epoch))
+                log.epoch_for_offset(remote_end - 1) != Some(LeaderEpoch(last_epoch))
             });
         if log.log_end() >= remote_end && !has_other_records {
             return write_missing_markers(log, remote, check);
@@ -183,7 +181,7 @@ impl Partition {
             self.quarantine_from(log, log.log_start())?;
         }
 
-        log.restart_at(remote_end)?;
+        log.truncate_fully_and_start_at(remote_end)?;
         log.advance_log_start(remote_end)?;
         write_missing_markers(log, remote, check)?;
         self.on_log_truncated(log)
@@ -193,7 +191,7 @@ impl Partition {
 /// Writes the markers that a log lacks for the transactions that cross the end of the remote log (tiered storage): their records were uploaded, but their markers were not. A log that is restored from a backup knows the outcomes only by them.
 fn write_missing_markers(
     log: &Log,
-    remote: &Remote,
+    remote: &RemoteLogRange,
     check: RemoteLogCheck,
 ) -> Result<(), LogError> {
     let RemoteLogCheck { marker_epoch, may_diverge } = check;
@@ -201,7 +199,7 @@ fn write_missing_markers(
     let producers = log.active_producers();
     let ends_with_remote_log = log.log_end() == remote_end;
     let mut has_written = false;
-    for crossing in &remote.crossing {
+    for crossing in &remote.crossing_transactions {
         // A mirror has no epoch for markers, because it gets them from its source cluster.
         let Some(epoch) = marker_epoch else { break };
         let producer_id = ProducerId(crossing.producer);
@@ -212,7 +210,7 @@ fn write_missing_markers(
                 may_diverge
                     && producer.epoch == producer_epoch
                     && producer.coordinator_epoch.is_none()
-                    && log.epoch_of(start).map(|epoch| epoch.0) == remote.last_epoch
+                    && log.epoch_for_offset(start).map(|epoch| epoch.0) == remote.last_epoch
                     && producer.last_timestamp.0.saturating_sub(remote.max_timestamp)
                         < TRANSACTION_MS_MAX
             };
@@ -227,7 +225,7 @@ fn write_missing_markers(
             || open_producer.is_some()
             || (may_diverge && !log.knows_producer(producer_id))
         {
-            let marker = Marker {
+            let marker = TransactionMarker {
                 producer_id,
                 epoch: producer_epoch,
                 committed: crossing.is_committed,
@@ -272,15 +270,24 @@ mod tests {
         };
 
         let crossing = vec![CrossingTransaction { producer: 7, epoch: 0, is_committed: true }];
-        let remote = Remote { end: 100, last_epoch: Some(epoch.0), crossing, ..Remote::default() };
-        log.restart_at(Offset(100)).unwrap();
+        let remote = RemoteLogRange {
+            end: 100,
+            last_epoch: Some(epoch.0),
+            crossing_transactions: crossing,
+            ..RemoteLogRange::default()
+        };
+        log.truncate_fully_and_start_at(Offset(100)).unwrap();
         copy(1);
         let check = RemoteLogCheck { marker_epoch: Some(epoch), may_diverge: true };
         write_missing_markers(&log, &remote, check).unwrap();
-        assert_eq!(log.last_stable(log.log_end()), Offset(102), "the marker is missing");
+        assert_eq!(log.last_stable_offset(log.log_end()), Offset(102), "the marker is missing");
 
         copy(2);
         write_missing_markers(&log, &remote, check).unwrap();
-        assert_eq!(log.last_stable(log.log_end()), Offset(102), "the next transaction has ended");
+        assert_eq!(
+            log.last_stable_offset(log.log_end()),
+            Offset(102),
+            "the next transaction has ended"
+        );
     }
 }

@@ -9,8 +9,7 @@ use super::Partition;
 
 /// Counts the traffic of clients. Replication does not count.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:9179695:Traffic:ClientTraffic"]
-pub struct Traffic {
+pub struct ClientTraffic {
     /// Records that were appended.
     pub records_in: AtomicU64,
     /// Bytes of the batches that were appended.
@@ -22,24 +21,22 @@ pub struct Traffic {
 impl Partition {
     /// The traffic of this replica. Its log directory has the sum, which outlives deleted topics.
     #[must_use]
-    pub fn traffic(&self) -> &Traffic {
+    pub fn traffic(&self) -> &ClientTraffic {
         &self.traffic
     }
 
     /// Counts a client's append.
     #[inline]
-    #[deprecated = "RN:pub:2722671:count_in:count_produced"]
-    pub fn count_in(&self, appended: &AppendInfo) {
+    pub fn count_produced(&self, appended: &AppendInfo) {
         for traffic in [&self.traffic, &self.storage.traffic] {
-            traffic.records_in.fetch_add(appended.records, Relaxed);
+            traffic.records_in.fetch_add(appended.record_count, Relaxed);
             traffic.bytes_in.fetch_add(appended.bytes, Relaxed);
         }
     }
 
     /// Counts bytes that go to a consumer.
     #[inline]
-    #[deprecated = "RN:pub:5732204:count_out:count_consumed"]
-    pub fn count_out(&self, bytes: usize) {
+    pub fn count_consumed(&self, bytes: usize) {
         if bytes > 0 {
             self.traffic.bytes_out.fetch_add(bytes as u64, Relaxed);
             self.storage.traffic.bytes_out.fetch_add(bytes as u64, Relaxed);
@@ -55,8 +52,8 @@ impl Partition {
             None => self
                 .storage
                 .dir
-                .resting(self.id.topic_id.0, self.id.index)
-                .map_or(0, |closed_log| closed_log.bytes),
+                .closed_log_state(self.id.topic_id.0, self.id.index)
+                .map_or(0, |closed_log| closed_log.size_bytes),
         }
     }
 }

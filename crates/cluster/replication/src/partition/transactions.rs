@@ -2,20 +2,19 @@
 
 use std::sync::Arc;
 
-use log::{AppendError, Log, LogError, Marker, Verification};
+use log::{AppendError, Log, LogError, TransactionMarker, VerificationGuard};
 use records::{ProducerEpoch, ProducerId};
 
-use super::{AppendRefusal, Appended, Partition};
+use super::{AppendedBatches, Partition, PartitionAppendError};
 
 impl Partition {
     /// Starts the verification (KIP-890) that a transactional batch of this producer needs before it may be appended: the caller has to ask the transaction coordinator. `None` if its transaction is already open here.
-    #[deprecated = "RN:pub:4242100:verification:required_verification"]
-    pub fn verification(
+    pub fn required_verification(
         self: &Arc<Partition>,
         producer: ProducerId,
         epoch: ProducerEpoch,
-    ) -> Result<Option<Verification>, AppendRefusal> {
-        self.with_leader_log(|log| log.verification(producer, epoch))
+    ) -> Result<Option<VerificationGuard>, PartitionAppendError> {
+        self.with_leader_log(|log| log.start_verification(producer, epoch))
     }
 
     /// Checks that a transactional batch of this producer could be appended now. `verification` is the one that the transaction coordinator has confirmed, if any (KIP-890).
@@ -23,8 +22,8 @@ impl Partition {
         self: &Arc<Partition>,
         producer: ProducerId,
         epoch: ProducerEpoch,
-        verification: Option<Verification>,
-    ) -> Result<(), AppendRefusal> {
+        verification: Option<VerificationGuard>,
+    ) -> Result<(), PartitionAppendError> {
         self.with_leader_log(|log| log.check_transaction(producer, epoch, verification))
     }
 
@@ -32,7 +31,7 @@ impl Partition {
     fn with_leader_log<T>(
         self: &Arc<Partition>,
         inspect: impl Fn(&Log) -> Result<T, AppendError>,
-    ) -> Result<T, AppendRefusal> {
+    ) -> Result<T, PartitionAppendError> {
         loop {
             Partition::ensure_leader_with_isr(*self.leader_info.read(), 0)?;
             match inspect(&*self.log().map_err(AppendError::Storage)?) {
@@ -46,8 +45,8 @@ impl Partition {
     /// Writes the marker that ends a transaction. It takes effect once all in-sync replicas have it.
     pub fn append_marker(
         self: &Arc<Partition>,
-        marker: &Marker,
-    ) -> Result<Appended, AppendRefusal> {
+        marker: &TransactionMarker,
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         self.append_with(self.min_in_sync(), |log, epoch| log.append_marker(marker, epoch))
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use client::ReplicaPosition;
-use log::{Log, Slice};
+use log::{Log, LogSlice};
 use records::Offset;
 
 use super::leading::LeaderOffsets;
@@ -23,8 +23,7 @@ pub(crate) struct FollowerAck {
     /// The serial number of the position.
     pub serial: u64,
     /// The follower has stored all records below this offset.
-    #[deprecated = "RN:pub:9179571:held:stored_end"]
-    pub held: Offset,
+    pub stored_end: Offset,
     pub log_start: Offset,
 }
 
@@ -34,10 +33,10 @@ impl Partition {
         self: &Arc<Partition>,
         session: &Arc<FetchSession>,
         position: &ReplicaPosition,
-        slice: &Slice,
+        slice: &LogSlice,
         log: &Log,
     ) -> bool {
-        let Some(last_epoch) = log.epoch_of(slice.next - 1) else { return false };
+        let Some(last_epoch) = log.epoch_for_offset(slice.next_offset - 1) else { return false };
         let state = &mut *self.state.lock();
         if !state.is_in_isr(session.node()) {
             return false;
@@ -49,24 +48,27 @@ impl Partition {
             return false;
         };
 
-        follower.sent_bytes += slice.len();
+        follower.unacked_bytes += slice.len();
         // Simulations may use the tiny window, so that a light load fills it.
-        if follower.sent_bytes > env::scheduler::limit(WINDOW_BYTES, 1 << 10) {
+        if follower.unacked_bytes > env::scheduler::limit_or_tiny(WINDOW_BYTES, 1 << 10) {
             return false;
         }
-        follower.position.offset = slice.next;
+        follower.position.offset = slice.next_offset;
         follower.position.last_epoch = last_epoch;
 
         // An append that this misses finds the follower marked as caught up, and notifies it: it takes the lock after the record is in the log.
-        follower.is_waiting =
-            self.log.load().as_ref().is_some_and(|open_log| open_log.log_end() <= slice.next);
-        if !follower.is_waiting {
-            session.add_due(self);
+        follower.is_caught_up = self
+            .log
+            .load()
+            .as_ref()
+            .is_some_and(|open_log| open_log.log_end() <= slice.next_offset);
+        if !follower.is_caught_up {
+            session.mark_ready(self);
             return true;
         }
 
         let high_watermark = state.replica.high_watermark();
-        if follower.told != (LeaderOffsets { high_watermark, log_start: log.log_start() }) {
+        if follower.sent_offsets != (LeaderOffsets { high_watermark, log_start: log.log_start() }) {
             follower.queue_offset_update(state.offset_update_timing);
         }
         true
@@ -79,7 +81,7 @@ impl Partition {
         ack: FollowerAck,
     ) {
         let mut state = self.state.lock();
-        let epoch = state.replica.epoch();
+        let epoch = state.replica.leader_epoch();
         let mut followers = state.followers.iter_mut().enumerate();
         let Some((index, follower)) =
             followers.find(|(_, follower)| Arc::ptr_eq(&follower.session, session))
@@ -90,13 +92,13 @@ impl Partition {
         let sent_end = follower.position.offset;
         let is_current =
             follower.position.serial == ack.serial && follower.position.leader_epoch == epoch;
-        if !is_current || ack.held <= follower.held || ack.held > sent_end {
+        if !is_current || ack.stored_end <= follower.stored_end || ack.stored_end > sent_end {
             return;
         }
 
-        follower.held = ack.held;
+        follower.stored_end = ack.stored_end;
         follower.position.log_start = ack.log_start;
-        follower.sent_bytes = 0;
+        follower.unacked_bytes = 0;
 
         let new_high_watermark = self.record_follower_progress(&mut state, index, sent_end);
         let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
@@ -107,14 +109,17 @@ impl Partition {
 
     /// This follower's acknowledgement for the batches that it has received up to `position`: how many of them it has stored. `None` if the log is closed, has changed or has failed, so that the follower has to report a new fetch position instead.
     pub(crate) fn build_ack(&self, position: &ReplicaPosition) -> Option<FollowerAck> {
-        let log = self.open_log()?;
+        let log = self.log_if_open()?;
         let ends = log_ends_of(&log);
 
         // The epoch is read last. In a later one, the log may have other records.
         let is_unchanged =
             ends.log_end == position.offset && self.leader_epoch() == position.leader_epoch;
-        let ack =
-            FollowerAck { serial: position.serial, held: ends.held, log_start: log.log_start() };
-        (is_unchanged && self.fenced().is_none()).then_some(ack)
+        let ack = FollowerAck {
+            serial: position.serial,
+            stored_end: ends.stored_end,
+            log_start: log.log_start(),
+        };
+        (is_unchanged && self.log_dir_failure().is_none()).then_some(ack)
     }
 }

@@ -7,7 +7,7 @@ use metadata::NodeId;
 
 use super::followed::FollowedPartitions;
 use super::network::Network;
-use crate::partition::context::{Context, WorkQueue};
+use crate::partition::context::{ReplicationContext, WorkQueue};
 
 /// Waits between attempts to connect. The first attempt after a loss follows at once.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -16,9 +16,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Fetches partitions from one leader.
 pub(super) struct Fetcher {
     leader: NodeId,
-    #[deprecated = "RN:pub:4110903:inbox:work_queue"]
-    pub inbox: Arc<WorkQueue>,
-    pub context: Arc<Context>,
+    pub work_queue: Arc<WorkQueue>,
+    pub context: Arc<ReplicationContext>,
     pub network: Arc<dyn Network>,
     /// A response of the leader resets it.
     pub backoff: Duration,
@@ -27,15 +26,18 @@ pub(super) struct Fetcher {
 /// The leader's address and this node's broker epoch, with which a connection was made. The connection ends when one of them changes.
 pub(super) struct ConnectionParams {
     pub address: String,
-    #[deprecated = "RN:pub:9615467:node_epoch:local_broker_epoch"]
-    pub node_epoch: i64,
+    pub local_broker_epoch: i64,
 }
 
 impl Fetcher {
-    pub fn new(leader: NodeId, context: Arc<Context>, network: Arc<dyn Network>) -> Fetcher {
+    pub fn new(
+        leader: NodeId,
+        context: Arc<ReplicationContext>,
+        network: Arc<dyn Network>,
+    ) -> Fetcher {
         Fetcher {
             leader,
-            inbox: context.fetcher_queue(leader),
+            work_queue: context.fetcher_queue(leader),
             context,
             network,
             backoff: Duration::ZERO,
@@ -46,9 +48,9 @@ impl Fetcher {
     pub async fn run(mut self) {
         let mut partitions = FollowedPartitions::new(self.leader, self.context.clone());
         loop {
-            partitions.notice(self.inbox.take());
+            partitions.update_partitions(self.work_queue.take_all());
             let Some(params) = self.connection_params().filter(|_| !partitions.is_empty()) else {
-                self.inbox.woken().await;
+                self.work_queue.wait_for_wakeup().await;
                 continue;
             };
 
@@ -57,10 +59,11 @@ impl Fetcher {
             }
 
             // A wakeup ends the backoff: the metadata may say that the leader is back, or has a new address.
-            self.backoff = match env::clock::timeout(self.backoff, self.inbox.woken()).await {
-                Some(()) => Duration::ZERO,
-                None => env::doubled(self.backoff, BACKOFF_MAX, 1).max(BACKOFF_MIN),
-            };
+            self.backoff =
+                match env::clock::timeout(self.backoff, self.work_queue.wait_for_wakeup()).await {
+                    Some(()) => Duration::ZERO,
+                    None => env::exponential_backoff(self.backoff, BACKOFF_MAX, 1).max(BACKOFF_MIN),
+                };
         }
     }
 
@@ -68,14 +71,15 @@ impl Fetcher {
     fn connection_params(&self) -> Option<ConnectionParams> {
         Some(ConnectionParams {
             address: self.context.address_of(self.leader)?,
-            node_epoch: Some(self.context.local_broker_epoch()).filter(|epoch| *epoch >= 0)?,
+            local_broker_epoch: Some(self.context.local_broker_epoch())
+                .filter(|epoch| *epoch >= 0)?,
         })
     }
 
     /// Whether a connection that was made with `params` is still the right one.
     pub fn is_current(&self, params: &ConnectionParams) -> bool {
         let nodes = self.context.nodes.load();
-        nodes.own_epoch == params.node_epoch
+        nodes.local_broker_epoch == params.local_broker_epoch
             && nodes.peers.get(&self.leader).is_some_and(|peer| peer.address == params.address)
     }
 }

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{ReplicaFault, ReplicaPart, ReplicaPosition, ReplicaRecords};
+use client::{ReplicaFetchError, ReplicaPartitionResponse, ReplicaPosition, ReplicaRecords};
 use env::clock::Deadline;
-use log::Wait;
+use log::DiskWait;
 use metadata::NodeId;
 use records::Offset;
 use uuid::Uuid;
 
 use super::frames::{PartitionAck, StreamPosition};
-use crate::partition::context::Context;
+use crate::partition::context::ReplicationContext;
 use crate::partition::{FetchOutcome, NextFetch, Partition};
 use crate::throttle::throttled_bytes;
 
@@ -44,7 +44,7 @@ pub(super) struct FollowedPartitions {
     unacknowledged: BTreeSet<PartitionKey>,
     /// The serial number of the position that was reported last.
     last_serial: u64,
-    context: Arc<Context>,
+    context: Arc<ReplicationContext>,
 }
 
 /// A partition that a fetcher replicates, and how far it is.
@@ -74,13 +74,13 @@ struct FetchedPartition {
 }
 
 impl FetchedPartition {
-    fn apply(&self, wait: Wait) -> FetchOutcome {
+    fn apply(&self, wait: DiskWait) -> FetchOutcome {
         self.partition.apply_fetch_response(&self.position, &self.records, wait)
     }
 }
 
 impl FollowedPartitions {
-    pub fn new(leader: NodeId, context: Arc<Context>) -> FollowedPartitions {
+    pub fn new(leader: NodeId, context: Arc<ReplicationContext>) -> FollowedPartitions {
         FollowedPartitions {
             leader,
             partitions: HashMap::new(),
@@ -104,14 +104,12 @@ impl FollowedPartitions {
         !self.unreported.is_empty()
     }
 
-    #[deprecated = "RN:pub:186526:has_postponed:has_retries"]
-    pub fn has_postponed(&self) -> bool {
+    pub fn has_retries(&self) -> bool {
         !self.awaiting_retry.is_empty()
     }
 
     /// Begins to fetch those of the `changed` partitions that follow this fetcher's leader, and stops fetching the others.
-    #[deprecated = "RN:pub:687359:notice:update_partitions"]
-    pub fn notice(&mut self, changed: Vec<Arc<Partition>>) {
+    pub fn update_partitions(&mut self, changed: Vec<Arc<Partition>>) {
         for partition in changed {
             let key = partition_key(&partition);
             if partition.follows(self.leader) {
@@ -143,8 +141,7 @@ impl FollowedPartitions {
     }
 
     /// Prepares for a new fetch session, in which the leader knows nothing: the positions of all partitions have to be reported again.
-    #[deprecated = "RN:pub:7993745:report_all:reset_for_new_session"]
-    pub fn report_all(&mut self) {
+    pub fn reset_for_new_session(&mut self) {
         self.unreported = self.partitions.keys().copied().collect();
         self.syncing.clear();
         self.awaiting_retry.clear();
@@ -154,8 +151,7 @@ impl FollowedPartitions {
     }
 
     /// Queues the partitions whose fetch has failed for the next report, once the retry delay has passed. Starts that delay if it is not running.
-    #[deprecated = "RN:pub:5327921:release_postponed:release_retries"]
-    pub fn release_postponed(&mut self) {
+    pub fn release_retries(&mut self) {
         if self.awaiting_retry.is_empty() {
             self.retry_at = None;
             return;
@@ -172,7 +168,7 @@ impl FollowedPartitions {
         let throttle = &self.context.follower_throttle;
         while let Some(&key) = self.throttled.front() {
             let now = self.context.env.clock.monotonic();
-            let delay = throttle.wait(now);
+            let delay = throttle.delay(now);
             if !delay.is_zero() {
                 return Some(delay);
             }
@@ -180,7 +176,7 @@ impl FollowedPartitions {
             self.throttled.pop_front();
             if let Some(followed) = self.partitions.get_mut(&key) {
                 // Charges the throttle in advance, or it would release all partitions at once.
-                let chunk_bytes = throttle.piece();
+                let chunk_bytes = throttle.chunk_bytes();
                 let prepaid = std::mem::replace(&mut followed.prepaid_bytes, chunk_bytes);
                 throttle.charge(chunk_bytes, prepaid, now);
                 self.unreported.insert(key);
@@ -204,7 +200,7 @@ impl FollowedPartitions {
             return false;
         }
 
-        let log_end = followed.partition.open_log().map_or(position.offset, |log| log.log_end());
+        let log_end = followed.partition.log_if_open().map_or(position.offset, |log| log.log_end());
         let is_throttled = if followed.is_new_replica {
             followed.partition.is_new_follower_throttled()
         } else {
@@ -236,7 +232,7 @@ impl FollowedPartitions {
         for key in std::mem::take(&mut self.unreported) {
             let Some(followed) = self.partitions.get_mut(&key) else { continue };
             followed.accepts_responses = false;
-            match followed.partition.next_fetch_position(self.leader, Wait::Never) {
+            match followed.partition.next_fetch_position(self.leader, DiskWait::Never) {
                 NextFetch::WouldBlock => needs_disk.push((key, followed.partition.clone())),
                 next => self.add_position(key, next, &mut positions),
             }
@@ -248,7 +244,7 @@ impl FollowedPartitions {
                 needs_disk
                     .into_iter()
                     .map(|(key, partition)| {
-                        (key, partition.next_fetch_position(leader, Wait::ForDisk))
+                        (key, partition.next_fetch_position(leader, DiskWait::Allowed))
                     })
                     .collect::<Vec<_>>()
             });
@@ -276,11 +272,11 @@ impl FollowedPartitions {
                 return false;
             };
 
-            if ack.held > followed.acked_end {
-                followed.acked_end = ack.held;
+            if ack.stored_end > followed.acked_end {
+                followed.acked_end = ack.stored_end;
                 acks.push(PartitionAck::new(&position, ack));
             }
-            ack.held < position.offset
+            ack.stored_end < position.offset
         });
         acks
     }
@@ -288,7 +284,7 @@ impl FollowedPartitions {
     /// Requests a sync of the unacknowledged batches. None was requested if their topic had `durability=relaxed` when they arrived.
     pub fn flush_unacknowledged(&self) {
         for followed in self.unacknowledged.iter().filter_map(|key| self.partitions.get(key)) {
-            followed.partition.flush();
+            followed.partition.request_sync();
         }
     }
 
@@ -304,8 +300,9 @@ impl FollowedPartitions {
                 if let Some(followed) = self.partitions.get_mut(&key) {
                     // A throttled replica fetches in small chunks.
                     if followed.throttled_high_watermark.is_some() {
-                        position.bytes_max = i32::try_from(self.context.follower_throttle.piece())
-                            .unwrap_or(position.bytes_max);
+                        position.bytes_max =
+                            i32::try_from(self.context.follower_throttle.chunk_bytes())
+                                .unwrap_or(position.bytes_max);
                     }
                     self.last_serial += 1;
                     position.serial = self.last_serial;
@@ -326,8 +323,10 @@ impl FollowedPartitions {
     }
 
     /// Applies the leader's response for each partition: appends, truncates or schedules a retry. Small responses are applied on this thread, and the rest on a blocking one. The appends share a sync.
-    #[deprecated = "RN:pub:6004861:apply_parts:apply_responses"]
-    pub async fn apply_parts(&mut self, responses: Vec<(ReplicaPart, StreamPosition)>) {
+    pub async fn apply_responses(
+        &mut self,
+        responses: Vec<(ReplicaPartitionResponse, StreamPosition)>,
+    ) {
         let total_bytes: usize = responses
             .iter()
             .flat_map(|(response, _)| &response.outcome)
@@ -350,7 +349,7 @@ impl FollowedPartitions {
             let outcome = if total_bytes > INLINE_BYTES_MAX {
                 FetchOutcome::WouldBlock
             } else {
-                fetched.apply(Wait::Never)
+                fetched.apply(DiskWait::Never)
             };
             match outcome {
                 FetchOutcome::WouldBlock => _ = deferred.insert(key, fetched),
@@ -373,7 +372,7 @@ impl FollowedPartitions {
     /// Pairs the leader's response for one partition with that partition and its fetch position. `None` if the response is outdated, does not begin at the log end, or is an error. In the last two cases, the position is reported again.
     fn match_response(
         &mut self,
-        response: ReplicaPart,
+        response: ReplicaPartitionResponse,
         stream_position: StreamPosition,
     ) -> Option<FetchedPartition> {
         let key = (response.topic_id, response.partition);
@@ -384,17 +383,17 @@ impl FollowedPartitions {
         }
 
         match response.outcome {
-            Ok(records) if stream_position.from == position.offset => {
+            Ok(records) if stream_position.fetch_offset == position.offset => {
                 return Some(FetchedPartition {
                     partition: followed.partition.clone(),
                     position,
                     records,
-                    streams_more: stream_position.continues,
+                    streams_more: stream_position.streams_more,
                 });
             }
             Ok(_) => _ = self.unreported.insert(key),
             // One of the two nodes does not have the newest metadata yet.
-            Err(ReplicaFault::NotLeader) => _ = self.awaiting_retry.insert(key),
+            Err(ReplicaFetchError::NotLeader) => _ = self.awaiting_retry.insert(key),
             Err(error) => {
                 tracing::warn!(
                     topic = %followed.partition.id().topic, partition = response.partition, leader = %self.leader, fault = ?error,
@@ -414,7 +413,7 @@ impl FollowedPartitions {
     ) {
         let task = env::blocking(move || {
             let outcomes = Vec::from_iter(
-                deferred.into_values().map(|fetched| (fetched.apply(Wait::ForDisk), fetched)),
+                deferred.into_values().map(|fetched| (fetched.apply(DiskWait::Allowed), fetched)),
             );
             for (_, fetched) in &outcomes {
                 fetched.partition.start_sync();

@@ -6,12 +6,12 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{ReplicaFault, ReplicaPart, ReplicaPosition, ReplicaRecords};
+use client::{ReplicaFetchError, ReplicaPartitionResponse, ReplicaPosition, ReplicaRecords};
 use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::partition::response::{AnswerFault, AnswerPart};
+use crate::partition::response::{FollowerFetchError, FollowerResponse};
 use crate::partition::window::FollowerAck;
 
 /// Begins the message with which a follower turns a connection into a stream.
@@ -25,8 +25,7 @@ const LEN_BYTES: usize = 4;
 #[derive(Serialize, Deserialize)]
 pub(super) struct Hello {
     pub node: i32,
-    #[deprecated = "RN:pub:4542034:node_epoch:broker_epoch"]
-    pub node_epoch: i64,
+    pub broker_epoch: i64,
 }
 
 /// What a follower sends. The leader applies the fields in this order.
@@ -60,14 +59,14 @@ pub(super) struct WirePosition {
     bytes_max: i32,
 }
 
-/// An [`AnswerPart`] without its batches, as it is encoded. A leader's message is a list of these.
+/// An [`FollowerResponse`] without its batches, as it is encoded. A leader's message is a list of these.
 #[derive(Serialize, Deserialize)]
 struct PartitionHeader {
     topic: Uuid,
     partition: i32,
     serial: u64,
     fetch_offset: i64,
-    outcome: Result<BatchesHeader, AnswerFault>,
+    outcome: Result<BatchesHeader, FollowerFetchError>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -84,10 +83,8 @@ struct BatchesHeader {
 pub(super) struct StreamPosition {
     pub serial: u64,
     /// The follower's log has to end here. The batches alone could not show that, because compaction leaves gaps.
-    #[deprecated = "RN:pub:3174742:from:fetch_offset"]
-    pub from: Offset,
-    #[deprecated = "RN:pub:3015530:continues:streams_more"]
-    pub continues: bool,
+    pub fetch_offset: Offset,
+    pub streams_more: bool,
 }
 
 impl Hello {
@@ -112,24 +109,22 @@ impl PartitionAck {
             topic: position.topic_id,
             partition: position.partition,
             serial: ack.serial,
-            stored_end: ack.held.0,
+            stored_end: ack.stored_end.0,
             log_start: ack.log_start.0,
         }
     }
 
-    #[deprecated = "RN:pub:5794161:ack:to_follower_ack"]
-    pub fn ack(&self) -> FollowerAck {
+    pub fn to_follower_ack(&self) -> FollowerAck {
         FollowerAck {
             serial: self.serial,
-            held: Offset(self.stored_end),
+            stored_end: Offset(self.stored_end),
             log_start: Offset(self.log_start),
         }
     }
 }
 
 impl WirePosition {
-    #[deprecated = "RN:pub:3949638:of:from_replica_position"]
-    pub fn of(position: &ReplicaPosition) -> WirePosition {
+    pub fn from_replica_position(position: &ReplicaPosition) -> WirePosition {
         WirePosition {
             topic: position.topic_id,
             partition: position.partition,
@@ -158,12 +153,12 @@ impl WirePosition {
 
 impl PartitionHeader {
     /// The header that precedes one partition's batches in a response to a follower.
-    fn from_response(AnswerPart { position, outcome }: &AnswerPart) -> PartitionHeader {
+    fn from_response(FollowerResponse { position, outcome }: &FollowerResponse) -> PartitionHeader {
         let outcome = outcome.as_ref().map_err(|error| *error).map(|records| BatchesHeader {
             high_watermark: records.high_watermark.0,
             log_start: records.log_start.0,
             diverging: records.diverging.map(|(epoch, end)| (epoch.0, end.0)),
-            streams_more: records.continues,
+            streams_more: records.streams_more,
             len: records.slice.len(),
         });
         PartitionHeader {
@@ -177,8 +172,7 @@ impl PartitionHeader {
 }
 
 /// Encodes the frame of a response to a follower, up to its batches.
-#[deprecated = "RN:pub:8821061:answer_head:encode_response_header"]
-pub fn answer_head(responses: &[AnswerPart]) -> io::Result<Vec<u8>> {
+pub fn encode_response_header(responses: &[FollowerResponse]) -> io::Result<Vec<u8>> {
     let headers = Vec::from_iter(responses.iter().map(PartitionHeader::from_response));
     encode_frame(
         &headers,
@@ -200,7 +194,9 @@ fn encode_frame(message: &impl Serialize, following_bytes: usize) -> io::Result<
 }
 
 /// Decodes a leader's response frame into one response for each partition. Their batches are slices of `frame`, and are not copied.
-pub(super) fn decode_response(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, StreamPosition)>> {
+pub(super) fn decode_response(
+    frame: &Bytes,
+) -> io::Result<Vec<(ReplicaPartitionResponse, StreamPosition)>> {
     let (headers, mut rest) =
         postcard::take_from_bytes::<Vec<PartitionHeader>>(frame).map_err(io::Error::other)?;
     let decode = |header: PartitionHeader| {
@@ -213,24 +209,28 @@ pub(super) fn decode_response(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, Str
                 batches: frame
                     .slice_ref(rest.split_off(..batches.len).ok_or(ErrorKind::InvalidData)?),
             }),
-            Err(AnswerFault::OutOfRange) => Err(ReplicaFault::OutOfRange),
-            Err(AnswerFault::Storage) => Err(ReplicaFault::Storage),
+            Err(FollowerFetchError::OutOfRange) => Err(ReplicaFetchError::OutOfRange),
+            Err(FollowerFetchError::Storage) => Err(ReplicaFetchError::Storage),
             // All of these mean that one of the two nodes has stale metadata, and the follower retries.
             Err(
-                AnswerFault::UnknownPartition
-                | AnswerFault::NotLeader
-                | AnswerFault::FencedEpoch
-                | AnswerFault::UnknownEpoch,
-            ) => Err(ReplicaFault::NotLeader),
+                FollowerFetchError::UnknownPartition
+                | FollowerFetchError::NotLeader
+                | FollowerFetchError::FencedEpoch
+                | FollowerFetchError::UnknownEpoch,
+            ) => Err(ReplicaFetchError::NotLeader),
         };
 
         let stream_position = StreamPosition {
             serial: header.serial,
-            from: Offset(header.fetch_offset),
-            continues: streams_more,
+            fetch_offset: Offset(header.fetch_offset),
+            streams_more,
         };
         Ok((
-            ReplicaPart { topic_id: header.topic, partition: header.partition, outcome },
+            ReplicaPartitionResponse {
+                topic_id: header.topic,
+                partition: header.partition,
+                outcome,
+            },
             stream_position,
         ))
     };

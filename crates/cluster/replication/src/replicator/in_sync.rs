@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use metadata::{IsrChange, Refusal, TopicId};
+use metadata::{ControllerError, IsrChange, TopicId};
 use parking_lot::Mutex;
 use records::Offset;
 
@@ -73,12 +73,11 @@ impl CommitProgress {
 
 impl Replicator {
     /// Waits until leaders on this node need other ISRs, and takes the changes to propose to the controller (AlterPartition). Each change has to be followed by new metadata for its partition or by [`Replicator::on_isr_change_failed`], which has to come before the next call.
-    #[deprecated = "RN:pub:1274577:wanted_changes:next_isr_changes"]
-    pub async fn wanted_changes(&self) -> Vec<IsrChange> {
+    pub async fn next_isr_changes(&self) -> Vec<IsrChange> {
         self.isr_changes.lists.lock().in_flight = HashMap::new();
         loop {
             let mut changes = Vec::new();
-            for partition in self.context.isr_change_queue.take() {
+            for partition in self.context.isr_change_queue.take_all() {
                 if let Some(change) = partition.take_isr_change() {
                     let key = (change.topic, change.partition);
                     let weak_partition = Arc::downgrade(&partition);
@@ -90,13 +89,16 @@ impl Replicator {
             if !changes.is_empty() {
                 return changes;
             }
-            self.context.isr_change_queue.woken().await;
+            self.context.isr_change_queue.wait_for_wakeup().await;
         }
     }
 
     /// Handles an ISR change that the controller rejected, or did not respond to (`None`). If it is still needed, it is proposed again after a moment. An unanswered change may have been made, so the high watermark waits for its replicas until it is decided.
-    #[deprecated = "RN:pub:6979495:change_failed:on_isr_change_failed"]
-    pub fn change_failed(self: &Arc<Self>, change: &IsrChange, error: Option<&Refusal>) {
+    pub fn on_isr_change_failed(
+        self: &Arc<Self>,
+        change: &IsrChange,
+        error: Option<&ControllerError>,
+    ) {
         let key = (change.topic, change.partition);
         let partition = self
             .isr_changes
@@ -142,7 +144,7 @@ impl Replicator {
     pub(super) async fn run_lag_checks(self: Arc<Self>) {
         loop {
             if self.watched.partitions.lock().is_empty() {
-                self.context.lag_watch_queue.woken().await;
+                self.context.lag_watch_queue.wait_for_wakeup().await;
             }
             env::clock::sleep(LAG_CHECK_INTERVAL).await;
             self.check_watched_partitions();
@@ -159,7 +161,7 @@ impl Replicator {
             high_watermark: Offset::ZERO,
             last_progress_at: now,
         };
-        watched.extend(self.context.lag_watch_queue.take().into_iter().map(start_watching));
+        watched.extend(self.context.lag_watch_queue.take_all().into_iter().map(start_watching));
 
         watched.retain(|entry| entry.partition.check_follower_lag(now, max_lag));
         for entry in watched.iter_mut() {

@@ -23,38 +23,38 @@ impl Fetcher {
         params: &ConnectionParams,
         partitions: &mut FollowedPartitions,
     ) -> io::Result<()> {
-        let hello = Hello { node: self.context.node.0, node_epoch: params.node_epoch };
+        let hello = Hello { node: self.context.node.0, broker_epoch: params.local_broker_epoch };
         let mut socket = self.network.open_stream(params.address.clone(), hello.encode()?).await?;
-        let mut frames = FrameReader::up_to(usize::MAX);
+        let mut frames = FrameReader::with_limit(usize::MAX);
         let mut heartbeat_timer = Timer::at(Deadline::after(HEARTBEAT_INTERVAL));
         let mut missed_heartbeats = 0;
         let mut is_woken = true;
-        partitions.report_all();
+        partitions.reset_for_new_session();
 
         while missed_heartbeats < MISSED_HEARTBEATS_MAX {
-            partitions.release_postponed();
+            partitions.release_retries();
             let throttle_delay = partitions.release_throttled();
             let needs_report = is_woken || partitions.has_unreported();
             is_woken = false;
             if needs_report {
-                partitions.notice(self.inbox.take());
+                partitions.update_partitions(self.work_queue.take_all());
                 if partitions.is_empty() || !self.is_current(params) {
                     return Ok(());
                 }
                 send_report(&mut socket, partitions).await?;
             }
 
-            let retry_after = partitions.has_postponed().then_some(RETRY_AFTER);
+            let retry_after = partitions.has_retries().then_some(RETRY_AFTER);
             let pause = throttle_delay.into_iter().chain(retry_after).min();
             tokio::select! {
-                () = self.inbox.woken() => is_woken = true,
+                () = self.work_queue.wait_for_wakeup() => is_woken = true,
                 frame = poll_fn(|context| frames.poll_next(context, &mut socket)) => {
                     // Responses that have arrived together share a sync.
                     let mut responses = decode_response(&frame?)?;
-                    while let Some(frame) = frames.take()? {
+                    while let Some(frame) = frames.take_frame()? {
                         responses.extend(decode_response(&frame)?);
                     }
-                    partitions.apply_parts(responses).await;
+                    partitions.apply_responses(responses).await;
                     self.backoff = Duration::ZERO;
                     missed_heartbeats = 0;
                 }
@@ -79,7 +79,7 @@ async fn send_report(socket: &mut Stream, partitions: &mut FollowedPartitions) -
         return Ok(());
     }
 
-    let positions = positions.iter().map(WirePosition::of).collect();
+    let positions = positions.iter().map(WirePosition::from_replica_position).collect();
     let frame = FollowerReport { acks, forgotten, positions }.encode()?;
     let sending = async {
         socket.write_all(&frame).await?;

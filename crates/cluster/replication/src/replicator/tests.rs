@@ -15,7 +15,9 @@ use bytes::Bytes;
 use client::ReplicaRecords;
 use env::net::Stream;
 use env::sim::Sim;
-use log::{Durability, LogConfig, LogDir, Notifier, Origin, SyncResults, Syncer, Wait};
+use log::{
+    AppendOrigin, DiskWait, Durability, LogConfig, LogDir, SyncNotifier, SyncResults, Syncer,
+};
 use metadata::{BoxFuture, NodeId, PartitionImage, TopicId};
 use parking_lot::Mutex;
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
@@ -23,10 +25,10 @@ use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
 use super::network::Network;
-use super::{OPEN_STREAM, Replicator, answer_head};
+use super::{OPEN_STREAM, Replicator, encode_response_header};
 use crate::Peer;
 use crate::partition::NextFetch;
-use crate::{AppendRefusal, Appended, Partition, PartitionId, Storage, Unacknowledged};
+use crate::{AckError, AppendedBatches, Partition, PartitionAppendError, PartitionId, Storage};
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
 
@@ -34,9 +36,9 @@ const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
 #[derive(Debug)]
 struct AtOnce;
 
-impl Notifier for AtOnce {
+impl SyncNotifier for AtOnce {
     fn notify(&self, results: SyncResults) {
-        results.tell();
+        results.notify_listeners();
     }
 }
 
@@ -94,14 +96,14 @@ impl Wire {
             node.partitions.lock().get(&index).cloned()
         };
 
-        let mut reports = follower.reports();
+        let mut reports = follower.report_reader();
         loop {
             let parts = tokio::select! {
                 _ = poll_fn(|context| reports.poll(context, &mut socket, &find)) => return None,
-                parts = follower.next_answer(&find) => parts.ok()?,
+                parts = follower.next_response(&find) => parts.ok()?,
             };
             self.ends()?;
-            socket.write_all(&answer_head(&parts).unwrap()).await.ok()?;
+            socket.write_all(&encode_response_header(&parts).unwrap()).await.ok()?;
             for records in parts.iter().flat_map(|part| &part.outcome) {
                 socket.write_all(&records.slice.load().unwrap()).await.ok()?;
             }
@@ -166,7 +168,7 @@ impl Cluster {
         change(image);
         image.partition_epoch += 1;
         for node in self.nodes.iter().filter(|node| !node.is_cut_off.load(Ordering::Acquire)) {
-            node.partition(index).update(image).unwrap();
+            node.partition(index).apply_metadata(image).unwrap();
         }
     }
 
@@ -202,7 +204,7 @@ impl Node {
                 node: NodeId(id),
                 dir,
                 syncer,
-                partitions,
+                partition_count: partitions,
                 traffic: Default::default(),
             }),
             replicator: Replicator::with_network(env, NodeId(id), socket),
@@ -227,10 +229,10 @@ impl Node {
         self.partitions.lock()[&i32::try_from(index).unwrap()].clone()
     }
 
-    fn append(&self, index: usize, value: &str) -> Result<Appended, AppendRefusal> {
+    fn append(&self, index: usize, value: &str) -> Result<AppendedBatches, PartitionAppendError> {
         let mut batch = BatchBuilder::new(Codec::None);
         batch.push(Timestamp(self.sim.env().clock.wall_ms()), None, Some(value.as_bytes()), &[]);
-        self.partition(index).append(&batch.build().unwrap(), Origin::Client, 1)
+        self.partition(index).append(&batch.build().unwrap(), AppendOrigin::Client, 1)
     }
 
     /// The batches of a partition.
@@ -250,8 +252,8 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
     panic!("not within 10 s: {what}");
 }
 
-async fn outcome(partition: &Partition, appended: &Appended) -> Result<(), Unacknowledged> {
-    let decided = || partition.outcome(appended.acknowledged_at, appended.epoch);
+async fn outcome(partition: &Partition, appended: &AppendedBatches) -> Result<(), AckError> {
+    let decided = || partition.ack_outcome(appended.end_offset, appended.epoch);
     until("a decision about a record", || decided().is_some()).await;
     decided().unwrap()
 }
@@ -265,7 +267,7 @@ async fn records_count_once_all_have_them_and_are_the_same_everywhere() {
         assert_eq!(outcome(&leader.partition(0), &appended).await, Ok(()));
         for follower in [second, third] {
             let log = follower.partition(0).log().unwrap();
-            assert!(log.durable_end() >= appended.acknowledged_at, "record {value}");
+            assert!(log.durable_end() >= appended.end_offset, "record {value}");
         }
     }
 
@@ -276,7 +278,7 @@ async fn records_count_once_all_have_them_and_are_the_same_everywhere() {
     leader.partition(0).log().unwrap().advance_log_start(Offset(20)).unwrap();
     leader.partition(0).announce_log_start();
     until("the log start", || third.partition(0).log_start() == Offset(20)).await;
-    assert!(matches!(second.append(0, "x"), Err(AppendRefusal::NotLeader)));
+    assert!(matches!(second.append(0, "x"), Err(PartitionAppendError::NotLeader)));
     cluster.stop().await;
 }
 
@@ -292,21 +294,21 @@ async fn a_leader_that_was_cut_off_gives_up_what_nobody_else_has() {
     nodes[0].append(0, "lost, too").unwrap();
     cluster.elect(1, &[1, 2]);
     let second = nodes[1].append(0, "instead").unwrap();
-    assert_eq!(second.acknowledged_at, lost.acknowledged_at, "the same offset");
+    assert_eq!(second.end_offset, lost.end_offset, "the same offset");
     assert_eq!(outcome(&nodes[1].partition(0), &second).await, Ok(()));
-    assert!(nodes[1].partition(0).knows_high_watermark());
+    assert!(nodes[1].partition(0).is_high_watermark_current());
     let old = nodes[0].partition(0);
-    assert_eq!(old.outcome(lost.acknowledged_at, lost.epoch), None, "nobody has it");
+    assert_eq!(old.ack_outcome(lost.end_offset, lost.epoch), None, "nobody has it");
 
     nodes[0].is_cut_off.store(false, Ordering::Release);
-    old.update(&cluster.images[0]).unwrap();
-    until("the new record", || old.high_watermark() == second.acknowledged_at).await;
-    let ended = old.outcome(lost.acknowledged_at, lost.epoch);
-    assert_eq!(ended, Some(Err(Unacknowledged::NotLeader)));
+    old.apply_metadata(&cluster.images[0]).unwrap();
+    until("the new record", || old.high_watermark() == second.end_offset).await;
+    let ended = old.ack_outcome(lost.end_offset, lost.epoch);
+    assert_eq!(ended, Some(Err(AckError::NotLeader)));
     assert_eq!(nodes[0].bytes(0), nodes[1].bytes(0));
 
     // It has everything, so its leader wants it back.
-    let wanted = nodes[1].replicator.wanted_changes();
+    let wanted = nodes[1].replicator.next_isr_changes();
     let wanted = env::clock::timeout(Duration::from_secs(10), wanted).await.unwrap();
     assert_eq!(wanted.len(), 1);
     assert_eq!(wanted[0].isr.len(), 3, "{wanted:?}");
@@ -324,18 +326,18 @@ async fn a_replica_that_does_not_answer_leaves_the_in_sync_set() {
     let wanted = async {
         loop {
             nodes[0].sim.clock.advance(Duration::from_secs(20));
-            let wanted = nodes[0].replicator.wanted_changes();
+            let wanted = nodes[0].replicator.next_isr_changes();
             if let Some(wanted) = env::clock::timeout(Duration::from_millis(500), wanted).await {
                 return wanted;
             }
-            assert_eq!(leader.outcome(appended.acknowledged_at, appended.epoch), None);
+            assert_eq!(leader.ack_outcome(appended.end_offset, appended.epoch), None);
         }
     };
 
     let wanted = env::clock::timeout(Duration::from_secs(20), wanted).await.unwrap();
     assert_eq!(wanted[0].isr.len(), 2, "{wanted:?}");
     // Asked for is not decided.
-    assert_eq!(leader.outcome(appended.acknowledged_at, appended.epoch), None);
+    assert_eq!(leader.ack_outcome(appended.end_offset, appended.epoch), None);
 
     cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
     assert_eq!(outcome(&leader, &appended).await, Ok(()));
@@ -410,9 +412,9 @@ async fn followers_may_know_a_partition_before_its_leader() {
 
     let retired = cluster.nodes[0].partition(1);
     let second = cluster.nodes[0].append(1, "y").unwrap();
-    cluster.nodes.iter().for_each(|node| node.partition(1).retire());
-    let ended = retired.outcome(second.acknowledged_at, second.epoch);
-    assert!(matches!(ended, Some(Ok(()) | Err(Unacknowledged::Deleted))), "{ended:?}");
+    cluster.nodes.iter().for_each(|node| node.partition(1).stop_replica());
+    let ended = retired.ack_outcome(second.end_offset, second.epoch);
+    assert!(matches!(ended, Some(Ok(()) | Err(AckError::Deleted))), "{ended:?}");
     cluster.stop().await;
 }
 
@@ -444,13 +446,13 @@ async fn a_new_replica_joins_if_it_hears_of_itself_before_its_leader_does() {
     let mut image = cluster.images[0].clone();
     image.replicas = [NodeId(0), NodeId(1)].into();
     image.partition_epoch += 1;
-    new.partition(0).update(&image).unwrap();
+    new.partition(0).apply_metadata(&image).unwrap();
     until("the copy", || new.partition(0).high_watermark() == Offset(1)).await;
     // Long enough for the follower to name its last position.
     env::clock::sleep(Duration::from_millis(100)).await;
 
-    leader.partition(0).update(&image).unwrap();
-    let wanted = env::clock::timeout(Duration::from_secs(10), leader.replicator.wanted_changes());
+    leader.partition(0).apply_metadata(&image).unwrap();
+    let wanted = env::clock::timeout(Duration::from_secs(10), leader.replicator.next_isr_changes());
     assert_eq!(wanted.await.expect("the leader asks for the new replica")[0].isr.len(), 2);
     cluster.stop().await;
 }
@@ -462,18 +464,18 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
     cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
     let leader = &cluster.nodes[0];
     let wanted =
-        || env::clock::timeout(Duration::from_secs(10), leader.replicator.wanted_changes());
+        || env::clock::timeout(Duration::from_secs(10), leader.replicator.next_isr_changes());
 
     let mut changes = wanted().await.expect("the leader asks for the third replica");
-    for refusal in [None, Some(metadata::Refusal::IneligibleReplica { node: NodeId(2) })] {
-        leader.partition(0).update(&cluster.images[0]).unwrap();
-        leader.replicator.change_failed(&changes[0], refusal.as_ref());
+    for refusal in [None, Some(metadata::ControllerError::IneligibleReplica { node: NodeId(2) })] {
+        leader.partition(0).apply_metadata(&cluster.images[0]).unwrap();
+        leader.replicator.on_isr_change_failed(&changes[0], refusal.as_ref());
         changes = wanted().await.unwrap_or_else(|| panic!("no change comes after {refusal:?}"));
         assert_eq!(changes[0].isr.len(), 3, "{changes:?}");
     }
 
     // An earlier attempt may have added the replica before the leader was removed, so the replica still has to count.
-    let removed = metadata::Refusal::UnknownBroker { node: NodeId(0) };
+    let removed = metadata::ControllerError::UnknownBroker { node: NodeId(0) };
     assert!(!leader.partition(0).on_isr_change_failed(&changes[0], Some(&removed)));
     cluster.stop().await;
 }
@@ -482,7 +484,8 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
 async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
     let cluster = Cluster::new(1);
     let follower = cluster.nodes[1].partition(0);
-    let NextFetch::Ready(position) = follower.next_fetch_position(NodeId(0), Wait::ForDisk) else {
+    let NextFetch::Ready(position) = follower.next_fetch_position(NodeId(0), DiskWait::Allowed)
+    else {
         panic!("no position")
     };
 
@@ -493,7 +496,7 @@ async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
         diverging: None,
         batches: batch.push(Timestamp(0), None, None, &[]).build().unwrap(),
     };
-    follower.apply_fetch_response(&position, &answer, Wait::ForDisk);
+    follower.apply_fetch_response(&position, &answer, DiskWait::Allowed);
     assert_eq!(follower.log().unwrap().log_end(), Offset::ZERO);
     cluster.stop().await;
 }
@@ -506,11 +509,11 @@ async fn a_closed_log_with_records_after_its_high_watermark_does_not_pass_for_em
     leader.append(0, "not committed").unwrap();
 
     until("the log is closed", || {
-        leader.storage.dir.rest_unused();
-        leader.partition(0).open_log().is_none()
+        leader.storage.dir.close_idle_logs();
+        leader.partition(0).log_if_open().is_none()
     })
     .await;
-    assert_eq!(leader.partition(0).at_rest(), None);
+    assert_eq!(leader.partition(0).closed_log_offsets(), None);
     cluster.stop().await;
 }
 
@@ -519,7 +522,7 @@ async fn a_reopened_log_keeps_its_last_stable_offset() {
     let cluster = Cluster::new(1);
     let leader = cluster.nodes[0].clone();
     let partition = leader.partition(0);
-    let marker = log::Marker {
+    let marker = log::TransactionMarker {
         producer_id: records::ProducerId(7),
         epoch: records::ProducerEpoch(0),
         committed: true,
@@ -533,13 +536,13 @@ async fn a_reopened_log_keeps_its_last_stable_offset() {
     leader.is_cut_off.store(true, Ordering::Release);
     leader.append(0, "not committed").unwrap();
     until("the log is closed", || {
-        leader.storage.dir.rest_unused();
-        partition.open_log().is_none()
+        leader.storage.dir.close_idle_logs();
+        partition.log_if_open().is_none()
     })
     .await;
 
     let log = partition.log().unwrap();
-    assert_eq!(log.last_stable(Offset(2)), Offset(2));
+    assert_eq!(log.last_stable_offset(Offset(2)), Offset(2));
     cluster.stop().await;
 }
 
@@ -554,8 +557,8 @@ async fn a_log_that_was_reopened_just_before_a_crash_is_longer_than_the_catalogu
     node.create(0, &image, Durability::Fsync);
     node.partition(0).log().unwrap();
     until("the log is closed", || {
-        node.storage.dir.rest_unused();
-        node.partition(0).open_log().is_none()
+        node.storage.dir.close_idle_logs();
+        node.partition(0).log_if_open().is_none()
     })
     .await;
     node.storage.dir.checkpoint().unwrap();
@@ -567,6 +570,6 @@ async fn a_log_that_was_reopened_just_before_a_crash_is_longer_than_the_catalogu
     let node = Node::on(node.sim.clone(), 0, &wires);
     image.leader_epoch.0 += 1;
     node.create(0, &image, Durability::Fsync);
-    assert!(!node.partition(0).knows_high_watermark(), "its epoch begins after the record");
-    assert_eq!(node.partition(0).holding().unwrap().log_end, Offset(1));
+    assert!(!node.partition(0).is_high_watermark_current(), "its epoch begins after the record");
+    assert_eq!(node.partition(0).log_summary().unwrap().log_end, Offset(1));
 }

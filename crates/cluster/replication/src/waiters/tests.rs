@@ -34,9 +34,9 @@ fn a_waiter_is_told_at_its_offset_and_not_before() {
     let waiters = Waiters::default();
     let (task, waker) = Task::new();
     let _ticket = waiters.wait(Offset(5), &waker).expect("5 is not reached");
-    waiters.reached(Offset(4));
+    waiters.wake_up_to(Offset(4));
     assert_eq!(task.woken(), 0, "told at 4");
-    waiters.reached(Offset(7));
+    waiters.wake_up_to(Offset(7));
     assert_eq!(task.woken(), 1, "not told at 7");
     assert!(waiters.is_empty());
 }
@@ -51,7 +51,7 @@ fn each_is_told_at_its_own_offset_in_whatever_order_they_came() {
     }
 
     for reached in 1..=9 {
-        waiters.reached(Offset(reached));
+        waiters.wake_up_to(Offset(reached));
         for (offset, (task, _)) in offsets.iter().zip(&tasks) {
             let expected = usize::from(*offset <= reached);
             assert_eq!(task.woken(), expected, "who waits for {offset}, at {reached}");
@@ -63,7 +63,7 @@ fn each_is_told_at_its_own_offset_in_whatever_order_they_came() {
 #[test]
 fn what_is_reached_needs_no_waiting() {
     let waiters = Waiters::default();
-    waiters.reached(Offset(5));
+    waiters.wake_up_to(Offset(5));
     assert!(waiters.wait(Offset(5), Waker::noop()).is_none());
 }
 
@@ -85,7 +85,7 @@ fn a_place_is_kept_and_the_last_waker_counts() {
     let key = waiters.register(None, Offset(5), &first);
     assert_eq!(waiters.register(key, Offset(5), &second), key);
     assert_eq!(waiters.len(), 1);
-    waiters.reached(Offset(5));
+    waiters.wake_up_to(Offset(5));
     assert_eq!((before.woken(), after.woken()), (0, 1));
 }
 
@@ -102,6 +102,6 @@ fn who_was_called_and_still_waits_gets_a_new_place() {
     let again = waiters.register(key, Offset(5), &waker);
     assert!(again.is_some() && again != key);
 
-    waiters.reached(Offset(5));
+    waiters.wake_up_to(Offset(5));
     assert_eq!(task.woken(), 2);
 }

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use super::schema::Schema;
 use super::types::{Enum, Field, Record, Type, TypeId, TypeKind, Types};
 use crate::limits::{BREAKS_MAX, WALK_DEPTH_MAX};
-use crate::outcomes::{Break, Budget, TooMuchWork};
+use crate::outcomes::{BudgetExceeded, Incompatibility, WorkBudget};
 use crate::values::{excerpt, join_path, list_names};
 
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.
@@ -33,19 +33,19 @@ enum Mismatch<'a> {
 struct Comparison<'a> {
     reader: &'a Types,
     writer: &'a Types,
-    budget: &'a mut Budget,
+    budget: &'a mut WorkBudget,
     /// The cached result for each pair of composite types. A pair in progress has no mismatches yet.
     mismatches_by_pair: HashMap<TypePair, Vec<Mismatch<'a>>>,
     /// The first field whose name and aliases match several of the writer's. Java fails on it, even within a branch that it only tries.
-    ambiguous_alias: Option<Break>,
+    ambiguous_alias: Option<Incompatibility>,
 }
 
 /// Lists why `reader` cannot read what `writer` writes. Empty if they are compatible.
 pub(super) fn find_incompatibilities(
     reader: &Schema,
     writer: &Schema,
-    budget: &mut Budget,
-) -> Result<Vec<Break>, TooMuchWork> {
+    budget: &mut WorkBudget,
+) -> Result<Vec<Incompatibility>, BudgetExceeded> {
     let pair = (reader.root, writer.root);
     let reader = &reader.types;
     let writer = &writer.types;
@@ -72,10 +72,10 @@ pub(super) fn find_incompatibilities(
 
 impl<'a> Comparison<'a> {
     /// Whether the reader's type of `pair` can read the writer's. Results for composite types are cached, which also ends recursion.
-    fn can_read(&mut self, pair: TypePair, depth: usize) -> Result<bool, TooMuchWork> {
+    fn can_read(&mut self, pair: TypePair, depth: usize) -> Result<bool, BudgetExceeded> {
         self.budget.spend(1)?;
         if depth > WALK_DEPTH_MAX {
-            return Err(TooMuchWork);
+            return Err(BudgetExceeded);
         }
         if !(self.reader.kind(pair.0).is_composite() && self.writer.kind(pair.1).is_composite()) {
             return Ok(self.find_mismatches(pair, depth + 1)?.is_empty());
@@ -100,7 +100,7 @@ impl<'a> Comparison<'a> {
         &mut self,
         pair: TypePair,
         depth: usize,
-    ) -> Result<Vec<Mismatch<'a>>, TooMuchWork> {
+    ) -> Result<Vec<Mismatch<'a>>, BudgetExceeded> {
         let reader = self.reader.get(pair.0);
         let writer = self.writer.get(pair.1);
         let mut mismatches = Vec::new();
@@ -172,7 +172,7 @@ impl<'a> Comparison<'a> {
         path_segment: &'a str,
         pair: TypePair,
         depth: usize,
-    ) -> Result<Option<Mismatch<'a>>, TooMuchWork> {
+    ) -> Result<Option<Mismatch<'a>>, BudgetExceeded> {
         Ok((!self.can_read(pair, depth)?).then_some(Mismatch::Nested(path_segment, pair)))
     }
 
@@ -182,7 +182,7 @@ impl<'a> Comparison<'a> {
         branches: &[TypeId],
         writer_type: TypeId,
         mismatches: &mut Vec<Mismatch<'a>>,
-    ) -> Result<(), TooMuchWork> {
+    ) -> Result<(), BudgetExceeded> {
         let name = self.writer.get(writer_type).short_name();
         self.budget.spend(branches.len() * name_cost(name))?;
         let same_named_branch =
@@ -194,7 +194,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Whether the reader's type has the writer's name, or an alias for it. Types without names always match.
-    fn names_match(&mut self, reader: &Type, writer: &Type) -> Result<bool, TooMuchWork> {
+    fn names_match(&mut self, reader: &Type, writer: &Type) -> Result<bool, BudgetExceeded> {
         let (Some(reader_name), Some(writer_name)) = (&reader.named, &writer.named) else {
             return Ok(true);
         };
@@ -218,7 +218,7 @@ impl<'a> Comparison<'a> {
         writer: &'a Record,
         record_types: TypePair,
         depth: usize,
-    ) -> Result<Option<Mismatch<'a>>, TooMuchWork> {
+    ) -> Result<Option<Mismatch<'a>>, BudgetExceeded> {
         let names = || [&field.name].into_iter().chain(&field.aliases);
         self.budget.spend(names().map(|name| name_cost(name)).sum())?;
         let mut writer_fields = names().filter_map(|name| writer.field(name));
@@ -229,7 +229,7 @@ impl<'a> Comparison<'a> {
             (None, _) => Ok(field.default.is_none().then_some(Mismatch::MissingDefault(field))),
             (Some(first), Some(second)) => {
                 let record = self.reader.get(record_types.0);
-                self.ambiguous_alias.get_or_insert_with(|| Break {
+                self.ambiguous_alias.get_or_insert_with(|| Incompatibility {
                     rule: "AMBIGUOUS_FIELD_ALIAS",
                     path: join_path(&excerpt(record.short_name()), &excerpt(&field.name)),
                     problem: format!(
@@ -249,7 +249,7 @@ impl<'a> Comparison<'a> {
         &mut self,
         root: TypePair,
         path: String,
-    ) -> Result<Vec<Break>, TooMuchWork> {
+    ) -> Result<Vec<Incompatibility>, BudgetExceeded> {
         let mut incompatibilities = Vec::new();
         let mut explained = HashSet::new();
         let mut pending = vec![(Mismatch::Nested("", root), root, path)];
@@ -280,7 +280,7 @@ impl<'a> Comparison<'a> {
         mismatch: Mismatch<'_>,
         pair: TypePair,
         mut path: String,
-    ) -> Option<Break> {
+    ) -> Option<Incompatibility> {
         let reader = self.reader.get(pair.0);
         let writer = self.writer.get(pair.1);
         let of_reader = reader.describe();
@@ -326,7 +326,7 @@ impl<'a> Comparison<'a> {
                 )
             }
         };
-        Some(Break { rule, path, problem, fix })
+        Some(Incompatibility { rule, path, problem, fix })
     }
 }
 

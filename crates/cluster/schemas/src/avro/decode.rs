@@ -11,7 +11,7 @@ use super::logical::format_uuid;
 use super::schema::Schema;
 use super::types::{Enum, LogicalType, Record, Type, TypeId, TypeKind, Types};
 use crate::limits::{BYTES_PER_VALUE, DEPTH_MAX, values_max};
-use crate::outcomes::Misfit;
+use crate::outcomes::ValidationError;
 use crate::values::too_deep_message;
 
 pub(super) struct Decoder<'a> {
@@ -41,14 +41,21 @@ impl<'a> Decoder<'a> {
     }
 
     /// Fails if bytes are left over. Avro has no tags, so they are often the only sign of a wrong schema.
-    pub(super) fn finish(self) -> Result<(), Misfit> {
+    pub(super) fn finish(self) -> Result<(), ValidationError> {
         match self.rest.len() {
             0 => Ok(()),
-            len => Err(Misfit::at_path("", format!("the payload has {len} bytes after its value"))),
+            len => Err(ValidationError::at_path(
+                "",
+                format!("the payload has {len} bytes after its value"),
+            )),
         }
     }
 
-    pub(super) fn decode_value(&mut self, id: TypeId, depth: usize) -> Result<Value, Misfit> {
+    pub(super) fn decode_value(
+        &mut self,
+        id: TypeId,
+        depth: usize,
+    ) -> Result<Value, ValidationError> {
         let branch = self.read_branch(id)?;
         self.decode_branch(id, branch, depth)
     }
@@ -59,7 +66,7 @@ impl<'a> Decoder<'a> {
         id: TypeId,
         branch: &'a Type,
         depth: usize,
-    ) -> Result<Value, Misfit> {
+    ) -> Result<Value, ValidationError> {
         let types = self.types;
         let value = self.decode_non_union(branch, depth)?;
         let TypeKind::Union(branches) = types.kind(id) else { return Ok(value) };
@@ -80,24 +87,28 @@ impl<'a> Decoder<'a> {
     }
 
     /// The type of the next value. For a union, this reads the number of the branch.
-    pub(super) fn read_branch(&mut self, id: TypeId) -> Result<&'a Type, Misfit> {
+    pub(super) fn read_branch(&mut self, id: TypeId) -> Result<&'a Type, ValidationError> {
         let ty = self.types.get(id);
         let TypeKind::Union(branches) = &ty.kind else { return Ok(ty) };
         Ok(self.types.get(*self.read_indexed(branches, "the union has no branch")?))
     }
 
     /// Decodes a value of a type that is not a union, within the limits on depth and on the number of values.
-    pub(super) fn decode_non_union(&mut self, ty: &'a Type, depth: usize) -> Result<Value, Misfit> {
+    pub(super) fn decode_non_union(
+        &mut self,
+        ty: &'a Type,
+        depth: usize,
+    ) -> Result<Value, ValidationError> {
         self.value_count += 1;
         if self.value_count > self.values_max {
-            return Err(Misfit::at_path(
+            return Err(ValidationError::at_path(
                 "",
                 format!("it decodes to more than {} values", self.values_max),
             ));
         }
 
         if depth >= DEPTH_MAX && ty.kind.is_composite() {
-            return Err(Misfit::at_path("", too_deep_message()));
+            return Err(ValidationError::at_path("", too_deep_message()));
         }
 
         match &ty.kind {
@@ -109,7 +120,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Decodes a value without nested values to JSON. Times, decimals and UUIDs become text, and other bytes become Base64.
-    fn decode_scalar(&mut self, ty: &'a Type) -> Result<Value, Misfit> {
+    fn decode_scalar(&mut self, ty: &'a Type) -> Result<Value, ValidationError> {
         Ok(match &ty.kind {
             TypeKind::Boolean => self.read_boolean()?.into(),
             TypeKind::Int | TypeKind::Long => {
@@ -133,7 +144,7 @@ impl<'a> Decoder<'a> {
                     (bytes, Some(LogicalType::Decimal(decimal))) => {
                         let text = decimal.format(bytes);
                         let text = text.ok_or_else(|| {
-                            Misfit::at_path("", "the decimal has too many digits")
+                            ValidationError::at_path("", "the decimal has too many digits")
                         })?;
                         self.charge_schema_text(&text)?;
                         text.into()
@@ -146,7 +157,11 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    fn decode_record(&mut self, record: &'a Record, depth: usize) -> Result<Value, Misfit> {
+    fn decode_record(
+        &mut self,
+        record: &'a Record,
+        depth: usize,
+    ) -> Result<Value, ValidationError> {
         // Records are many and often small, and a map would otherwise start with spare room.
         let mut object = Map::with_capacity(record.fields.len().min(16));
         for field in &record.fields {
@@ -160,7 +175,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Decodes an Avro array with items of the type `item_type`. It is a series of blocks that ends with an empty one.
-    fn decode_array(&mut self, item_type: TypeId, depth: usize) -> Result<Value, Misfit> {
+    fn decode_array(&mut self, item_type: TypeId, depth: usize) -> Result<Value, ValidationError> {
         let mut items = Vec::new();
         while let count @ 1.. = self.read_block_count()? {
             for _ in 0..count {
@@ -174,7 +189,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Decodes an Avro map with values of the type `value_type`. It is a series of blocks that ends with an empty one.
-    fn decode_map(&mut self, value_type: TypeId, depth: usize) -> Result<Value, Misfit> {
+    fn decode_map(&mut self, value_type: TypeId, depth: usize) -> Result<Value, ValidationError> {
         let mut object = Map::new();
         while let count @ 1.. = self.read_block_count()? {
             for _ in 0..count {
@@ -189,7 +204,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// The count of the next block's items. After a negative count comes the block's size in bytes.
-    fn read_block_count(&mut self) -> Result<u64, Misfit> {
+    fn read_block_count(&mut self) -> Result<u64, ValidationError> {
         let count = self.read_long()?;
         if count < 0 {
             self.read_long()?;
@@ -199,37 +214,46 @@ impl<'a> Decoder<'a> {
 
     /// Counts text that comes from the schema towards the limit of the decoded size, so that a small payload cannot expand without
     /// bound.
-    fn charge_schema_text(&mut self, text: &str) -> Result<(), Misfit> {
+    fn charge_schema_text(&mut self, text: &str) -> Result<(), ValidationError> {
         self.schema_text_bytes += text.len();
         let bytes_max = self.values_max * BYTES_PER_VALUE;
         if self.schema_text_bytes > bytes_max {
-            return Err(Misfit::at_path("", format!("it decodes to more than {bytes_max} bytes")));
+            return Err(ValidationError::at_path(
+                "",
+                format!("it decodes to more than {bytes_max} bytes"),
+            ));
         }
         Ok(())
     }
 
     /// Reads an index, and returns that item of `list`. `error_prefix` begins the error for an index out of range.
-    fn read_indexed<T>(&mut self, list: &'a [T], error_prefix: &str) -> Result<&'a T, Misfit> {
+    fn read_indexed<T>(
+        &mut self,
+        list: &'a [T],
+        error_prefix: &str,
+    ) -> Result<&'a T, ValidationError> {
         let number = self.read_long()?;
         let item = usize::try_from(number).ok().and_then(|index| list.get(index));
-        item.ok_or_else(|| Misfit::at_path("", format!("{error_prefix} number {number}")))
+        item.ok_or_else(|| ValidationError::at_path("", format!("{error_prefix} number {number}")))
     }
 
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], Misfit> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], ValidationError> {
         let (taken, rest) = self.rest.split_first_chunk().ok_or_else(truncated_error)?;
         self.rest = rest;
         Ok(*taken)
     }
 
-    pub(super) fn read_boolean(&mut self) -> Result<bool, Misfit> {
+    pub(super) fn read_boolean(&mut self) -> Result<bool, ValidationError> {
         match self.take()? {
-            [byte @ 2..=255] => Err(Misfit::at_path("", format!("the byte {byte} is no boolean"))),
+            [byte @ 2..=255] => {
+                Err(ValidationError::at_path("", format!("the byte {byte} is no boolean")))
+            }
             [byte] => Ok(byte == 1),
         }
     }
 
     /// Reads an Avro `long`, which is a zigzag varint.
-    pub(super) fn read_long(&mut self) -> Result<i64, Misfit> {
+    pub(super) fn read_long(&mut self) -> Result<i64, ValidationError> {
         let mut zigzag = 0_u64;
         for shift in (0..64).step_by(7) {
             let [byte] = self.take()?;
@@ -242,48 +266,48 @@ impl<'a> Decoder<'a> {
                 return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
             }
         }
-        Err(Misfit::at_path("", "a number has more than 64 bits"))
+        Err(ValidationError::at_path("", "a number has more than 64 bits"))
     }
 
-    pub(super) fn read_int(&mut self) -> Result<i32, Misfit> {
+    pub(super) fn read_int(&mut self) -> Result<i32, ValidationError> {
         let number = self.read_long()?;
         i32::try_from(number)
-            .map_err(|_| Misfit::at_path("", format!("{number} does not fit an int")))
+            .map_err(|_| ValidationError::at_path("", format!("{number} does not fit an int")))
     }
 
-    pub(super) fn read_float(&mut self) -> Result<f32, Misfit> {
+    pub(super) fn read_float(&mut self) -> Result<f32, ValidationError> {
         self.take().map(f32::from_le_bytes)
     }
 
-    pub(super) fn read_double(&mut self) -> Result<f64, Misfit> {
+    pub(super) fn read_double(&mut self) -> Result<f64, ValidationError> {
         self.take().map(f64::from_le_bytes)
     }
 
     /// Reads the bytes of a `fixed`, `bytes` or `string` value.
-    pub(super) fn read_bytes(&mut self, kind: &TypeKind) -> Result<&'a [u8], Misfit> {
+    pub(super) fn read_bytes(&mut self, kind: &TypeKind) -> Result<&'a [u8], ValidationError> {
         let len = match kind {
             TypeKind::Fixed(size) => *size,
             // In Confluent's framing, a top-level `bytes` has no length in front.
             _ if self.is_top_level_bytes => self.rest.len(),
             _ => usize::try_from(self.read_long()?)
-                .map_err(|_| Misfit::at_path("", "a length is negative"))?,
+                .map_err(|_| ValidationError::at_path("", "a length is negative"))?,
         };
         self.rest.split_off(..len).ok_or_else(truncated_error)
     }
 
-    pub(super) fn read_string(&mut self) -> Result<&'a str, Misfit> {
+    pub(super) fn read_string(&mut self) -> Result<&'a str, ValidationError> {
         let bytes = self.read_bytes(&TypeKind::String)?;
-        str::from_utf8(bytes).map_err(|_| Misfit::at_path("", "the string is not UTF-8"))
+        str::from_utf8(bytes).map_err(|_| ValidationError::at_path("", "the string is not UTF-8"))
     }
 
-    pub(super) fn read_symbol(&mut self, definition: &'a Enum) -> Result<&'a str, Misfit> {
+    pub(super) fn read_symbol(&mut self, definition: &'a Enum) -> Result<&'a str, ValidationError> {
         let symbol = self.read_indexed(&definition.symbols, "the enum has no symbol")?;
         self.charge_schema_text(symbol).map(|()| symbol.as_str())
     }
 }
 
-fn truncated_error() -> Misfit {
-    Misfit::at_path("", "the payload ends too early")
+fn truncated_error() -> ValidationError {
+    ValidationError::at_path("", "the payload ends too early")
 }
 
 fn float_to_json(number: f64) -> Value {

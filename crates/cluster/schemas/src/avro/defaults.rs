@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::types::{Field, TypeId, TypeKind, Types};
 use crate::limits::WALK_DEPTH_MAX;
-use crate::outcomes::Budget;
+use crate::outcomes::WorkBudget;
 use crate::values::describe_value;
 
 /// JSON has no number for these.
@@ -26,7 +26,7 @@ pub(super) fn check_default(
     types: &Types,
     enclosing_record: Option<TypeId>,
     field: &Field,
-    budget: &mut Budget,
+    budget: &mut WorkBudget,
 ) -> Result<(), String> {
     let Some(default) = &field.default else { return Ok(()) };
     if (DefaultChecker { types, enclosing_record, budget }).is_valid_for_field(field, default, 0)? {
@@ -49,7 +49,7 @@ pub(super) fn check_default(
 struct DefaultChecker<'a> {
     types: &'a Types,
     enclosing_record: Option<TypeId>,
-    budget: &'a mut Budget,
+    budget: &'a mut WorkBudget,
 }
 
 impl DefaultChecker<'_> {

@@ -13,7 +13,7 @@ use super::schema::Schema;
 use super::types::{LogicalType, Record, Type, TypeId, TypeKind, Types};
 use crate::digits::{Float, RoundedNumbers};
 use crate::limits::{DECODED_BYTES_MAX, DEPTH_MAX};
-use crate::outcomes::{Budget, Misfit, expected_error};
+use crate::outcomes::{ValidationError, WorkBudget, expected_error};
 use crate::values::{as_integer, list_names, too_deep_message};
 
 /// Encodes JSON as Avro binary. `rounded` has the original text of the numbers that lost digits when the JSON was parsed.
@@ -21,7 +21,7 @@ pub(super) fn encode(
     schema: &Schema,
     value: &Value,
     rounded: &RoundedNumbers<'_>,
-) -> Result<Vec<u8>, Misfit> {
+) -> Result<Vec<u8>, ValidationError> {
     let mut encoder = Encoder { rounded_numbers: Some(rounded), ..Encoder::new(schema) };
     encoder.write_value(schema.root, value, 0)?;
     Ok(encoder.out)
@@ -35,7 +35,7 @@ pub(super) struct Encoder<'a> {
     /// The value comes from the schema, where bytes are characters up to 255 and logical types do not count.
     is_encoding_default: bool,
     /// Trying the branches of nested unions can take exponential time.
-    budget: Budget,
+    budget: WorkBudget,
     is_over_budget: bool,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Encoder<'a> {
             out: Vec::new(),
             is_top_level_bytes: schema.is_top_level_bytes(),
             is_encoding_default: false,
-            budget: Budget::default(),
+            budget: WorkBudget::default(),
             is_over_budget: false,
         }
     }
@@ -105,24 +105,29 @@ impl<'a> Encoder<'a> {
         is_encodable
     }
 
-    fn spend(&mut self, steps: usize) -> Result<(), Misfit> {
+    fn spend(&mut self, steps: usize) -> Result<(), ValidationError> {
         self.is_over_budget |=
             self.budget.spend(steps).is_err() || self.out.len() > DECODED_BYTES_MAX;
         if self.is_over_budget {
-            Err(Misfit::at_path("", "it is too large to encode"))
+            Err(ValidationError::at_path("", "it is too large to encode"))
         } else {
             Ok(())
         }
     }
 
     /// Appends the Avro encoding of `value` as the type `id`, and charges its size to the work budget.
-    fn write_value(&mut self, id: TypeId, value: &Value, depth: usize) -> Result<(), Misfit> {
+    fn write_value(
+        &mut self,
+        id: TypeId,
+        value: &Value,
+        depth: usize,
+    ) -> Result<(), ValidationError> {
         self.spend(1 + value.as_str().map_or(0, |text| text.len() / 64))?;
         let ty = self.types.get(id);
         match (&ty.kind, value) {
             (TypeKind::Union(branches), _) => return self.write_union(branches, value, depth),
             (kind, _) if depth >= DEPTH_MAX && kind.is_composite() => {
-                return Err(Misfit::at_path("", too_deep_message()));
+                return Err(ValidationError::at_path("", too_deep_message()));
             }
             (TypeKind::Record(record), Value::Object(object)) => {
                 return self.write_record(record, object, depth + 1);
@@ -164,7 +169,7 @@ impl<'a> Encoder<'a> {
         record: &Record,
         object: &Map<String, Value>,
         depth: usize,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), ValidationError> {
         self.spend(object.keys().map(|key| 1 + key.len() / 64).sum())?;
         let unknown_key = object.keys().find(|key| !record.positions.contains_key(*key));
         // Java's parser accepts extra keys in a default.
@@ -172,7 +177,7 @@ impl<'a> Encoder<'a> {
             && let Some(key) = unknown_key
         {
             let field_names = list_names(record.fields.iter().map(|field| &field.name));
-            return Err(Misfit::at_path(
+            return Err(ValidationError::at_path(
                 "",
                 format!("there is no such field; the fields are {field_names}"),
             )
@@ -191,7 +196,7 @@ impl<'a> Encoder<'a> {
                     result
                 }
                 (None, None) => {
-                    Err(Misfit::at_path("", "the field is missing, and it has no default"))
+                    Err(ValidationError::at_path("", "the field is missing, and it has no default"))
                 }
             };
             result.map_err(|error| error.in_field(&field.name))?;
@@ -205,7 +210,7 @@ impl<'a> Encoder<'a> {
         branches: &[TypeId],
         value: &Value,
         depth: usize,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), ValidationError> {
         self.spend(branches.len())?;
         let types = self.types;
         let indexed_branches = || branches.iter().copied().enumerate();
@@ -348,7 +353,9 @@ impl<'a> Encoder<'a> {
         match (&ty.kind, ty.logical) {
             (_, _) if self.is_encoding_default => format!("a default that fits {}", ty.describe()),
             (_, Some(logical)) => logical.describe(),
-            (TypeKind::Enum(definition), _) => format!("one of {}", list_names(&definition.symbols)),
+            (TypeKind::Enum(definition), _) => {
+                format!("one of {}", list_names(&definition.symbols))
+            }
             (TypeKind::Float | TypeKind::Double, _) => {
                 format!("a number that fits {}", ty.describe())
             }

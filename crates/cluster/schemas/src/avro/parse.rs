@@ -12,7 +12,7 @@ use super::types::{
     Enum, Field, LogicalType, Name, Record, Type, TypeId, TypeKind, TypeName, Types,
 };
 use crate::limits::NAMES_BYTES_MAX;
-use crate::outcomes::Budget;
+use crate::outcomes::WorkBudget;
 use crate::values::{self, describe_value, excerpt};
 
 /// The keys of a type that Avro defines. All others are custom properties.
@@ -30,7 +30,7 @@ pub(super) struct Parser {
     pub(super) types: Types,
     ids_by_name: HashMap<String, TypeId>,
     names_bytes: usize,
-    budget: Budget,
+    budget: WorkBudget,
 }
 
 impl Parser {

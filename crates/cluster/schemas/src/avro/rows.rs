@@ -6,7 +6,7 @@ use super::decode::Decoder;
 use super::logical::{NANOS_PER_MICRO, NANOS_PER_MILLI, sign_extend, trim_sign_bytes};
 use super::schema::Table;
 use super::types::{LogicalType, Type, TypeId, TypeKind, Types};
-use crate::outcomes::Misfit;
+use crate::outcomes::ValidationError;
 use crate::table::{Cell, Column, ColumnType};
 
 /// The digits of a decimal that 16 bytes hold.
@@ -39,7 +39,7 @@ impl Table {
         &self,
         root: TypeId,
         decoder: &mut Decoder<'_>,
-    ) -> Result<Vec<Cell>, Misfit> {
+    ) -> Result<Vec<Cell>, ValidationError> {
         if self.fields.is_empty() {
             return self
                 .columns
@@ -105,7 +105,7 @@ fn decode_cell(
     id: TypeId,
     column: ColumnType,
     depth: usize,
-) -> Result<Cell, Misfit> {
+) -> Result<Cell, ValidationError> {
     let branch = decoder.read_branch(id)?;
     Ok(match (column, &branch.kind) {
         (_, TypeKind::Null) => Cell::Null,
@@ -123,7 +123,7 @@ fn decode_cell(
             if unscaled_value
                 .is_none_or(|unscaled| unscaled.unsigned_abs() >= 10_u128.pow(precision.into()))
             {
-                return Err(Misfit::at_path(
+                return Err(ValidationError::at_path(
                     "",
                     format!("the decimal has more than {precision} digits"),
                 ));

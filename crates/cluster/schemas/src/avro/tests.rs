@@ -8,7 +8,7 @@ fn parsed(text: &str) -> Schema {
     Schema::parse(text, &[]).unwrap()
 }
 
-fn encoded(schema: &Schema, value: &Value) -> Result<Vec<u8>, Misfit> {
+fn encoded(schema: &Schema, value: &Value) -> Result<Vec<u8>, ValidationError> {
     schema.encode(value, &RoundedNumbers::default())
 }
 
@@ -50,7 +50,7 @@ fn what_java_cannot_parse_is_refused() {
 fn breaks_name_the_rule_and_the_field() {
     let check = |reader, expected: &[(&str, &str)]| {
         let writer = record(r#"{"name":"n","type":"int"}"#);
-        let breaks = record(reader).incompatibilities(&writer, &mut Budget::default()).unwrap();
+        let breaks = record(reader).incompatibilities(&writer, &mut WorkBudget::default()).unwrap();
         assert_eq!(Vec::from_iter(breaks.iter().map(|it| (it.rule, it.path.as_str()))), expected);
     };
     check(r#"{"name":"m","type":["null","long"],"aliases":["n"]}"#, &[]);

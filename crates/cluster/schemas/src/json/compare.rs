@@ -19,7 +19,7 @@ use super::same::is_same;
 use super::types::{ALL_TYPES, TypeSet, describe_types};
 use super::validate::{Failure, Validator};
 use crate::limits::{BREAKS_MAX, WALK_DEPTH_MAX};
-use crate::outcomes::{Break, Budget, TooMuchWork};
+use crate::outcomes::{BudgetExceeded, Incompatibility, WorkBudget};
 use crate::values::{describe_value, excerpt, join_path, list_names};
 
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.
@@ -27,8 +27,8 @@ const STEPS_PER_PAIR: usize = 10;
 const FIX_KEEP_BRANCHES: &str = "Give the reader a branch for each branch of the writer";
 static NO_KEYWORDS: LazyLock<TypeKeywords> = LazyLock::new(TypeKeywords::default);
 
-/// The result of work that can exhaust its [`Budget`].
-pub(super) type Budgeted<T = ()> = Result<T, TooMuchWork>;
+/// The result of work that can exhaust its [`WorkBudget`].
+pub(super) type Budgeted<T = ()> = Result<T, BudgetExceeded>;
 type CacheKey = (*const NodeKind, *const NodeKind, TypeSet);
 
 /// A subschema of the reader, and the writer's subschema that it has to accept.
@@ -62,13 +62,13 @@ impl<'a> SchemaPair<'a> {
 
 /// The first incompatibilities of a pair of subschemas, with paths from that pair.
 #[derive(Clone, Default)]
-pub(super) struct Incompatibilities(Vec<Break>);
+pub(super) struct Incompatibilities(Vec<Incompatibility>);
 
 impl Incompatibilities {
     /// Records an incompatibility, unless the list is full.
     pub(super) fn add(&mut self, rule: &'static str, path: &str, problem: impl Display, fix: &str) {
         if self.0.len() < BREAKS_MAX {
-            self.0.push(Break {
+            self.0.push(Incompatibility {
                 rule,
                 path: excerpt(path),
                 problem: problem.to_string(),
@@ -80,7 +80,10 @@ impl Incompatibilities {
     /// Adds the incompatibilities of a nested pair, with `path_prefix` before their paths.
     pub(super) fn add_nested(&mut self, path_prefix: &str, inner: Incompatibilities) {
         for nested in inner.0.into_iter().take(BREAKS_MAX.saturating_sub(self.0.len())) {
-            self.0.push(Break { path: join_path(&excerpt(path_prefix), &nested.path), ..nested });
+            self.0.push(Incompatibility {
+                path: join_path(&excerpt(path_prefix), &nested.path),
+                ..nested
+            });
         }
     }
 
@@ -107,8 +110,8 @@ pub(super) struct Comparison<'a> {
 pub(super) fn find_incompatibilities<'a>(
     reader: NodeRef<'a>,
     writer: NodeRef<'a>,
-    budget: &'a mut Budget,
-) -> Budgeted<Vec<Break>> {
+    budget: &'a mut WorkBudget,
+) -> Budgeted<Vec<Incompatibility>> {
     if is_same(reader, writer, budget)? {
         return Ok(Vec::new());
     }
@@ -138,7 +141,7 @@ impl<'a> Comparison<'a> {
             return Ok(cached.clone());
         }
         if pair.depth > WALK_DEPTH_MAX {
-            return Err(TooMuchWork);
+            return Err(BudgetExceeded);
         }
 
         self.validator.budget.spend(STEPS_PER_PAIR + pair.reader.cost() + pair.writer.cost())?;
@@ -369,7 +372,7 @@ impl<'a> Comparison<'a> {
         writer_values.try_for_each(|(_, value)| {
             match self.validator.validate_value(pair.reader, value, pair.depth) {
                 Ok(()) => {}
-                Err(Failure::TooMuchWork) => return Err(TooMuchWork),
+                Err(Failure::TooMuchWork) => return Err(BudgetExceeded),
                 Err(Failure::Invalid(error) | Failure::Undecidable(error)) => {
                     let problem = format!(
                         "the reader refuses the writer's {}: {error}",

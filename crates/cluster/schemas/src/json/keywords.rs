@@ -14,27 +14,29 @@ use super::shapes::{
     read_string_keyword,
 };
 use super::types::{ALL_TYPES, ARRAY, NUMBER, OBJECT, TYPE_NAMES, TypeSet};
-use crate::outcomes::{Misfit, expected_error};
+use crate::outcomes::{ValidationError, expected_error};
 use crate::values::as_integer;
 
-fn parse_count(value: &Value) -> Result<u64, Misfit> {
+fn parse_count(value: &Value) -> Result<u64, ValidationError> {
     let is_huge = value.as_number().is_some_and(is_integer) && value.as_f64() > Some(0.0);
     let count =
         as_integer(value).and_then(|number| number.try_into().ok()).or(is_huge.then_some(u64::MAX));
     count.ok_or_else(|| expected_error("a whole number from 0", value))
 }
 
-fn parse_names(value: &Value) -> Result<BTreeSet<String>, Misfit> {
+fn parse_names(value: &Value) -> Result<BTreeSet<String>, ValidationError> {
     expect_array(value)?.iter().map(|name| expect_string(name).map(str::to_owned)).collect()
 }
 
-fn parse_pattern(text: &str) -> Result<String, Misfit> {
+fn parse_pattern(text: &str) -> Result<String, ValidationError> {
     let checked = patterns::check_syntax(text).map(|()| text.to_owned());
-    checked.map_err(|error| Misfit::at_path("", format!("it is no regular expression: {error}")))
+    checked.map_err(|error| {
+        ValidationError::at_path("", format!("it is no regular expression: {error}"))
+    })
 }
 
 /// Reads the keyword `type`, a name or a list of names, as a set of types.
-fn parse_types(value: &Value) -> Result<TypeSet, Misfit> {
+fn parse_types(value: &Value) -> Result<TypeSet, ValidationError> {
     let parse_name = |value: &Value| {
         let type_bits = TYPE_NAMES.iter().find(|(name, _)| value == name).map(|&(_, bits)| bits);
         type_bits.ok_or_else(|| {
@@ -54,7 +56,7 @@ fn enum_node(values: &[Value]) -> NodeKind {
 }
 
 /// Reads the JSON Schema keywords that hold no subschema, such as `type`, the bounds and `required`. Also checks that annotations such as `title` are strings.
-fn parse_constraints(map: &Object) -> Result<Constraints, Misfit> {
+fn parse_constraints(map: &Object) -> Result<Constraints, ValidationError> {
     let positive = |value: &Value| {
         if value.as_f64() > Some(0.0) {
             expect_number(value)
@@ -101,7 +103,7 @@ impl<'a> Parser<'a> {
         &mut self,
         map: &'a Object,
         scope: &Scope<'a>,
-    ) -> Result<NodeKind, Misfit> {
+    ) -> Result<NodeKind, ValidationError> {
         // Definitions constrain nothing. They are parsed so that references can find them.
         self.parse_subschema_map(map, "definitions", scope)?;
         self.parse_subschema_map(map, "$defs", scope)?;
@@ -166,7 +168,7 @@ impl<'a> Parser<'a> {
         &mut self,
         map: &'a Object,
         scope: &Scope<'a>,
-    ) -> Result<Box<TypeKeywords>, Misfit> {
+    ) -> Result<Box<TypeKeywords>, ValidationError> {
         let mut type_keywords = Box::new(TypeKeywords {
             constraints: parse_constraints(map)?,
             ..TypeKeywords::default()
@@ -198,7 +200,7 @@ impl<'a> Parser<'a> {
 
         for keyword in ["dependencies", "dependentRequired"] {
             for (name, value) in read_keyword(map, keyword, expect_object)?.into_iter().flatten() {
-                let locate = |error: Misfit| error.in_field(name).in_field(keyword);
+                let locate = |error: ValidationError| error.in_field(name).in_field(keyword);
                 if value.is_array() || keyword == "dependentRequired" {
                     type_keywords
                         .constraints
@@ -226,7 +228,7 @@ impl<'a> Parser<'a> {
         &mut self,
         map: &'a Object,
         scope: &Scope<'a>,
-    ) -> Result<Vec<NodeKind>, Misfit> {
+    ) -> Result<Vec<NodeKind>, ValidationError> {
         let mut parts = Vec::new();
         parts.extend(read_keyword(map, "enum", expect_array)?.map(|values| enum_node(values)));
         parts.extend(map.get("const").map(|value| enum_node(std::slice::from_ref(value))));
@@ -263,7 +265,7 @@ impl<'a> Parser<'a> {
         map: &'a Object,
         keyword: &str,
         scope: &Scope<'a>,
-    ) -> Result<Option<NodeId>, Misfit> {
+    ) -> Result<Option<NodeId>, ValidationError> {
         read_keyword(map, keyword, |value| self.parse_schema(value, scope))
     }
 
@@ -273,7 +275,7 @@ impl<'a> Parser<'a> {
         map: &'a Object,
         keyword: &str,
         scope: &Scope<'a>,
-    ) -> Result<Option<Vec<NodeId>>, Misfit> {
+    ) -> Result<Option<Vec<NodeId>>, ValidationError> {
         read_keyword(map, keyword, |value| {
             let mut ids = Vec::new();
             for (index, item) in expect_array(value)?.iter().enumerate() {
@@ -289,7 +291,7 @@ impl<'a> Parser<'a> {
         map: &'a Object,
         keyword: &str,
         scope: &Scope<'a>,
-    ) -> Result<BTreeMap<String, NodeId>, Misfit> {
+    ) -> Result<BTreeMap<String, NodeId>, ValidationError> {
         let mut ids = BTreeMap::new();
         for (name, value) in read_keyword(map, keyword, expect_object)?.into_iter().flatten() {
             let id = self

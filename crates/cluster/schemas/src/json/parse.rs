@@ -11,7 +11,7 @@ use super::addresses::{percent_decode, resolve_uri, split_fragment};
 use super::nodes::{FALSE_SCHEMA, Node, NodeId, NodeKind, Nodes, TRUE_SCHEMA};
 use super::shapes::read_string_keyword;
 use crate::limits::{NAMES_BYTES_MAX, NODES_MAX};
-use crate::outcomes::{Misfit, expected_error};
+use crate::outcomes::{ValidationError, expected_error};
 use crate::values::{self, excerpt};
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -102,7 +102,11 @@ impl<'a> Parser<'a> {
         id
     }
 
-    fn parse_document(&mut self, name: &'a str, root: &'a Value) -> Result<NodeId, Misfit> {
+    fn parse_document(
+        &mut self,
+        name: &'a str,
+        root: &'a Value,
+    ) -> Result<NodeId, ValidationError> {
         let base = resolve_uri("", split_fragment(name).0).into();
         let scope = Scope { base, root, draft: draft_of(root).unwrap_or(Draft::SixOrSeven) };
         self.scopes_by_uri.insert(scope.base.clone(), scope.clone());
@@ -115,7 +119,7 @@ impl<'a> Parser<'a> {
         &mut self,
         value: &'a Value,
         outer: &Scope<'a>,
-    ) -> Result<NodeId, Misfit> {
+    ) -> Result<NodeId, ValidationError> {
         let map = match value {
             Value::Bool(true) => return Ok(TRUE_SCHEMA),
             Value::Bool(false) => return Ok(FALSE_SCHEMA),
@@ -127,7 +131,10 @@ impl<'a> Parser<'a> {
             return Ok(id);
         }
         if self.nodes.len() > NODES_MAX {
-            return Err(Misfit::at_path("", format!("the schema has more than {NODES_MAX} parts")));
+            return Err(ValidationError::at_path(
+                "",
+                format!("the schema has more than {NODES_MAX} parts"),
+            ));
         }
 
         let id = self.add(NodeKind::Any);
@@ -145,7 +152,7 @@ impl<'a> Parser<'a> {
         value: &'a Value,
         map: &'a Map<String, Value>,
         outer: &Scope<'a>,
-    ) -> Result<Scope<'a>, Misfit> {
+    ) -> Result<Scope<'a>, ValidationError> {
         // This only checks that `$schema` is a string.
         read_string_keyword(map, "$schema")?;
         let mut scope = Scope { draft: draft_of(value).unwrap_or(outer.draft), ..outer.clone() };
@@ -182,10 +189,14 @@ impl<'a> Parser<'a> {
     }
 
     /// Resolves `address` against the scope's base URI, and counts both towards the limit on the size of all URIs in a schema.
-    fn resolve_in_scope(&mut self, scope: &Scope<'a>, address: &str) -> Result<String, Misfit> {
+    fn resolve_in_scope(
+        &mut self,
+        scope: &Scope<'a>,
+        address: &str,
+    ) -> Result<String, ValidationError> {
         self.uri_bytes += scope.base.len() + address.len();
         if self.uri_bytes > NAMES_BYTES_MAX {
-            return Err(Misfit::at_path(
+            return Err(ValidationError::at_path(
                 "",
                 format!("the addresses take more than {NAMES_BYTES_MAX} bytes"),
             ));
@@ -194,7 +205,11 @@ impl<'a> Parser<'a> {
     }
 
     /// Finds the node that a `$ref` in the scope `from` names, by JSON pointer or by anchor.
-    fn resolve_reference(&mut self, reference: &str, from: &Scope<'a>) -> Result<NodeId, Misfit> {
+    fn resolve_reference(
+        &mut self,
+        reference: &str,
+        from: &Scope<'a>,
+    ) -> Result<NodeId, ValidationError> {
         let (address, fragment) = split_fragment(reference);
         let mut scope = from.clone();
         if !address.is_empty() {
@@ -202,11 +217,11 @@ impl<'a> Parser<'a> {
             let target_scope =
                 self.imports.get(address).or_else(|| self.scopes_by_uri.get(absolute_uri.as_str()));
             let problem = "no reference has this name, and the registry fetches nothing";
-            scope = target_scope.ok_or_else(|| Misfit::at_path("", problem))?.clone();
+            scope = target_scope.ok_or_else(|| ValidationError::at_path("", problem))?.clone();
         }
 
         let fragment = percent_decode(fragment);
-        let not_found = || Misfit::at_path("", "the schema has no such place");
+        let not_found = || ValidationError::at_path("", "the schema has no such place");
         if fragment.is_empty() || fragment.starts_with('/') {
             // The target is new if it is under an unknown keyword, such as `components`.
             return self.parse_schema(scope.root.pointer(&fragment).ok_or_else(not_found)?, &scope);

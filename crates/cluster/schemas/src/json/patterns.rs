@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use regex_lite::{Regex, RegexBuilder};
 
-use crate::outcomes::{Budget, TooMuchWork};
+use crate::outcomes::{BudgetExceeded, WorkBudget};
 
 /// The sizes in KiB that a compiled pattern may have. The first that fits is the cost of each byte of text.
 const SIZE_LIMITS_KIB: [usize; 5] = [1, 4, 16, 64, 256];
@@ -33,8 +33,8 @@ impl<'a> RegexCache<'a> {
         &mut self,
         pattern: &'a str,
         text: &str,
-        budget: &mut Budget,
-    ) -> Result<Option<bool>, TooMuchWork> {
+        budget: &mut WorkBudget,
+    ) -> Result<Option<bool>, BudgetExceeded> {
         budget.spend(1 + pattern.len() / 64)?;
         if !self.0.contains_key(pattern) {
             let mut compiled = None;

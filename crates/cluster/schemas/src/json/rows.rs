@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use super::nodes::{FALSE_SCHEMA, NodeKind, NodeRef};
 use super::types::{ALL_TYPES, BOOLEAN, FRACTION, INTEGER, NULL, NUMBER, OBJECT, STRING, TypeSet};
 use crate::digits::{has_same_digits, reformats_a_number};
-use crate::outcomes::{Misfit, expected_error};
+use crate::outcomes::{ValidationError, expected_error};
 use crate::table::{Cell, Column, ColumnType};
 use crate::values::{as_integer, excerpt};
 
@@ -50,7 +50,7 @@ impl Table {
     }
 
     /// Converts a JSON payload into one cell for each column. Undeclared properties go into the last column as a JSON object, or are an error if the schema is closed. `text` is the JSON that `value` was parsed from, which has all digits of its numbers.
-    pub(super) fn to_row(&self, value: Value, text: &str) -> Result<Vec<Cell>, Misfit> {
+    pub(super) fn to_row(&self, value: Value, text: &str) -> Result<Vec<Cell>, ValidationError> {
         if let (true, [only]) = (self.column_indexes.is_empty(), self.columns.as_slice()) {
             return Ok(vec![to_cell(only.kind, value, || text)?]);
         }
@@ -88,7 +88,9 @@ impl Table {
             (None, _) => {}
             (Some(_), Some(last)) => *last = Cell::Text(format!("{{{}}}", undeclared.join(","))),
             (Some(name), None) => {
-                return Err(Misfit::at_path("", "the schema has no such property").in_field(name));
+                return Err(
+                    ValidationError::at_path("", "the schema has no such property").in_field(name)
+                );
             }
         }
         Ok(cells)
@@ -153,7 +155,11 @@ fn column_type(types: TypeSet) -> ColumnType {
 }
 
 /// Converts a value into a cell of the type `kind`. `text` returns the value's original JSON, which has all its digits.
-fn to_cell<'a>(kind: ColumnType, value: Value, text: impl Fn() -> &'a str) -> Result<Cell, Misfit> {
+fn to_cell<'a>(
+    kind: ColumnType,
+    value: Value,
+    text: impl Fn() -> &'a str,
+) -> Result<Cell, ValidationError> {
     match (kind, value) {
         (_, Value::Null) => Ok(Cell::Null),
         (ColumnType::Boolean, Value::Bool(flag)) => Ok(Cell::Boolean(flag)),
@@ -165,7 +171,7 @@ fn to_cell<'a>(kind: ColumnType, value: Value, text: impl Fn() -> &'a str) -> Re
             if json.is_f64()
                 && !json.as_f64().is_some_and(|double| has_same_digits(double, text().trim())) =>
         {
-            Err(Misfit::at_path(
+            Err(ValidationError::at_path(
                 "",
                 format!("expected an integer of 64 bits, found {}", excerpt(text())),
             ))

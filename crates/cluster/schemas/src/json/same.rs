@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::nodes::{NodeId, NodeKind, NodeRef};
-use crate::outcomes::{Budget, TooMuchWork};
+use crate::outcomes::{BudgetExceeded, WorkBudget};
 
 /// Whether two subschemas are equal, apart from annotations and from how they use references.
 pub(super) fn is_same(
     one: NodeRef<'_>,
     other: NodeRef<'_>,
-    budget: &mut Budget,
-) -> Result<bool, TooMuchWork> {
+    budget: &mut WorkBudget,
+) -> Result<bool, BudgetExceeded> {
     let mut pending = vec![(one, other)];
     let mut seen = HashSet::new();
     while let Some((one, other)) = pending.pop() {

@@ -176,7 +176,7 @@ fn depth_and_work_have_limits() {
             let one = chain(1000, link, "object");
             let other = chain(1000, link, "array");
             assert!(one.encode(&json!({"a": 1})).unwrap_err().problem.contains("too deep"));
-            assert_ne!(other.incompatibilities(&one, &mut Budget::default()), Ok(Vec::new()));
+            assert_ne!(other.incompatibilities(&one, &mut WorkBudget::default()), Ok(Vec::new()));
         }
         let deep = (1..DEPTH_MAX).fold(json!({"type": "null"}), |inner, _| json!({"items": inner}));
         assert_eq!(parsed(&deep).text(), deep.to_string());

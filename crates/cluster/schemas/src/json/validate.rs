@@ -12,27 +12,27 @@ use super::numbers::{BOUNDS, canonical_text, is_multiple};
 use super::patterns::RegexCache;
 use super::types::{ALL_TYPES, ARRAY, OBJECT, describe_types};
 use crate::limits::WALK_DEPTH_MAX;
-use crate::outcomes::{Budget, Misfit, TooMuchWork, expected_error};
+use crate::outcomes::{BudgetExceeded, ValidationError, WorkBudget, expected_error};
 use crate::values::{describe_value, excerpt, list_names};
 
 /// A failed attempt builds a message, which costs more than a step.
 const STEPS_PER_FAILURE: usize = 5;
 
 pub(super) enum Failure {
-    Invalid(Misfit),
+    Invalid(ValidationError),
     /// There is no verdict, so `not` and `anyOf` must pass this on.
-    Undecidable(Misfit),
+    Undecidable(ValidationError),
     TooMuchWork,
 }
 
-impl From<TooMuchWork> for Failure {
-    fn from(_: TooMuchWork) -> Failure {
+impl From<BudgetExceeded> for Failure {
+    fn from(_: BudgetExceeded) -> Failure {
         Failure::TooMuchWork
     }
 }
 
 impl Failure {
-    fn map(self, locate: impl FnOnce(Misfit) -> Misfit) -> Failure {
+    fn map(self, locate: impl FnOnce(ValidationError) -> ValidationError) -> Failure {
         match self {
             Failure::Invalid(error) => Failure::Invalid(locate(error)),
             Failure::Undecidable(error) => Failure::Undecidable(locate(error)),
@@ -46,27 +46,27 @@ type ValidationResult<T = ()> = Result<T, Failure>;
 type EvaluatedIndexes = Vec<usize>;
 
 fn fail<T>(problem: impl Display) -> ValidationResult<T> {
-    Err(Failure::Invalid(Misfit::at_path("", problem)))
+    Err(Failure::Invalid(ValidationError::at_path("", problem)))
 }
 
 fn fail_expected(what: impl Display, value: &Value) -> ValidationResult {
     Err(Failure::Invalid(expected_error(what, value)))
 }
 
-pub(super) fn validate(schema: NodeRef<'_>, value: &Value) -> Result<(), Misfit> {
+pub(super) fn validate(schema: NodeRef<'_>, value: &Value) -> Result<(), ValidationError> {
     let mut validator =
-        Validator { patterns: RegexCache::default(), budget: &mut Budget::default() };
+        Validator { patterns: RegexCache::default(), budget: &mut WorkBudget::default() };
     validator.validate_value(schema, value, 0).map_err(|failure| match failure {
         Failure::Invalid(error) | Failure::Undecidable(error) => error,
         Failure::TooMuchWork => {
-            Misfit::at_path("", "checking it takes too many steps, or goes too deep")
+            ValidationError::at_path("", "checking it takes too many steps, or goes too deep")
         }
     })
 }
 
 pub(super) struct Validator<'a> {
     pub(super) patterns: RegexCache<'a>,
-    pub(super) budget: &'a mut Budget,
+    pub(super) budget: &'a mut WorkBudget,
 }
 
 impl<'a> Validator<'a> {
@@ -172,7 +172,7 @@ impl<'a> Validator<'a> {
         value: &Value,
         evaluated: &mut EvaluatedIndexes,
         depth: usize,
-    ) -> ValidationResult<Option<Misfit>> {
+    ) -> ValidationResult<Option<ValidationError>> {
         let before = evaluated.len();
         match self.validate_node(node, value, evaluated, depth) {
             Err(Failure::Invalid(error)) => {
@@ -406,8 +406,9 @@ impl<'a> Validator<'a> {
     ) -> ValidationResult {
         for name in value.as_object().into_iter().flat_map(Map::keys) {
             self.budget.spend(name.len() / 64)?;
-            let locate =
-                |error: Misfit| Misfit::at_path("", format!("as a name, {error}")).in_field(name);
+            let locate = |error: ValidationError| {
+                ValidationError::at_path("", format!("as a name, {error}")).in_field(name)
+            };
             self.validate_value(node, &Value::from(name.as_str()), depth)
                 .map_err(|failure| failure.map(locate))?;
         }
@@ -429,7 +430,7 @@ impl<'a> Validator<'a> {
         for (index, (name, child)) in
             properties.chain(items).enumerate().filter(|(index, _)| !done.contains(index))
         {
-            let locate = |error: Misfit| match name {
+            let locate = |error: ValidationError| match name {
                 Some(name) => error.in_field(name),
                 None => error.in_item(index),
             };
@@ -455,7 +456,7 @@ impl<'a> Validator<'a> {
         self.patterns.is_match(pattern, text, self.budget)?.ok_or_else(|| {
             let reason =
                 "it is too large, or needs look-around, back-references or Unicode classes";
-            Failure::Undecidable(Misfit::at_path(
+            Failure::Undecidable(ValidationError::at_path(
                 "",
                 format!("cannot check the pattern {}: {reason}", excerpt(pattern)),
             ))

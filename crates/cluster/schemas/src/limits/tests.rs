@@ -6,7 +6,7 @@ use proptest::test_runner::{Config, RngSeed};
 use registry::Format;
 use serde_json::{Value, json};
 
-use crate::{Budget, Schema};
+use crate::{Schema, WorkBudget};
 
 const AVRO: &str = r#"{"type": "record", "name": "R", "namespace": "a", "aliases": ["Q"], "fields": [
   {"name": "next", "type": ["null", "R"], "default": null},
@@ -56,19 +56,19 @@ fn tokens(text: &str) -> Vec<&str> {
 
 fn check_schema(format: Format, text: &str, payload: &[u8]) {
     let Ok(schema) = Schema::parse(format, text, &[]) else { return };
-    for text in [schema.text(), schema.normalized()].into_iter().chain(schema.serialized()) {
+    for text in [schema.text(), schema.normalized()].into_iter().chain(schema.descriptor_base64()) {
         let again = Schema::parse(format, &text, &[]).unwrap_or_else(|why| panic!("{why}: {text}"));
         assert_eq!(String::from_utf8(again.identity()), String::from_utf8(schema.identity()));
     }
     // A field whose alias names its neighbour is the one thing that Avro cannot read from itself.
-    let breaks = schema.breaks(&schema, &mut Budget::default()).unwrap();
+    let breaks = schema.incompatibilities(&schema, &mut WorkBudget::default()).unwrap();
     assert!(breaks.iter().all(|it| it.rule == "AMBIGUOUS_FIELD_ALIAS"), "{breaks:?}: {text}");
     check_payload(&schema, payload);
 }
 
 fn check_payload(schema: &Schema, payload: &[u8]) {
-    if let Ok(row) = schema.row(payload) {
-        assert_eq!(row.len(), schema.columns(schema.table_of(payload).unwrap()).len());
+    if let Ok(row) = schema.decode_row(payload) {
+        assert_eq!(row.len(), schema.columns(schema.table_index(payload).unwrap()).len());
     }
     // The encoder is stricter than the decoder, for example about required fields.
     if let Ok(again) = schema.decode(payload).and_then(|it| schema.encode(&it, None)) {
@@ -149,7 +149,7 @@ fn a_small_payload_cannot_repeat_long_names_or_many_defaults() {
     let check = |format, text: &str, modest: &[u8], greedy: &[u8]| {
         let schema = Schema::parse(format, text, &[]).unwrap();
         schema.decode(modest).unwrap();
-        for misfit in [schema.decode(greedy).unwrap_err(), schema.row(greedy).unwrap_err()] {
+        for misfit in [schema.decode(greedy).unwrap_err(), schema.decode_row(greedy).unwrap_err()] {
             assert!(misfit.problem.starts_with("it decodes to more than"), "{misfit}");
         }
     };

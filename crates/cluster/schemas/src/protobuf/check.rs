@@ -16,7 +16,7 @@ use super::scan::{EDITIONS_UNSUPPORTED, is_word_char};
 use crate::limits::proto::{
     DECLARATIONS_MAX, MESSAGE_DEPTH_MAX, NAME_BYTES_MAX, OPTION_PARTS_MAX, WORK_MAX,
 };
-use crate::outcomes::Invalid;
+use crate::outcomes::InvalidSchema;
 
 /// The counts of all files so far.
 #[derive(Default)]
@@ -40,8 +40,8 @@ macro_rules! check_options {
     };
 }
 
-fn reject<T>(full_name: &str, problem: &str) -> Result<T, Invalid> {
-    Err(Invalid(format!("{}: {problem}", excerpt(full_name))))
+fn reject<T>(full_name: &str, problem: &str) -> Result<T, InvalidSchema> {
+    Err(InvalidSchema(format!("{}: {problem}", excerpt(full_name))))
 }
 
 impl DescriptorChecker {
@@ -52,11 +52,13 @@ impl DescriptorChecker {
         &mut self,
         file: &mut FileDescriptorProto,
         encoded_bytes: usize,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), InvalidSchema> {
         match file.syntax.as_deref() {
             None | Some("proto2" | "proto3") => {}
-            Some("editions") => return Err(Invalid(EDITIONS_UNSUPPORTED.to_owned())),
-            Some(other) => return Err(Invalid(format!("'{}' is no known syntax", excerpt(other)))),
+            Some("editions") => return Err(InvalidSchema(EDITIONS_UNSUPPORTED.to_owned())),
+            Some(other) => {
+                return Err(InvalidSchema(format!("'{}' is no known syntax", excerpt(other))));
+            }
         }
 
         self.option_bytes += encoded_bytes.saturating_sub(prost::Message::encoded_len(file));
@@ -88,7 +90,7 @@ impl DescriptorChecker {
     }
 
     /// Adds `steps` to the estimated work of linking, and fails if the total exceeds [`WORK_MAX`].
-    pub(super) fn spend(&mut self, steps: usize) -> Result<(), Invalid> {
+    pub(super) fn spend(&mut self, steps: usize) -> Result<(), InvalidSchema> {
         self.link_steps = self.link_steps.saturating_add(steps);
         // These steps of the linker take the product of two counts.
         let products = [
@@ -101,7 +103,7 @@ impl DescriptorChecker {
         });
 
         if total > WORK_MAX {
-            return Err(Invalid(
+            return Err(InvalidSchema(
                 "it takes too long to check: use fewer ranges, enum values, options or imports"
                     .to_owned(),
             ));
@@ -110,7 +112,7 @@ impl DescriptorChecker {
     }
 
     /// Checks the syntax and length of a `name` declared in `scope`, and counts it towards the limits on declarations and on the work of linking. Returns the full name.
-    fn check_declaration(&mut self, scope: &str, name: &str) -> Result<String, Invalid> {
+    fn check_declaration(&mut self, scope: &str, name: &str) -> Result<String, InvalidSchema> {
         let full_name = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
         if !is_name(name) {
             return reject(
@@ -125,7 +127,7 @@ impl DescriptorChecker {
 
         self.declarations += 1;
         if self.declarations > DECLARATIONS_MAX {
-            return Err(Invalid(format!(
+            return Err(InvalidSchema(format!(
                 "it has more than {DECLARATIONS_MAX} declarations with its imports"
             )));
         }
@@ -139,7 +141,7 @@ impl DescriptorChecker {
         &mut self,
         scope: &str,
         options: &[UninterpretedOption],
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), InvalidSchema> {
         for option in options {
             if option.name.len() > OPTION_PARTS_MAX {
                 return reject(
@@ -159,7 +161,7 @@ impl DescriptorChecker {
         scope: &str,
         message: &mut DescriptorProto,
         depth: usize,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), InvalidSchema> {
         let name = self.check_declaration(scope, message.name())?;
         if depth > MESSAGE_DEPTH_MAX {
             return reject(&name, &format!("messages nest more than {MESSAGE_DEPTH_MAX} deep"));
@@ -224,7 +226,7 @@ impl DescriptorChecker {
         &mut self,
         scope: &str,
         field: &mut FieldDescriptorProto,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), InvalidSchema> {
         let name = self.check_declaration(scope, field.name())?;
         check_options!(self, &name, field);
         if field.type_name().len().max(field.extendee().len()) > NAME_BYTES_MAX + 1 {
@@ -253,7 +255,7 @@ impl DescriptorChecker {
         &mut self,
         scope: &str,
         enumeration: &EnumDescriptorProto,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), InvalidSchema> {
         let name = self.check_declaration(scope, enumeration.name())?;
         check_options!(self, &name, enumeration);
         let values = &enumeration.value;
@@ -278,7 +280,7 @@ impl DescriptorChecker {
         full_name: &str,
         mut ranges: Vec<(i64, i64)>,
         member_count: usize,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), InvalidSchema> {
         ranges.sort_unstable();
         let mut previous_end = i64::MIN;
         for &(start, end) in &ranges {
@@ -310,7 +312,7 @@ fn check_reserved<'a>(
     full_name: &str,
     reserved: &[String],
     mut used: impl Iterator<Item = &'a str>,
-) -> Result<(), Invalid> {
+) -> Result<(), InvalidSchema> {
     let reserved: HashSet<&str> = reserved.iter().map(String::as_str).collect();
     match used.find(|name| reserved.contains(name)) {
         Some(name) => reject(full_name, &format!("the name '{}' is reserved", excerpt(name))),
@@ -319,7 +321,7 @@ fn check_reserved<'a>(
 }
 
 /// Fails if two fields have the same JSON name. The library refuses that too, but its message names neither field.
-fn check_json_names(full_name: &str, fields: &[FieldDescriptorProto]) -> Result<(), Invalid> {
+fn check_json_names(full_name: &str, fields: &[FieldDescriptorProto]) -> Result<(), InvalidSchema> {
     let mut field_by_json_name = HashMap::new();
     for field in fields {
         let json_name = field.json_name.clone().unwrap_or_else(|| camel_case(field.name()));

@@ -12,14 +12,14 @@ use super::field_info::{FieldInfo, real_oneof};
 use super::messages::local_name;
 use super::schema::Schema;
 use crate::limits::BREAKS_MAX;
-use crate::outcomes::{Break, Budget, TooMuchWork};
+use crate::outcomes::{BudgetExceeded, Incompatibility, WorkBudget};
 
 /// Lists why `reader` cannot read what `writer` writes. Empty if they are compatible.
 pub(super) fn find_incompatibilities(
     reader: &Schema,
     writer: &Schema,
-    budget: &mut Budget,
-) -> Result<Vec<Break>, TooMuchWork> {
+    budget: &mut WorkBudget,
+) -> Result<Vec<Incompatibility>, BudgetExceeded> {
     let mut comparison = Comparison {
         reader,
         writer,
@@ -73,7 +73,7 @@ pub(super) fn find_incompatibilities(
 struct Comparison<'a> {
     reader: &'a Schema,
     writer: &'a Schema,
-    incompatibilities: Vec<Break>,
+    incompatibilities: Vec<Incompatibility>,
     /// The reader's and the writer's message. A queue keeps long chains of types off the stack.
     pending: VecDeque<(MessageDescriptor, MessageDescriptor)>,
     seen: HashSet<(String, String)>,
@@ -85,7 +85,7 @@ const FIX_NEW_FIELD_NUMBER: &str =
 impl Comparison<'_> {
     fn report(&mut self, rule: &'static str, path: &str, problem: String, fix: &str) {
         if self.incompatibilities.len() < BREAKS_MAX {
-            self.incompatibilities.push(Break {
+            self.incompatibilities.push(Incompatibility {
                 rule,
                 path: path.to_owned(),
                 problem,

@@ -18,7 +18,7 @@ use super::literal::excerpt;
 use super::messages::MessageIndex;
 use super::wire::{Reader, WireValue, too_deep_error, unzigzag};
 use crate::limits::{BYTES_PER_VALUE, DEPTH_MAX};
-use crate::outcomes::Misfit;
+use crate::outcomes::ValidationError;
 use crate::table::Cell;
 
 /// The values of a message's known fields, by number.
@@ -46,7 +46,7 @@ impl<'s> Decoder<'s> {
         &mut self,
         message: &MessageDescriptor,
         parts: &[&'a [u8]],
-    ) -> Result<Fields<'a>, Misfit> {
+    ) -> Result<Fields<'a>, ValidationError> {
         let mut fields = BTreeMap::<u32, Vec<WireValue<'a>>>::new();
         let mut set_member_by_oneof = HashMap::new();
         for part in parts {
@@ -77,7 +77,7 @@ impl<'s> Decoder<'s> {
         message: &MessageDescriptor,
         parts: &[&[u8]],
         depth: usize,
-    ) -> Result<Value, Misfit> {
+    ) -> Result<Value, ValidationError> {
         if depth >= DEPTH_MAX {
             return Err(too_deep_error());
         }
@@ -106,7 +106,7 @@ impl<'s> Decoder<'s> {
                     && field.kind() == Kind::Double
                     && value.is_string()
                 {
-                    return Err(Misfit::at_path(
+                    return Err(ValidationError::at_path(
                         "",
                         "a google.protobuf.Value needs a finite number",
                     ));
@@ -122,7 +122,7 @@ impl<'s> Decoder<'s> {
         message: &MessageDescriptor,
         fields: &Fields<'_>,
         depth: usize,
-    ) -> Result<Map<String, Value>, Misfit> {
+    ) -> Result<Map<String, Value>, ValidationError> {
         let mut object = Map::new();
         self.value_counter.add(message.fields().len() / 8)?;
         let messages = self.messages;
@@ -153,7 +153,7 @@ impl<'s> Decoder<'s> {
         any: &MessageDescriptor,
         fields: &Fields<'_>,
         depth: usize,
-    ) -> Result<Value, Misfit> {
+    ) -> Result<Value, ValidationError> {
         let last = |number| fields.get(number).last().map_or(Ok(&[][..]), |raw| expect_bytes(*raw));
         let url = utf8(last(1)?)?;
         let body = last(2)?;
@@ -184,7 +184,7 @@ impl<'s> Decoder<'s> {
         field: &FieldInfo,
         wire_values: &[WireValue<'_>],
         depth: usize,
-    ) -> Result<Value, Misfit> {
+    ) -> Result<Value, ValidationError> {
         if field.map_entry.is_some() {
             self.decode_map(field, wire_values, depth)
         } else if field.is_list {
@@ -200,7 +200,7 @@ impl<'s> Decoder<'s> {
         field: &FieldInfo,
         wire_values: &[WireValue<'_>],
         depth: usize,
-    ) -> Result<Value, Misfit> {
+    ) -> Result<Value, ValidationError> {
         let mut object = Map::new();
         if let (Some((key, value)), Kind::Message(entry)) = (&field.map_entry, &field.kind) {
             let key = FieldInfo::from(key);
@@ -227,13 +227,13 @@ impl<'s> Decoder<'s> {
         field: &FieldInfo,
         wire_values: &[WireValue<'_>],
         depth: usize,
-    ) -> Result<Value, Misfit> {
+    ) -> Result<Value, ValidationError> {
         let mut items = Vec::new();
         let zero_value = field.zero_value();
         let mut push = |decoder: &mut Self, raw| {
             let item = decoder.decode_singular(field, &[raw], depth);
             items.push(item.map_err(|error| prefix_path(&format!("[{}]", items.len()), error))?);
-            Ok::<_, Misfit>(())
+            Ok::<_, ValidationError>(())
         };
 
         for raw in wire_values {
@@ -262,7 +262,7 @@ impl<'s> Decoder<'s> {
         field: &FieldInfo,
         wire_values: &[WireValue<'_>],
         depth: usize,
-    ) -> Result<Value, Misfit> {
+    ) -> Result<Value, ValidationError> {
         match &field.kind {
             Kind::Message(message) => {
                 self.decode_message(message, &message_bodies(field, wire_values)?, depth + 1)
@@ -279,7 +279,7 @@ impl<'s> Decoder<'s> {
         &mut self,
         field_info: &FieldInfo,
         wire_values: &[WireValue<'_>],
-    ) -> Result<Cell, Misfit> {
+    ) -> Result<Cell, ValidationError> {
         let raw = wire_values.last().copied().unwrap_or_else(|| field_info.zero_value());
         // Protobuf truncates a number that is too wide for its field.
         let low_32_bits =
@@ -318,23 +318,26 @@ impl<'s> Decoder<'s> {
     }
 }
 
-fn wrong_wire_type(raw: WireValue<'_>) -> Misfit {
-    Misfit::at_path("", format_args!("wire type {} does not fit the field's type", raw.wire_type()))
+fn wrong_wire_type(raw: WireValue<'_>) -> ValidationError {
+    ValidationError::at_path(
+        "",
+        format_args!("wire type {} does not fit the field's type", raw.wire_type()),
+    )
 }
 
-fn expect_bytes(raw: WireValue<'_>) -> Result<&[u8], Misfit> {
+fn expect_bytes(raw: WireValue<'_>) -> Result<&[u8], ValidationError> {
     if let WireValue::Bytes(bytes) = raw { Ok(bytes) } else { Err(wrong_wire_type(raw)) }
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, Misfit> {
-    str::from_utf8(bytes).map_err(|_| Misfit::at_path("", "the string is not UTF-8"))
+fn utf8(bytes: &[u8]) -> Result<&str, ValidationError> {
+    str::from_utf8(bytes).map_err(|_| ValidationError::at_path("", "the string is not UTF-8"))
 }
 
 /// The bodies of a field that is a message.
 pub(super) fn message_bodies<'a>(
     field_info: &FieldInfo,
     wire_values: &[WireValue<'a>],
-) -> Result<Vec<&'a [u8]>, Misfit> {
+) -> Result<Vec<&'a [u8]>, ValidationError> {
     let body = |raw: &WireValue<'a>| match (*raw, field_info.is_group) {
         (WireValue::Bytes(body), false) | (WireValue::Group(body), true) => Ok(body),
         _ => Err(wrong_wire_type(*raw)),
@@ -343,8 +346,12 @@ pub(super) fn message_bodies<'a>(
 }
 
 /// Decodes a `Timestamp`, `Duration` or `FieldMask`, which are strings in JSON, with the library. None of them nests.
-fn decode_string_form(message: &MessageDescriptor, parts: &[&[u8]]) -> Result<Value, Misfit> {
-    let invalid = || Misfit::at_path("", format_args!("it is no valid {}", message.full_name()));
+fn decode_string_form(
+    message: &MessageDescriptor,
+    parts: &[&[u8]],
+) -> Result<Value, ValidationError> {
+    let invalid =
+        || ValidationError::at_path("", format_args!("it is no valid {}", message.full_name()));
     let mut known_fields = Vec::new();
     for (number, raw) in parts.iter().flat_map(|part| super::wire::fields(part)) {
         if message.get_field(number).is_some() {

@@ -12,23 +12,23 @@ use super::literal::{excerpt, from_base64};
 use super::wire::{WireValue, too_deep_error, zigzag};
 use crate::digits::{Float, RoundedNumbers, has_same_digits, is_leap_second, parse_nearest_float};
 use crate::limits::DEPTH_MAX;
-use crate::outcomes::Misfit;
+use crate::outcomes::ValidationError;
 
 pub(super) struct Encoder<'r> {
     rounded_numbers: &'r RoundedNumbers<'r>,
     value_counter: ValueCounter,
 }
 
-fn expected_error(what: &str, actual: &Value) -> Misfit {
+fn expected_error(what: &str, actual: &Value) -> ValidationError {
     let actual = match actual {
         Value::Array(_) => "an array".to_owned(),
         Value::Object(_) => "an object".to_owned(),
         other => excerpt(&other.to_string()),
     };
-    Misfit::at_path("", format_args!("expected {what}, but found {actual}"))
+    ValidationError::at_path("", format_args!("expected {what}, but found {actual}"))
 }
 
-fn expect_object(value: &Value) -> Result<&Map<String, Value>, Misfit> {
+fn expect_object(value: &Value) -> Result<&Map<String, Value>, ValidationError> {
     value.as_object().ok_or_else(|| expected_error("an object", value))
 }
 
@@ -43,7 +43,7 @@ impl<'r> Encoder<'r> {
         message: &MessageDescriptor,
         value: &Value,
         depth: usize,
-    ) -> Result<Vec<u8>, Misfit> {
+    ) -> Result<Vec<u8>, ValidationError> {
         if depth >= DEPTH_MAX {
             return Err(too_deep_error());
         }
@@ -81,11 +81,11 @@ impl<'r> Encoder<'r> {
         message: &MessageDescriptor,
         members: &mut dyn Iterator<Item = (&String, &Value)>,
         depth: usize,
-    ) -> Result<Vec<u8>, Misfit> {
+    ) -> Result<Vec<u8>, ValidationError> {
         let mut fields = BTreeMap::new();
         let mut set_member_by_oneof = HashMap::new();
         for (name, value) in members {
-            let field_error = |problem: &str| Misfit::at_path(excerpt(name), problem);
+            let field_error = |problem: &str| ValidationError::at_path(excerpt(name), problem);
             let field =
                 message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name));
             let field_info =
@@ -119,7 +119,7 @@ impl<'r> Encoder<'r> {
         let mut required =
             message.fields().filter(|field| field.cardinality() == Cardinality::Required);
         if let Some(missing) = required.find(|field| !fields.contains_key(&field.number())) {
-            return Err(Misfit::at_path(missing.name(), "this required field is missing"));
+            return Err(ValidationError::at_path(missing.name(), "this required field is missing"));
         }
         Ok(fields.into_values().collect::<Vec<_>>().concat())
     }
@@ -130,15 +130,15 @@ impl<'r> Encoder<'r> {
         any: &MessageDescriptor,
         members: &Map<String, Value>,
         depth: usize,
-    ) -> Result<Vec<u8>, Misfit> {
+    ) -> Result<Vec<u8>, ValidationError> {
         let mut out = Vec::new();
         if members.is_empty() {
             return Ok(out);
         }
 
         let url = members.get("@type").and_then(Value::as_str);
-        let url =
-            url.ok_or_else(|| Misfit::at_path("@type", "an Any needs the URL of its type"))?;
+        let url = url
+            .ok_or_else(|| ValidationError::at_path("@type", "an Any needs the URL of its type"))?;
         let value = members.get("value").filter(|_| members.len() == 2);
         let message =
             any.parent_pool().get_message_by_name(url.rsplit('/').next().unwrap_or_default());
@@ -152,11 +152,14 @@ impl<'r> Encoder<'r> {
                 .encode_message(&message, value, depth + 1)
                 .map_err(|error| prefix_path("value", error))?,
             (Some(_), None) => {
-                return Err(Misfit::at_path("value", "this type needs only @type and value"));
+                return Err(ValidationError::at_path(
+                    "value",
+                    "this type needs only @type and value",
+                ));
             }
             (None, value) => {
                 value.and_then(Value::as_str).and_then(from_base64).ok_or_else(|| {
-                    Misfit::at_path(
+                    ValidationError::at_path(
                         "@type",
                         "the schema does not know this type: give its bytes as value, in base64",
                     )
@@ -178,7 +181,7 @@ impl<'r> Encoder<'r> {
         value: &Value,
         depth: usize,
         out: &mut Vec<u8>,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), ValidationError> {
         let mut buffer = Vec::new();
         if let Some((key_field, value_field)) = &field_info.map_entry {
             let key_slot = FieldInfo::from(key_field);
@@ -197,7 +200,10 @@ impl<'r> Encoder<'r> {
 
                 // An integer key has several spellings in JSON, so two keys can be the same.
                 if key_slot.kind != Kind::String && !keys.insert(entry.clone()) {
-                    return Err(locate(Misfit::at_path("", "the map already has this key")));
+                    return Err(locate(ValidationError::at_path(
+                        "",
+                        "the map already has this key",
+                    )));
                 }
 
                 self.encode_value(&value_slot, value, depth, &mut buffer)
@@ -240,7 +246,7 @@ impl<'r> Encoder<'r> {
         value: &'a Value,
         depth: usize,
         buffer: &'a mut Vec<u8>,
-    ) -> Result<WireValue<'a>, Misfit> {
+    ) -> Result<WireValue<'a>, ValidationError> {
         self.value_counter.add(1)?;
         *buffer = match &field_info.kind {
             Kind::Message(message) => self.encode_message(message, value, depth + 1)?,
@@ -279,7 +285,10 @@ fn accepts_null(field_info: &FieldInfo) -> bool {
 }
 
 /// Encodes a `Timestamp`, `Duration` or `FieldMask` from its JSON string.
-fn encode_string_form(message: &MessageDescriptor, value: &Value) -> Result<Vec<u8>, Misfit> {
+fn encode_string_form(
+    message: &MessageDescriptor,
+    value: &Value,
+) -> Result<Vec<u8>, ValidationError> {
     // `prost-reflect` slices these strings at byte positions, so they must be ASCII.
     let parsed = value
         .as_str()
@@ -308,7 +317,7 @@ fn enum_number(
     enumeration: &EnumDescriptor,
     value: &Value,
     rounded: &RoundedNumbers<'_>,
-) -> Result<i32, Misfit> {
+) -> Result<i32, ValidationError> {
     if value.is_null() && enumeration.full_name() == "google.protobuf.NullValue" {
         return Ok(0);
     }

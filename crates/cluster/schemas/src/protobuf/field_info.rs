@@ -6,7 +6,7 @@ use prost_reflect::{
 
 use super::wire::WireValue;
 use crate::limits::{VALUES_MAX, values_max};
-use crate::outcomes::Misfit;
+use crate::outcomes::ValidationError;
 
 pub(super) struct FieldInfo {
     pub(super) number: u32,
@@ -92,7 +92,7 @@ pub(super) fn has_aliases(enumeration: &EnumDescriptor) -> bool {
 }
 
 /// Puts a field's name or an `[index]` in front of an error's path.
-pub(super) fn prefix_path(segment: &str, mut error: Misfit) -> Misfit {
+pub(super) fn prefix_path(segment: &str, mut error: ValidationError) -> ValidationError {
     let dot = if error.path.is_empty() || error.path.starts_with('[') { "" } else { "." };
     error.path = format!("{segment}{dot}{}", error.path);
     error
@@ -116,10 +116,10 @@ impl ValueCounter {
     }
 
     /// Counts `values` more values of the payload, and fails above the limit.
-    pub(super) fn add(&mut self, values: usize) -> Result<(), Misfit> {
+    pub(super) fn add(&mut self, values: usize) -> Result<(), ValidationError> {
         self.values += values;
         if self.values > self.max {
-            return Err(Misfit::at_path(
+            return Err(ValidationError::at_path(
                 "",
                 format_args!("it decodes to more than {} values", self.max),
             ));

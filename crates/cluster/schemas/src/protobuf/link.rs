@@ -14,7 +14,7 @@ use super::scan;
 use super::wire;
 use crate::limits::DEPTH_MAX;
 use crate::limits::proto::NAME_BYTES_MAX;
-use crate::outcomes::Invalid;
+use crate::outcomes::InvalidSchema;
 
 /// The file name that Confluent's registry gives every schema. Clients replace it.
 const ROOT_FILE_NAME: &str = "default";
@@ -29,11 +29,11 @@ pub(super) enum Source<'a> {
 
 impl Source<'_> {
     /// Detects whether a schema is .proto text or a descriptor in Base64, and decodes the latter.
-    pub(super) fn detect(text: &str) -> Result<Source<'_>, Invalid> {
+    pub(super) fn detect(text: &str) -> Result<Source<'_>, InvalidSchema> {
         let text = text.trim_start_matches('\u{feff}');
         let trimmed = text.trim();
         if trimmed.is_empty() {
-            return Err(Invalid("it is empty".to_owned()));
+            return Err(InvalidSchema("it is empty".to_owned()));
         }
 
         // Every statement has a semicolon or a brace. A comment starts with a slash, and no descriptor does.
@@ -45,7 +45,7 @@ impl Source<'_> {
         let bytes = from_base64(trimmed);
         bytes
             .map(Source::Descriptor)
-            .ok_or_else(|| Invalid("it is neither .proto text nor base64".to_owned()))
+            .ok_or_else(|| InvalidSchema("it is neither .proto text nor base64".to_owned()))
     }
 }
 
@@ -75,7 +75,7 @@ fn with_header(header: &FileDescriptorProto, encoded: &[u8]) -> Vec<u8> {
 }
 
 /// Parses a Protobuf schema and its imports into one descriptor pool, which resolves their names. An error names the import that it is in.
-pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<LinkedFile, Invalid> {
+pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<LinkedFile, InvalidSchema> {
     let mut linker = Linker {
         // Of two references with one name, the later is nearer to the schema.
         reference_texts: imports.iter().map(|import| (&*import.name, &*import.text)).collect(),
@@ -86,11 +86,11 @@ pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<LinkedFile
             let header = Box::new(header);
             let file = linker.pool.get_file_by_name(ROOT_FILE_NAME);
             Ok(LinkedFile {
-                file: file.ok_or_else(|| Invalid("it defines no file".to_owned()))?,
+                file: file.ok_or_else(|| InvalidSchema("it defines no file".to_owned()))?,
                 header,
             })
         }
-        Err(Invalid(reason)) => Err(Invalid(match linker.import_stack.last() {
+        Err(InvalidSchema(reason)) => Err(InvalidSchema(match linker.import_stack.last() {
             Some(name) => format!("in the import \"{}\": {reason}", excerpt(name)),
             None => reason,
         })),
@@ -110,9 +110,9 @@ struct Linker<'a> {
 
 impl Linker<'_> {
     /// Adds the imported file `name` to the descriptor pool unless it is there. Files under `google/protobuf/` win over the schema's references, and those over the other built-in files.
-    fn import(&mut self, name: &str) -> Result<(), Invalid> {
+    fn import(&mut self, name: &str) -> Result<(), InvalidSchema> {
         let reject =
-            |reason: &str| Err(Invalid(format!("the import \"{}\" {reason}", excerpt(name))));
+            |reason: &str| Err(InvalidSchema(format!("the import \"{}\" {reason}", excerpt(name))));
         if self.exports.contains_key(name) {
             return Ok(());
         } else if name == ROOT_FILE_NAME || name.len() > NAME_BYTES_MAX {
@@ -139,7 +139,7 @@ impl Linker<'_> {
         Ok(())
     }
 
-    fn add_standard(&mut self, file: FileDescriptorProto) -> Result<(), Invalid> {
+    fn add_standard(&mut self, file: FileDescriptorProto) -> Result<(), InvalidSchema> {
         file.dependency.iter().try_for_each(|dependency| self.import(dependency))?;
         self.exports.insert(file.name().to_owned(), BTreeSet::from([file.name().to_owned()]));
         self.pool.add_file_descriptor_proto(file).map_err(|error| with_line_number(&error, None))
@@ -150,7 +150,7 @@ impl Linker<'_> {
         &mut self,
         name: &str,
         source: &Source<'_>,
-    ) -> Result<FileDescriptorProto, Invalid> {
+    ) -> Result<FileDescriptorProto, InvalidSchema> {
         let mut file = self.read_and_check(source)?;
         let positions = file.source_code_info.take();
         let header = FileDescriptorProto {
@@ -170,7 +170,10 @@ impl Linker<'_> {
         Ok(header)
     }
 
-    fn read_and_check(&mut self, source: &Source<'_>) -> Result<Box<FileDescriptorProto>, Invalid> {
+    fn read_and_check(
+        &mut self,
+        source: &Source<'_>,
+    ) -> Result<Box<FileDescriptorProto>, InvalidSchema> {
         let (mut file, encoded_bytes) = match source {
             Source::Text(text) => (parse_text(text)?, 0),
             Source::Descriptor(bytes) => (decode_descriptor(bytes)?, bytes.len()),
@@ -199,11 +202,16 @@ impl Linker<'_> {
 
     /// Returns the files that a file's imports make visible, including those that they import publicly. Also records the file's own
     /// exports.
-    fn visible_files(&mut self, header: &FileDescriptorProto) -> Result<Vec<String>, Invalid> {
+    fn visible_files(
+        &mut self,
+        header: &FileDescriptorProto,
+    ) -> Result<Vec<String>, InvalidSchema> {
         let count = header.dependency.len();
         let mut public_and_weak = header.public_dependency.iter().chain(&header.weak_dependency);
         if public_and_weak.any(|index| !usize::try_from(*index).is_ok_and(|index| index < count)) {
-            return Err(Invalid("a public or weak import is not among the imports".to_owned()));
+            return Err(InvalidSchema(
+                "a public or weak import is not among the imports".to_owned(),
+            ));
         }
 
         let public: HashSet<_> = header.public_dependency.iter().collect();
@@ -212,7 +220,7 @@ impl Linker<'_> {
         let mut seen = HashSet::new();
         for (index, name) in (0..).zip(&header.dependency) {
             if !seen.insert(name) {
-                return Err(Invalid(format!("it imports \"{}\" twice", excerpt(name))));
+                return Err(InvalidSchema(format!("it imports \"{}\" twice", excerpt(name))));
             }
             for file in self.exports.get(name).into_iter().flatten() {
                 self.checker.spend(256 + file.len())?;
@@ -229,13 +237,13 @@ impl Linker<'_> {
 }
 
 /// Parses `.proto` text into a descriptor whose names are not resolved yet. An error has the line, if the parser knows it.
-fn parse_text(text: &str) -> Result<FileDescriptorProto, Invalid> {
+fn parse_text(text: &str) -> Result<FileDescriptorProto, InvalidSchema> {
     let file = protox::file::File::from_source(ROOT_FILE_NAME, &scan::sanitize(text)?);
     file.map(FileDescriptorProto::from).map_err(|error| {
         // Only the debug form has the position, as `file:line:column: problem`.
         let debug = format!("{error:?}");
         let problem = excerpt(&error.to_string());
-        Invalid(match debug.split(':').nth(1).and_then(|line| line.parse::<usize>().ok()) {
+        InvalidSchema(match debug.split(':').nth(1).and_then(|line| line.parse::<usize>().ok()) {
             Some(line) => format!("line {line}: {problem}"),
             None => problem,
         })
@@ -243,18 +251,18 @@ fn parse_text(text: &str) -> Result<FileDescriptorProto, Invalid> {
 }
 
 /// Decodes a submitted descriptor, without its source positions. Rejects one with uninterpreted options.
-fn decode_descriptor(bytes: &[u8]) -> Result<FileDescriptorProto, Invalid> {
+fn decode_descriptor(bytes: &[u8]) -> Result<FileDescriptorProto, InvalidSchema> {
     // `prost` stops at a depth of 100, and keeps the innermost cause at the end of its message.
     let mut file = FileDescriptorProto::decode(bytes).map_err(|error| {
         let error = error.to_string();
         let cause = excerpt(error.rsplit(": ").next().unwrap_or_default());
-        Invalid(format!("it is base64, but no FileDescriptorProto: {cause}"))
+        InvalidSchema(format!("it is base64, but no FileDescriptorProto: {cause}"))
     })?;
     file.source_code_info = None;
 
     // Values of options that are still text would reach their parser without the limits of `scan`.
     if has_uninterpreted_options(bytes, "google.protobuf.FileDescriptorProto") {
-        return Err(Invalid(
+        return Err(InvalidSchema(
             "the descriptor has uninterpreted options: send the .proto text".to_owned(),
         ));
     }
@@ -277,7 +285,7 @@ fn has_uninterpreted_options(bytes: &[u8], message: &str) -> bool {
 }
 
 /// Converts a link error of `prost-reflect`, and adds the line from `positions`. The library itself gets no positions, because it searches all of them for each option and each error.
-fn with_line_number(error: &DescriptorError, positions: Option<SourceCodeInfo>) -> Invalid {
+fn with_line_number(error: &DescriptorError, positions: Option<SourceCodeInfo>) -> InvalidSchema {
     let path = error.path().unwrap_or_default();
     let enclosing = positions
         .into_iter()
@@ -287,7 +295,7 @@ fn with_line_number(error: &DescriptorError, positions: Option<SourceCodeInfo>) 
         .filter(|location| !location.path.is_empty())
         .max_by_key(|location| location.path.len());
     let problem = excerpt(&error.to_string());
-    Invalid(match innermost.and_then(|location| location.span.first().copied()) {
+    InvalidSchema(match innermost.and_then(|location| location.span.first().copied()) {
         Some(line) => format!("line {}: {problem}", line + 1),
         None => problem,
     })

@@ -9,7 +9,7 @@ use prost_reflect::{ExtensionDescriptor, FileDescriptor, MessageDescriptor};
 use super::literal::excerpt;
 use super::wire::{Reader, put_varint, unzigzag, zigzag};
 use crate::limits::DEPTH_MAX;
-use crate::outcomes::Misfit;
+use crate::outcomes::ValidationError;
 
 #[derive(Debug, Default)]
 pub(super) struct MessageIndex {
@@ -69,7 +69,7 @@ impl MessageIndex {
     pub(super) fn split_payload<'a>(
         &self,
         payload: &'a [u8],
-    ) -> Result<(usize, &MessageDescriptor, &'a [u8]), Misfit> {
+    ) -> Result<(usize, &MessageDescriptor, &'a [u8]), ValidationError> {
         // kafkajs's client writes the first message without indexes. A field's tag reads as four indexes or more.
         let has_tag = payload.first().is_none_or(|byte| *byte >= 8);
         self.split_at_indexes(payload).or_else(|error| {
@@ -81,8 +81,9 @@ impl MessageIndex {
     pub(super) fn split_at_indexes<'a>(
         &self,
         payload: &'a [u8],
-    ) -> Result<(usize, &MessageDescriptor, &'a [u8]), Misfit> {
-        let malformed = || Misfit::at_path("", "the payload does not start with message indexes");
+    ) -> Result<(usize, &MessageDescriptor, &'a [u8]), ValidationError> {
+        let malformed =
+            || ValidationError::at_path("", "the payload does not start with message indexes");
         let mut reader = Reader(payload);
         let mut next_varint = || reader.read_varint().map(unzigzag).map_err(|_| malformed());
         let indexes = match usize::try_from(next_varint()?) {
@@ -97,7 +98,7 @@ impl MessageIndex {
             self.entries.binary_search_by(|(entry_indexes, _)| entry_indexes.cmp(&indexes)).ok();
         let split = position.and_then(|position| Some((position, self.get(position)?, reader.0)));
         split.ok_or_else(|| {
-            Misfit::at_path(
+            ValidationError::at_path(
                 "",
                 format_args!("the schema has no message at the indexes {indexes:?}"),
             )
@@ -108,7 +109,7 @@ impl MessageIndex {
     pub(super) fn find_by_name(
         &self,
         name: Option<&str>,
-    ) -> Result<(&MessageDescriptor, Vec<u8>), Misfit> {
+    ) -> Result<(&MessageDescriptor, Vec<u8>), ValidationError> {
         let entry = match name.map(|name| name.trim_start_matches('.')) {
             None => self.entries.first(),
             Some(name) => (self.entries.iter().find(|(_, message)| message.full_name() == name))
@@ -125,7 +126,7 @@ impl MessageIndex {
                 ),
                 None => "the schema has no message".to_owned(),
             };
-            return Err(Misfit::at_path("", problem));
+            return Err(ValidationError::at_path("", problem));
         };
 
         // The first message is written as a count of 0. The count is a zigzag varint, so it is doubled.

@@ -3,11 +3,11 @@
 use prost_reflect::{DynamicMessage, Kind, MapKey, Value};
 
 use super::literal::{escape, format_float, quote};
-use crate::outcomes::Invalid;
+use crate::outcomes::InvalidSchema;
 use crate::size::check_printed_length;
 
 /// Formats each Protobuf option that is set as `name = value`. A repeated option comes once for each value. Fails if the text grows too long.
-pub(super) fn format_options(options: &DynamicMessage) -> Result<Vec<String>, Invalid> {
+pub(super) fn format_options(options: &DynamicMessage) -> Result<Vec<String>, InvalidSchema> {
     let mut formatted = Vec::new();
     let mut bytes = 0;
     for member in set_fields(options) {
@@ -74,7 +74,7 @@ fn field_values<'a>(member: &SetField<'a>) -> Vec<FieldValue<'a>> {
 }
 
 /// Appends an option's value in Protobuf's text format. `prost` has decoded it, which bounds the recursion at 100 levels.
-fn print_value(kind: &Kind, item: &FieldValue<'_>, out: &mut String) -> Result<(), Invalid> {
+fn print_value(kind: &Kind, item: &FieldValue<'_>, out: &mut String) -> Result<(), InvalidSchema> {
     match item {
         FieldValue::Entry(key, value) => {
             out.push_str("{ key: ");

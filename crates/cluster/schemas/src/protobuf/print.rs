@@ -18,12 +18,12 @@ use super::link::LinkedFile;
 use super::literal::{camel_case, quote};
 use super::options;
 use super::wire;
-use crate::outcomes::Invalid;
+use crate::outcomes::InvalidSchema;
 use crate::size::check_printed_length;
 
 const FIELD_NUMBER_MAX: i32 = (1 << 29) - 1;
 
-type PrintResult = Result<(), Invalid>;
+type PrintResult = Result<(), InvalidSchema>;
 
 /// The order of a message's fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) enum FieldOrder {
 pub(super) fn print_file(
     LinkedFile { file, header }: &LinkedFile,
     order: FieldOrder,
-) -> Result<String, Invalid> {
+) -> Result<String, InvalidSchema> {
     let mut out =
         Printer { text: String::new(), depth: 0, proto3: file.syntax() == Syntax::Proto3, order };
     out.line(if out.proto3 { "syntax = \"proto3\";" } else { "syntax = \"proto2\";" })?;
@@ -361,9 +361,9 @@ impl Printer {
                 let types: Vec<_> = entry.descriptor_proto().field.iter().map(type_name).collect();
                 self.line(&format!("map<{}> {name} = {number}{options};", types.join(", ")))
             }
-            None if field.r#type() == Type::Group => {
-                Err(Invalid(format!("the message of the group {name} is not declared beside it")))
-            }
+            None if field.r#type() == Type::Group => Err(InvalidSchema(format!(
+                "the message of the group {name} is not declared beside it"
+            ))),
             None => self.line(&format!("{label}{} {name} = {number}{options};", type_name(field))),
         }
     }

@@ -6,7 +6,7 @@ use super::builtin::{WellKnownType, well_known_type};
 use super::decode::{Decoder, message_bodies};
 use super::field_info::{FieldInfo, declared_fields, prefix_path};
 use super::wire::{self, WireValue};
-use crate::outcomes::Misfit;
+use crate::outcomes::ValidationError;
 use crate::table::{Cell, Column, ColumnType};
 
 pub(super) fn columns(message: &MessageDescriptor) -> Vec<Column> {
@@ -73,7 +73,7 @@ pub(super) fn decode_row(
     decoder: &mut Decoder<'_>,
     message: &MessageDescriptor,
     body: &[u8],
-) -> Result<Vec<Cell>, Misfit> {
+) -> Result<Vec<Cell>, ValidationError> {
     if message.fields().len() == 0 {
         return Ok(vec![Cell::Text(decoder.decode_message(message, &[body], 0)?.to_string())]);
     }
@@ -91,7 +91,7 @@ fn decode_cell(
     decoder: &mut Decoder<'_>,
     field_info: &FieldInfo,
     wire_values: &[WireValue<'_>],
-) -> Result<Cell, Misfit> {
+) -> Result<Cell, ValidationError> {
     if wire_values.is_empty() && field_info.has_presence {
         return Ok(Cell::Null);
     }
@@ -118,9 +118,9 @@ fn decode_cell(
             .checked_mul(1_000_000)
             .and_then(|micros| micros.checked_add(i64::from(nanos / 1000)));
         let micros = micros.filter(|_| (0..1_000_000_000).contains(&nanos));
-        return micros
-            .map(Cell::Long)
-            .ok_or_else(|| Misfit::at_path("", "it is no valid google.protobuf.Timestamp"));
+        return micros.map(Cell::Long).ok_or_else(|| {
+            ValidationError::at_path("", "it is no valid google.protobuf.Timestamp")
+        });
     }
     Ok(inner.pop().unwrap_or(Cell::Null))
 }

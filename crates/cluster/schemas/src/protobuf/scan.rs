@@ -5,16 +5,16 @@ use std::str::CharIndices;
 
 use super::literal::escape;
 use crate::limits::proto::{COPIED_BYTES_MAX, NAME_BYTES_MAX, NESTING_MAX};
-use crate::outcomes::Invalid;
+use crate::outcomes::InvalidSchema;
 
 /// Checks that `.proto` text cannot exhaust the parser's stack or memory. Returns the text without its comments, so that this pass and the parser cannot disagree on them.
-pub(super) fn sanitize(text: &str) -> Result<String, Invalid> {
+pub(super) fn sanitize(text: &str) -> Result<String, InvalidSchema> {
     let mut scan = Scanner::default();
     let mut rest = text.char_indices().peekable();
     while let Some((position, first)) = rest.next() {
         scan.scan_token(first, &mut rest).map_err(|problem| {
             let line = text.bytes().take(position).filter(|byte| *byte == b'\n').count() + 1;
-            Invalid(format!("line {line}: {problem}"))
+            InvalidSchema(format!("line {line}: {problem}"))
         })?;
     }
     Ok(scan.out)

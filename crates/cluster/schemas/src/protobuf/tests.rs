@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::schema::Schema;
 use crate::digits::RoundedNumbers;
-use crate::{Budget, Cell};
+use crate::{Cell, WorkBudget};
 
 const PROTO3: &str = r#"syntax = "proto3"; package a; import "confluent/meta.proto";
     import "google/protobuf/timestamp.proto"; import "confluent/types/decimal.proto";
@@ -119,7 +119,7 @@ fn an_extension_range_of_one_number_can_have_options() {
 fn each_rule_has_its_name() {
     let check = |reader: &str, writer: &str, rules: &[&str]| {
         let found =
-            parse(reader).incompatibilities(&parse(writer), &mut Budget::default()).unwrap();
+            parse(reader).incompatibilities(&parse(writer), &mut WorkBudget::default()).unwrap();
         assert_eq!(found.iter().map(|it| it.rule).collect::<Vec<_>>(), rules, "{reader}");
     };
     check("package a; message M {}", "message M {}", &["PACKAGE_CHANGED"]);

@@ -1,7 +1,7 @@
 //! Protobuf's wire format, without a schema. Reading borrows, and never recurses.
 
 use crate::limits::DEPTH_MAX;
-use crate::outcomes::Misfit;
+use crate::outcomes::ValidationError;
 
 /// The value of one field on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,12 +20,12 @@ const GROUP_END: u64 = 4;
 /// The bytes that are still to read.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
-fn truncated_error() -> Misfit {
-    Misfit::at_path("", "the data ends inside a value")
+fn truncated_error() -> ValidationError {
+    ValidationError::at_path("", "the data ends inside a value")
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn read_varint(&mut self) -> Result<u64, Misfit> {
+    pub(super) fn read_varint(&mut self) -> Result<u64, ValidationError> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
             let [byte] = self.read_array()?;
@@ -34,17 +34,17 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(Misfit::at_path("", "a varint has more than 10 bytes"))
+        Err(ValidationError::at_path("", "a varint has more than 10 bytes"))
     }
 
-    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Misfit> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], ValidationError> {
         let (head, rest) = self.0.split_first_chunk().ok_or_else(truncated_error)?;
         self.0 = rest;
         Ok(*head)
     }
 
     /// The next field with its number, or `None` at the end.
-    pub(super) fn read_field(&mut self) -> Result<Option<(u32, WireValue<'a>)>, Misfit> {
+    pub(super) fn read_field(&mut self) -> Result<Option<(u32, WireValue<'a>)>, ValidationError> {
         if self.0.is_empty() {
             return Ok(None);
         }
@@ -57,16 +57,16 @@ impl<'a> Reader<'a> {
         Ok(Some((number, raw)))
     }
 
-    fn read_tag(&mut self) -> Result<(u32, u64), Misfit> {
+    fn read_tag(&mut self) -> Result<(u32, u64), ValidationError> {
         let tag = self.read_varint()?;
         match u32::try_from(tag).map(|tag| tag >> 3) {
             Ok(number @ 1..) => Ok((number, tag & 7)),
-            _ => Err(Misfit::at_path("", format_args!("{} is no field number", tag >> 3))),
+            _ => Err(ValidationError::at_path("", format_args!("{} is no field number", tag >> 3))),
         }
     }
 
     /// Reads one value with this Protobuf wire type. Groups are not read here.
-    pub(super) fn read_value(&mut self, wire_type: u64) -> Result<WireValue<'a>, Misfit> {
+    pub(super) fn read_value(&mut self, wire_type: u64) -> Result<WireValue<'a>, ValidationError> {
         Ok(match wire_type {
             0 => WireValue::Varint(self.read_varint()?),
             1 => WireValue::Fixed64(u64::from_le_bytes(self.read_array()?)),
@@ -78,7 +78,7 @@ impl<'a> Reader<'a> {
             }
             5 => WireValue::Fixed32(u32::from_le_bytes(self.read_array()?)),
             _ => {
-                return Err(Misfit::at_path(
+                return Err(ValidationError::at_path(
                     "",
                     format_args!("no value starts with wire type {wire_type}"),
                 ));
@@ -87,7 +87,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads up to the end tag of the group `number`, whose start tag was just read, and returns the bytes between the tags.
-    fn read_group(&mut self, number: u32) -> Result<WireValue<'a>, Misfit> {
+    fn read_group(&mut self, number: u32) -> Result<WireValue<'a>, ValidationError> {
         let body = self.0;
         let mut open_groups = vec![number];
         loop {
@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
                 (number, GROUP_START) => open_groups.push(number),
                 (number, GROUP_END) => {
                     if open_groups.pop() != Some(number) {
-                        return Err(Misfit::at_path(
+                        return Err(ValidationError::at_path(
                             "",
                             "a group ends with another number than it starts",
                         ));
@@ -115,8 +115,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-pub(super) fn too_deep_error() -> Misfit {
-    Misfit::at_path("", format_args!("messages nest more than {DEPTH_MAX} deep"))
+pub(super) fn too_deep_error() -> ValidationError {
+    ValidationError::at_path("", format_args!("messages nest more than {DEPTH_MAX} deep"))
 }
 
 /// Iterates over the fields of bytes that were decoded before, and so are known to be valid.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use env::net::Stream;
 
-use super::{Guard, ListenerState};
+use super::{ListenerState, SecurityGuard};
 use crate::audit::Event;
 use crate::caller::{Authentication, Caller};
 use crate::certificate::Certificate;
@@ -17,8 +17,7 @@ use crate::tls::{self, IncomingHandshake, PeerRole};
 
 /// A connection that has passed the rate limits and the TLS handshake.
 #[derive(Debug)]
-#[deprecated = "RN:pub:537129:Admitted:AdmittedConnection"]
-pub struct Admitted {
+pub struct AdmittedConnection {
     /// The connection, with TLS if the listener has it.
     pub stream: Stream,
     /// The peer, as far as it is known.
@@ -27,7 +26,7 @@ pub struct Admitted {
     pub needs_login: bool,
 }
 
-impl Guard {
+impl SecurityGuard {
     /// Admits a new connection to a listener: applies the connection rate limits, and runs the TLS handshake if the listener has TLS. `None` if the connection is rejected, or has only served a joining node. The calling code must apply a timeout.
     #[env::boxed]
     pub async fn admit(
@@ -35,11 +34,15 @@ impl Guard {
         listener_name: &str,
         stream: Stream,
         address: IpAddr,
-    ) -> Option<Admitted> {
+    ) -> Option<AdmittedConnection> {
         let mut caller = self.anonymous(address);
         let Some(listener) = self.find_listener(listener_name) else {
             // A listener without security settings is usable only while nothing is enforced.
-            return self.is_open().then_some(Admitted { stream, caller, needs_login: false });
+            return self.is_open().then_some(AdmittedConnection {
+                stream,
+                caller,
+                needs_login: false,
+            });
         };
 
         if let Some(keyring) = &listener.keyring {
@@ -63,7 +66,11 @@ impl Guard {
         } else if !self.throttle_connection(listener.rate_limit_default(), address).await {
             return None;
         }
-        Some(Admitted { stream, caller, needs_login: listener.settings.protocol.has_sasl() })
+        Some(AdmittedConnection {
+            stream,
+            caller,
+            needs_login: listener.settings.protocol.has_sasl(),
+        })
     }
 
     /// Runs the TLS handshake, and identifies the peer by its certificate unless it has to authenticate with SASL. Other nodes announce themselves by ALPN. Returns `None` if the connection exceeds the rate limit, or if a joining node has only fetched the cluster's CA.
@@ -73,7 +80,7 @@ impl Guard {
         keyring: &Keyring,
         stream: Stream,
         address: IpAddr,
-    ) -> io::Result<Option<Admitted>> {
+    ) -> io::Result<Option<AdmittedConnection>> {
         let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
         let incoming = IncomingHandshake::read(stream).await?;
         let tls_configs = keyring.tls_configs.load_full();
@@ -94,7 +101,12 @@ impl Guard {
             if !authority.serve_join_request(&self.env, stream).await? {
                 return Err(invalid("the token for joining is wrong or has expired".to_owned()));
             }
-            self.changed(&self.anonymous(address), "Join", "the cluster's authority", "handed out");
+            self.audit_change(
+                &self.anonymous(address),
+                "Join",
+                "the cluster's authority",
+                "handed out",
+            );
             return Ok(None);
         }
 
@@ -108,7 +120,11 @@ impl Guard {
         let needs_login = listener.settings.protocol.has_sasl() && node_configs.is_none();
         // On a SASL listener, a certificate does not authenticate a client.
         let Some(certificate) = certificate.filter(|_| !needs_login) else {
-            return Ok(Some(Admitted { stream, caller: self.anonymous(address), needs_login }));
+            return Ok(Some(AdmittedConnection {
+                stream,
+                caller: self.anonymous(address),
+                needs_login,
+            }));
         };
 
         let subject = &certificate.subject;
@@ -126,12 +142,12 @@ impl Guard {
         };
 
         self.audit_certificate_login(&caller, &listener.settings.name, &certificate);
-        Ok(Some(Admitted { stream, caller, needs_login }))
+        Ok(Some(AdmittedConnection { stream, caller, needs_login }))
     }
 
     /// Whether every peer on this listener counts as a node. As in Kafka, that is so if the inter-broker listener has neither TLS nor authentication, and `User:ANONYMOUS` is a super user.
     fn treats_all_peers_as_nodes(&self, listener: &ListenerState) -> bool {
-        let is_unprotected = listener.keyring.is_none() && !listener.settings.has_login();
+        let is_unprotected = listener.keyring.is_none() && !listener.settings.has_authentication();
         listener.is_inter_broker
             && is_unprotected
             && !self.is_open()
@@ -139,8 +155,7 @@ impl Guard {
     }
 
     /// Checks that nodes can authenticate each other on the inter-broker listener. The error says which setting to change.
-    #[deprecated = "RN:pub:7897329:check_for_cluster:check_inter_broker_authentication"]
-    pub fn check_for_cluster(&self) -> Result<(), SetupError> {
+    pub fn check_inter_broker_authentication(&self) -> Result<(), SetupError> {
         let Some(listener) = self.listeners.iter().find(|listener| listener.is_inter_broker) else {
             return Ok(());
         };

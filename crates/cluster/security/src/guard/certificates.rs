@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use super::last_check::LastCertificateCheck;
-use super::{Guard, ListenerState};
-use crate::authority::Authority;
+use super::{ListenerState, SecurityGuard};
+use crate::authority::CertificateAuthority;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
@@ -15,15 +15,14 @@ use crate::tls::renewal::CertificateAudience;
 
 /// A listener that keeps its old certificate, because its new files cannot work.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:8755993:RefusedCertificate:RejectedCertificate"]
-pub struct RefusedCertificate {
+pub struct RejectedCertificate {
     /// The listener's name.
     pub listener: String,
     /// What is wrong with the files.
     pub reason: SetupError,
 }
 
-impl Guard {
+impl SecurityGuard {
     /// Whether a listener has TLS.
     #[must_use]
     pub fn has_certificate(&self) -> bool {
@@ -44,19 +43,17 @@ impl Guard {
 
     /// The listeners that still use their old certificate because the new files were rejected, each with the reason.
     #[must_use]
-    #[deprecated = "RN:pub:3900772:refused_certificates:rejected_certificates"]
-    pub fn refused_certificates(&self) -> Vec<RefusedCertificate> {
+    pub fn rejected_certificates(&self) -> Vec<RejectedCertificate> {
         let rejected = self.listeners.iter().filter_map(|listener| {
             let reason = listener.keyring.as_ref()?.rejection.lock().clone()?;
-            Some(RefusedCertificate { listener: listener.settings.name.clone(), reason })
+            Some(RejectedCertificate { listener: listener.settings.name.clone(), reason })
         });
         rejected.collect()
     }
 
     /// Says why the key `key_id` must not be revoked: it is a CA's, or this node needs it and cannot replace it. `None` if it may be.
     #[must_use]
-    #[deprecated = "RN:pub:7198678:objection_to_revoking:reason_not_to_revoke"]
-    pub fn objection_to_revoking(&self, key_id: &str) -> Option<&'static str> {
+    pub fn reason_not_to_revoke(&self, key_id: &str) -> Option<&'static str> {
         if self.keyrings().any(|keyring| keyring.has_authority_with_key(key_id)) {
             return Some(
                 "That is the key of a CA, which cannot be revoked. Replace the CA instead.",
@@ -92,7 +89,7 @@ impl Guard {
 
     /// Checks the certificate files periodically, until the future is dropped. Returns at once if no listener has TLS.
     #[env::boxed]
-    pub async fn watch_certificates(self: Arc<Guard>) {
+    pub async fn watch_certificates(self: Arc<SecurityGuard>) {
         while self.has_certificate() {
             let guard = self.clone();
             let _ = env::blocking(move || guard.check_certificates()).await;
@@ -143,8 +140,10 @@ impl Guard {
     pub(super) fn reload_authority(&self) -> Result<bool, SetupError> {
         let Some(current) = self.authority.load_full() else { return Ok(false) };
         let path = self.config.authority_location.clone();
-        let on_disk =
-            Authority::in_file(&self.env, path.unwrap_or_else(|| self.security_dir.ca_key_file()))?;
+        let on_disk = CertificateAuthority::from_file(
+            &self.env,
+            path.unwrap_or_else(|| self.security_dir.ca_key_file()),
+        )?;
         if on_disk.trusted_pem() == current.trusted_pem() {
             return Ok(false);
         }
@@ -153,7 +152,7 @@ impl Guard {
             on_disk.certificates()?.into_iter().map(|certificate| certificate.subject).collect();
         let subjects = subjects.join("; ");
         tracing::info!(authorities = subjects, "the cluster's CA has changed");
-        self.changed(&self.own_node(), "ChangeAuthority", &subjects, "done");
+        self.audit_change(&self.local_node_caller(), "ChangeAuthority", &subjects, "done");
 
         // The key for the fake credentials of unknown users is derived from the CA.
         self.decoy_key.store(Arc::new(super::decoy_key(&on_disk)));
@@ -178,7 +177,10 @@ impl Guard {
     }
 
     /// Stores the CA with its key in the node's security directory, unless one is there. If `cluster.authority.location` is set, stores only that path.
-    pub(super) fn store_authority(&self, authority: &Authority) -> Result<(), SetupError> {
+    pub(super) fn store_authority(
+        &self,
+        authority: &CertificateAuthority,
+    ) -> Result<(), SetupError> {
         let location_file = self.security_dir.ca_location_file();
         if let Some(path) = &self.config.authority_location {
             let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());

@@ -5,14 +5,13 @@ use std::net::IpAddr;
 use access::{Acl, Acls, Action, Resource};
 use config::SecurityConfig;
 
-use super::permissions::Decision;
+use super::permissions::AccessDecision;
 
-impl Decision {
+impl AccessDecision {
     /// Whether dead letters could leak the records of `source`: some user may not read it, but may configure `group`, and may write and
     /// read its dead-letter topic `target`.
     #[must_use]
-    #[deprecated = "RN:pub:8290088:reveals_letters:dead_letters_leak_source"]
-    pub fn reveals_letters(
+    pub fn dead_letters_leak_source(
         config: &SecurityConfig,
         acls: &Acls,
         group: &str,
@@ -26,7 +25,7 @@ impl Decision {
         acls.covering(group).chain(acls.covering(target)).any(|acl| {
             let subject = (&*acl.principal, sample_address(acl));
             let is_allowed = |action, resource| {
-                Decision::of(config, acls, subject, action, resource).is_allowed()
+                AccessDecision::evaluate(config, acls, subject, action, resource).is_allowed()
             };
             is_allowed(Action::AlterConfigs, group)
                 && is_allowed(Action::Write, target)
@@ -37,8 +36,7 @@ impl Decision {
 
     /// Finds an ACL that denies writing the dead-letter topic `target` to a user who may write to `source`. Records do not name their writer, so any record in `source` may be that user's.
     #[must_use]
-    #[deprecated = "RN:pub:6619472:denied_writer:acl_denying_source_writer"]
-    pub fn denied_writer<'a>(
+    pub fn acl_denying_source_writer<'a>(
         config: &SecurityConfig,
         acls: &'a Acls,
         source: &str,
@@ -53,11 +51,17 @@ impl Decision {
             acls.covering(source).chain([denial]).find_map(|acl| {
                 let principal_acl = if denial.principal == "User:*" { acl } else { denial };
                 let writer = (&*principal_acl.principal, sample_address(acl));
-                let decision = Decision::of(config, acls, writer, Action::Write, source);
+                let decision =
+                    AccessDecision::evaluate(config, acls, writer, Action::Write, source);
                 let is_writer = decision.is_allowed()
-                    && !matches!(decision, Decision::Open | Decision::SuperUser);
-                acls.denying(&principal_acl.principal, sample_address(acl), Action::Write, target)
-                    .filter(|_| is_writer)
+                    && !matches!(decision, AccessDecision::NotEnforced | AccessDecision::SuperUser);
+                acls.find_denial(
+                    &principal_acl.principal,
+                    sample_address(acl),
+                    Action::Write,
+                    target,
+                )
+                .filter(|_| is_writer)
             })
         })
     }
@@ -77,7 +81,7 @@ mod tests {
     #[test]
     fn only_a_user_who_sets_the_topic_and_may_not_read_the_source_counts() {
         let mut config = config::BrokerConfig::default().security;
-        config.is_enforced = true;
+        config.enforces_acls = true;
         let mut acls = Acls::default();
         for (kind, name, reveals) in [
             (ResourceKind::Topic, "dlq.own", false),
@@ -97,7 +101,9 @@ mod tests {
                 allows: true,
             });
             assert_eq!(
-                Decision::reveals_letters(&config, &acls, "workers", "pay", "dlq.own"),
+                AccessDecision::dead_letters_leak_source(
+                    &config, &acls, "workers", "pay", "dlq.own"
+                ),
                 reveals,
                 "{acls:?}"
             );

@@ -4,12 +4,12 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use config::{ClientAuth, FrontEnd, Store, TlsSettings};
+use config::{ClientAuth, FrontEnd, KeyStoreSource, TlsSettings};
 use env::net::Stream;
 
-use super::Guard;
+use super::SecurityGuard;
 use crate::audit::Event;
-use crate::authority::Authority;
+use crate::authority::CertificateAuthority;
 use crate::caller::Caller;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
@@ -36,13 +36,12 @@ impl Entrance {
 /// A login is weaker than the Kafka listeners require. The text tells the client what is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("This broker demands {requirement}.{}", setting.map(|name| format!(" Its operator can lift that with {name}=true.")).unwrap_or_default())]
-#[deprecated = "RN:pub:8666658:TooWeak:AuthenticationTooWeak"]
-pub struct TooWeak {
+pub struct AuthenticationTooWeak {
     requirement: &'static str,
     setting: Option<&'static str>,
 }
 
-impl Guard {
+impl SecurityGuard {
     /// Runs the server's side of TLS for a protocol other than Kafka (a front end), and records a valid client certificate in `connection_info`. The server presents the certificate of the Kafka listener that requires client certificates, else that of the first listener with TLS, else a temporary one that no client trusts. The calling code must apply a timeout.
     #[env::boxed]
     pub async fn accept_tls(
@@ -51,9 +50,9 @@ impl Guard {
         alpn: &[&[u8]],
         connection_info: &mut Entrance,
     ) -> io::Result<Stream> {
-        let requirements = &self.config.demands;
+        let requirements = &self.config.auth_requirements;
         let is_exempt = requirements.exempt.contains(&connection_info.front_end);
-        let mtls_listener = if is_exempt { None } else { requirements.certificate.as_ref() };
+        let mtls_listener = if is_exempt { None } else { requirements.mtls_listener.as_ref() };
         let mtls_keyring =
             mtls_listener.and_then(|name| self.find_listener(name)?.keyring.as_deref());
         let (stream, _) = self.tls_handshake(mtls_keyring, stream, alpn, connection_info).await?;
@@ -68,7 +67,7 @@ impl Guard {
         alpn: &[&[u8]],
         connection_info: &mut Entrance,
     ) -> io::Result<(Stream, Option<Caller>)> {
-        let listener = self.config.demands.certificate_login.as_ref();
+        let listener = self.config.auth_requirements.certificate_login_listener.as_ref();
         let Some(keyring) = listener.and_then(|name| self.find_listener(name)?.keyring.as_deref())
         else {
             return Ok((self.accept_tls(stream, alpn, connection_info).await?, None));
@@ -134,10 +133,12 @@ impl Guard {
     }
 
     /// Fails if the connection lacks a required client certificate. Call it before any login is used, including a cached one.
-    #[deprecated = "RN:pub:6148581:check_entrance:check_client_certificate"]
-    pub fn check_entrance(&self, connection_info: Entrance) -> Result<(), TooWeak> {
-        let lacks_certificate =
-            self.config.demands.certificate.is_some() && !connection_info.has_certificate;
+    pub fn check_client_certificate(
+        &self,
+        connection_info: Entrance,
+    ) -> Result<(), AuthenticationTooWeak> {
+        let lacks_certificate = self.config.auth_requirements.mtls_listener.is_some()
+            && !connection_info.has_certificate;
         if lacks_certificate {
             return self.reject_unless_exempt(connection_info, "TLS with a client certificate");
         }
@@ -145,9 +146,12 @@ impl Guard {
     }
 
     /// Fails if the connection lacks a required client certificate, or if the broker requires bearer tokens. Call it before a login with a password, or with a key derived from one.
-    pub(super) fn check_password_allowed(&self, connection_info: Entrance) -> Result<(), TooWeak> {
-        self.check_entrance(connection_info)?;
-        if self.config.demands.token {
+    pub(super) fn check_password_allowed(
+        &self,
+        connection_info: Entrance,
+    ) -> Result<(), AuthenticationTooWeak> {
+        self.check_client_certificate(connection_info)?;
+        if self.config.auth_requirements.requires_token {
             return self.reject_unless_exempt(connection_info, "a bearer token");
         }
         Ok(())
@@ -158,19 +162,23 @@ impl Guard {
         &self,
         connection_info: Entrance,
         requirement: &'static str,
-    ) -> Result<(), TooWeak> {
-        if !self.config.demands.exempt.contains(&connection_info.front_end) {
-            return Err(TooWeak { requirement, setting: connection_info.front_end.exemption() });
+    ) -> Result<(), AuthenticationTooWeak> {
+        if !self.config.auth_requirements.exempt.contains(&connection_info.front_end) {
+            return Err(AuthenticationTooWeak {
+                requirement,
+                setting: connection_info.front_end.exemption_setting(),
+            });
         }
         Ok(())
     }
 
     /// Builds a TLS configuration with a certificate from a new, temporary authority, for a node that has no listener with TLS.
     fn create_fallback_tls_config(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
-        let keys = Some(Store::Text(
-            Authority::create(&self.env)?.issue_for_node(&self.env, &self.certificate_hosts)?,
+        let keys = Some(KeyStoreSource::Text(
+            CertificateAuthority::create(&self.env)?
+                .issue_for_node(&self.env, &self.certificate_hosts)?,
         ));
-        TlsMaterial::load(&self.env, &TlsSettings { keys, ..TlsSettings::default() })?
+        TlsMaterial::load(&self.env, &TlsSettings { keystore: keys, ..TlsSettings::default() })?
             .server_config(ClientAuth::None)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use super::Guard;
+use super::SecurityGuard;
 use super::held_resource_table::{HeldResource, HeldResourceTable};
 use crate::caller::Caller;
 
@@ -18,12 +18,11 @@ const HELD_RESOURCES_PER_USER_MAX: usize = 10_000;
 /// How often expired entries are removed.
 const SWEEP_PERIOD: Duration = Duration::from_secs(60);
 
-impl Guard {
+impl SecurityGuard {
     /// Registers that the caller holds `resource`, such as a transaction or a group membership. Runs `release` if the caller's login is revoked within `ttl`. Replaces an earlier registration of the same resource.
     ///
     /// `release` must do no harm if the resource has another holder by then, and must not keep the broker alive.
-    #[deprecated = "RN:pub:7630748:hold:release_on_revocation"]
-    pub fn hold<F: Future<Output = ()> + Send + 'static>(
+    pub fn release_on_revocation<F: Future<Output = ()> + Send + 'static>(
         &self,
         caller: &Caller,
         resource: impl Hash,
@@ -73,9 +72,8 @@ impl Guard {
         }
     }
 
-    /// Undoes [`Guard::hold`] without running its `release`.
-    #[deprecated = "RN:pub:9108841:let_go:cancel_release_on_revocation"]
-    pub fn let_go(&self, caller: &Caller, resource: impl Hash) {
+    /// Undoes [`SecurityGuard::release_on_revocation`] without running its `release`.
+    pub fn cancel_release_on_revocation(&self, caller: &Caller, resource: impl Hash) {
         if caller.is_user() {
             let by_principal = &mut self.held_resources.0.lock().by_principal;
             let key = by_principal.hasher().hash_one(resource);

@@ -9,12 +9,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::limits::ITERATIONS;
-use access::{Credential, Hash, Method, Secret};
+use access::{AuthMethod, Credential, ScramHash, Secret};
 use ring::hmac;
 
-use super::front_ends::{Entrance, TooWeak};
+use super::front_ends::{AuthenticationTooWeak, Entrance};
 use super::quotas::DefaultRateLimit;
-use super::{Guard, ListenerState};
+use super::{ListenerState, SecurityGuard};
 use crate::audit::Event;
 use crate::caller::{Authentication, Caller, CredentialDetail};
 use crate::certificate::Certificate;
@@ -28,11 +28,10 @@ pub struct LoginFailed;
 
 /// Why a protocol other than Kafka rejects a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[deprecated = "RN:pub:7379786:TurnedAway:LoginError"]
-pub enum TurnedAway {
+pub enum LoginError {
     /// The connection or the kind of login is too weak. The credentials were not checked.
     #[error(transparent)]
-    TooWeak(#[from] TooWeak),
+    TooWeak(#[from] AuthenticationTooWeak),
     /// The credentials are wrong.
     #[error(transparent)]
     Failed(#[from] LoginFailed),
@@ -48,7 +47,7 @@ impl LoginRejection {
     }
 }
 
-impl Guard {
+impl SecurityGuard {
     /// Authenticates a client of a protocol other than Kafka by password. Each attempt counts as a new connection of its address, which limits guessing.
     #[env::boxed]
     pub async fn log_in(
@@ -56,7 +55,7 @@ impl Guard {
         user: &str,
         password: &str,
         connection_info @ Entrance { address, .. }: Entrance,
-    ) -> Result<Caller, TurnedAway> {
+    ) -> Result<Caller, LoginError> {
         self.check_password_allowed(connection_info)?;
 
         let result = if self.throttle_connection(DefaultRateLimit::RemoteAddresses, address).await {
@@ -82,16 +81,16 @@ impl Guard {
         &self,
         token: &str,
         connection_info @ Entrance { address, .. }: Entrance,
-    ) -> Result<Caller, TurnedAway> {
-        self.check_entrance(connection_info)?;
-        let requirements = &self.config.demands;
+    ) -> Result<Caller, LoginError> {
+        self.check_client_certificate(connection_info)?;
+        let requirements = &self.config.auth_requirements;
         let is_exempt = requirements.exempt.contains(&connection_info.front_end);
         let mut oauth_listeners =
             self.listeners.iter().filter(|listener| listener.token_issuer.is_some());
         // A protocol that the operator has exempted may fall back to the issuer of any listener.
         let fallback = if is_exempt { oauth_listeners.clone().next() } else { None };
         let listener = oauth_listeners
-            .find(|listener| requirements.issuer.as_ref() == Some(&listener.settings.name))
+            .find(|listener| requirements.oauth_listener.as_ref() == Some(&listener.settings.name))
             .or(fallback);
         let result = self.check_bearer(listener.map(Arc::as_ref), token, address).await;
         Ok(self.finish_login("bearer token", "", address, result).await?)
@@ -105,9 +104,9 @@ impl Guard {
         message: &[u8],
         signature: &[u8],
         connection_info @ Entrance { address, .. }: Entrance,
-    ) -> Result<Caller, TurnedAway> {
+    ) -> Result<Caller, LoginError> {
         self.check_password_allowed(connection_info)?;
-        let (credential, caller) = self.look_up_credential(user, Hash::Sha512, address);
+        let (credential, caller) = self.look_up_credential(user, ScramHash::Sha512, address);
         let key = hmac::Key::new(
             hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
             credential.signing_key().as_bytes(),
@@ -125,7 +124,7 @@ impl Guard {
     /// The secret of the delegation token with this id. `None` if tokens are off.
     #[must_use]
     pub fn token_secret(&self, id: &str) -> Option<Secret> {
-        Some(Hash::Sha512.sign(self.config.token_key.as_ref()?, id.as_bytes()))
+        Some(ScramHash::Sha512.sign(self.config.token_key.as_ref()?, id.as_bytes()))
     }
 
     /// Returns a user's credential, and the caller that a correct password proves. An unknown user gets a decoy credential and no caller,
@@ -133,7 +132,7 @@ impl Guard {
     pub(super) fn look_up_credential(
         &self,
         user: &str,
-        hash: Hash,
+        hash: ScramHash,
         address: IpAddr,
     ) -> (Credential, Option<Caller>) {
         let decoy = self.decoy_credential(user, hash);
@@ -143,15 +142,15 @@ impl Guard {
         else {
             return (decoy, None);
         };
-        let method = Method::Password(policy.incarnation(user).unwrap_or_default());
+        let method = AuthMethod::Password(policy.password_version(user).unwrap_or_default());
         let detail = CredentialDetail::Password { hash, salt: credential.salt.clone() };
         (credential.clone(), Caller::authenticated(&policy, user, address, method, detail).ok())
     }
 
     /// Makes up a credential for an unknown user. Its salt is the same at each attempt, like that of a real one.
-    pub(super) fn decoy_credential(&self, user: &str, hash: Hash) -> Credential {
+    pub(super) fn decoy_credential(&self, user: &str, hash: ScramHash) -> Credential {
         let key = self.decoy_key.load();
-        let salt = Hash::Sha256.sign(&key, user.as_bytes());
+        let salt = ScramHash::Sha256.sign(&key, user.as_bytes());
         Credential::new(hash, &key, &salt.expose()[..16], *ITERATIONS.start())
     }
 
@@ -170,7 +169,7 @@ impl Guard {
                 &self.policy.load(),
                 user,
                 address,
-                Method::Jaas,
+                AuthMethod::Jaas,
                 CredentialDetail::None,
             ) {
                 Ok(caller) => return Ok(caller),
@@ -185,11 +184,11 @@ impl Guard {
             .users()
             .get(user)
             .and_then(|credentials| credentials.keys().max().copied());
-        let hash = strongest.unwrap_or(Hash::Sha512);
+        let hash = strongest.unwrap_or(ScramHash::Sha512);
         let (credential, caller) = self.look_up_credential(user, hash, address);
         let password = Secret::new(password);
         let password_matches =
-            env::blocking(move || credential.accepts(hash, password.expose())).await;
+            env::blocking(move || credential.verify_password(hash, password.expose())).await;
         password_check_result(user, caller, password_matches.unwrap_or(false))
             .map_err(|rejection| jaas_rejection.unwrap_or(rejection))
     }
@@ -207,7 +206,7 @@ impl Guard {
             issuer.check(token).await.map_err(|reason| LoginRejection::new("", reason))?;
 
         let (method, detail) =
-            (Method::Bearer { issued_ms }, CredentialDetail::Bearer { expires_ms });
+            (AuthMethod::Bearer { issued_ms }, CredentialDetail::Bearer { expires_ms });
         let mut caller = Caller::authenticated(&self.policy.load(), &user, address, method, detail)
             .map_err(|revocation| LoginRejection::new(&user, revocation))?;
         caller.expires_ms = Some(expires_ms);
@@ -223,7 +222,7 @@ impl Guard {
         address: IpAddr,
     ) -> io::Result<Caller> {
         let key_id = certificate.key_id.clone();
-        let method = Method::Certificate { key_id, issued_ms: certificate.issued_ms };
+        let method = AuthMethod::Certificate { key_id, issued_ms: certificate.issued_ms };
         let detail = CredentialDetail::Certificate { issuers };
         Caller::authenticated(&self.policy.load(), user, address, method, detail).map_err(
             |revocation| {

@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use access::Method;
+use access::AuthMethod;
 use env::clock::{Deadline, Timer};
 use tokio::sync::futures::OwnedNotified;
 
-use super::Guard;
+use super::SecurityGuard;
 use super::revocations::Revocations;
 use crate::caller::{Caller, CredentialDetail};
 
@@ -22,11 +22,10 @@ const TIMER_MAX: Duration = Duration::from_secs(60);
 
 /// Wakes a connection when one of its logins ends. It takes no memory for logins that cannot end. One task polls it.
 #[derive(Default)]
-#[deprecated = "RN:pub:7986834:Logout:LogoutWatcher"]
-pub struct Logout(Option<Box<WatchedLogins>>);
+pub struct LogoutWatcher(Option<Box<WatchedLogins>>);
 
 struct WatchedLogins {
-    guard: Arc<Guard>,
+    guard: Arc<SecurityGuard>,
     /// RocketMQ's clients can share a connection among users.
     callers: Vec<Caller>,
     /// The count of revocations at the last check, and the wait for the next one.
@@ -34,7 +33,7 @@ struct WatchedLogins {
     expiry_timer: Option<Timer>,
 }
 
-impl Guard {
+impl SecurityGuard {
     /// The wall-clock time at which the caller's login expires, which is that of its delegation or bearer token. `i64::MIN` if it is revoked, and `None` if it has no end. `connections.max.reauth.ms` does not count.
     pub(super) fn login_end_ms(&self, caller: &Caller) -> Option<i64> {
         let login = caller.login()?;
@@ -44,7 +43,7 @@ impl Guard {
         }
 
         match (login.method(), caller.credential_detail()) {
-            (Method::Token(id), _) => {
+            (AuthMethod::Token(id), _) => {
                 let token = policy.tokens().get(id).filter(|token| self.trusts_token(token));
                 Some(token.map_or(i64::MIN, |token| token.expires_ms))
             }
@@ -69,8 +68,7 @@ impl Guard {
 
     /// Whether a caller's login has neither expired nor been revoked, and the user's password is still the same. A new password has a new salt.
     #[must_use]
-    #[deprecated = "RN:pub:2764253:is_current:is_login_current"]
-    pub fn is_current(&self, caller: &Caller) -> bool {
+    pub fn is_login_current(&self, caller: &Caller) -> bool {
         let CredentialDetail::Password { hash, salt } = caller.credential_detail() else {
             return self.is_valid(caller);
         };
@@ -81,18 +79,17 @@ impl Guard {
     }
 }
 
-impl Logout {
+impl LogoutWatcher {
     /// Watches the login of a connection that has only one.
     #[must_use]
-    #[deprecated = "RN:pub:4010790:of:for_caller"]
-    pub fn of(guard: &Arc<Guard>, caller: &Caller) -> Logout {
-        let mut logout = Logout::default();
+    pub fn for_caller(guard: &Arc<SecurityGuard>, caller: &Caller) -> LogoutWatcher {
+        let mut logout = LogoutWatcher::default();
         logout.watch(guard, caller);
         logout
     }
 
-    /// Starts to watch a caller's login for expiry and revocation, unless it is watched already. Call [`Logout::poll`] afterwards.
-    pub fn watch(&mut self, guard: &Arc<Guard>, caller: &Caller) {
+    /// Starts to watch a caller's login for expiry and revocation, unless it is watched already. Call [`LogoutWatcher::poll`] afterwards.
+    pub fn watch(&mut self, guard: &Arc<SecurityGuard>, caller: &Caller) {
         if !self.covers(caller) {
             let watched = self.0.get_or_insert_with(|| {
                 Box::new(WatchedLogins {
@@ -156,7 +153,7 @@ impl WatchedLogins {
                 let Ok(remaining_ms @ 1..) =
                     u64::try_from(end_ms.saturating_sub(guard.env.clock.wall_ms()))
                 else {
-                    guard.denied(caller, "stay connected", "", "the login has ended");
+                    guard.audit_denial(caller, "stay connected", "", "the login has ended");
                     *last_check = None;
                     return Poll::Ready(());
                 };

@@ -2,17 +2,17 @@
 //!
 //! A removed node writes a marker file first, and then deletes its keys. A start that finds the marker ignores whatever a crash has left of them.
 
-use super::Guard;
+use super::SecurityGuard;
 use crate::error::SetupError;
 use crate::security_dir::{ReadableBy, write_if_changed};
 
-impl Guard {
+impl SecurityGuard {
     /// Whether the cluster's own CA certifies the key that this node shows to other nodes.
     #[must_use]
     pub fn has_managed_key(&self) -> bool {
         self.listeners
             .iter()
-            .any(|listener| listener.is_inter_broker && listener.settings.is_managed())
+            .any(|listener| listener.is_inter_broker && listener.settings.uses_cluster_ca())
     }
 
     /// The id of the key that this node presents to other nodes, if the cluster's own CA certifies it. `None` if the operator provides it: other nodes and services may then have the same key, so only the operator can withdraw it.
@@ -21,7 +21,7 @@ impl Guard {
         let listener = self
             .listeners
             .iter()
-            .find(|listener| listener.is_inter_broker && listener.settings.is_managed())?;
+            .find(|listener| listener.is_inter_broker && listener.settings.uses_cluster_ca())?;
         let tls_configs = listener.keyring.as_ref()?.tls_configs.load();
         tls_configs.material.chain.first().map(|leaf| leaf.key_id.clone())
     }
@@ -54,6 +54,6 @@ impl Guard {
         if self.config.authority_location.is_none() {
             self.security_dir.remove(&self.env, &self.security_dir.ca_key_file())?;
         }
-        self.security_dir.remove(&self.env, &self.security_dir.node())
+        self.security_dir.remove(&self.env, &self.security_dir.node_key_file())
     }
 }

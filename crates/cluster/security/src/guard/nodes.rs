@@ -12,7 +12,7 @@
 use access::principal_of;
 
 use super::cluster_nodes::normalize_host;
-use super::{Guard, ListenerState};
+use super::{ListenerState, SecurityGuard};
 use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::keyring::Keyring;
@@ -20,10 +20,9 @@ use crate::keyring::Keyring;
 /// Names that the certificates of many services have.
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-impl Guard {
+impl SecurityGuard {
     /// The guard calls `addresses` to get the `host:port` of the other members.
-    #[deprecated = "RN:pub:102280:know_members:set_peer_addresses"]
-    pub fn know_members(&self, addresses: impl Fn() -> Vec<String> + Send + Sync + 'static) {
+    pub fn set_peer_addresses(&self, addresses: impl Fn() -> Vec<String> + Send + Sync + 'static) {
         let _ = self.cluster_nodes.peer_addresses.set(Box::new(addresses));
     }
 
@@ -40,7 +39,7 @@ impl Guard {
 
         let subject = peer.subject.escape_debug();
         let hosts = peer.hosts.join(",");
-        let rejection = if listener.settings.is_managed() {
+        let rejection = if listener.settings.uses_cluster_ca() {
             format!("{subject} is not a node")
         } else {
             format!(
@@ -90,7 +89,7 @@ impl Guard {
     ) -> bool {
         let tls_configs = keyring.tls_configs.load();
         let Some(local) = tls_configs.material.chain.first() else { return false };
-        if listener.settings.is_managed() {
+        if listener.settings.uses_cluster_ca() {
             return peer.subject == local.subject;
         }
         if !self.config.node_hosts.is_empty() {
@@ -164,7 +163,7 @@ mod tests {
             hosts: list(hosts),
             is_for_clients: true,
             is_for_servers: true,
-            begins_ms: 0,
+            not_before_ms: 0,
             issued_ms: 0,
             expires_ms: 0,
             is_authority: false,

@@ -7,28 +7,23 @@ use access::{Acl, Acls, Action, Resource, ResourceKind};
 use activity::drops::DropDetails;
 use config::{AMQP_ONLY, SecurityConfig};
 
-use super::Guard;
+use super::SecurityGuard;
 use crate::audit::Event;
 use crate::caller::Caller;
 
 /// The answer to "may this principal do that?", with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:7988673:Decision:AccessDecision"]
-pub enum Decision {
+pub enum AccessDecision {
     /// The broker checks no permissions.
-    #[deprecated = "RN:pub:8166280:Open:NotEnforced"]
-    Open,
+    NotEnforced,
     /// The principal is in `super.users`.
     SuperUser,
     /// This ACL decides.
-    #[deprecated = "RN:pub:5776118:Rule:Acl"]
-    Rule(Acl),
+    Acl(Acl),
     /// No ACL covers the resource, and `allow.everyone.if.no.acl.found` is set.
-    #[deprecated = "RN:pub:9411735:Uncovered:AllowedWithoutAcl"]
-    Uncovered,
+    AllowedWithoutAcl,
     /// No ACL allows it.
-    #[deprecated = "RN:pub:9780719:NoRule:NoAllowingAcl"]
-    NoRule,
+    NoAllowingAcl,
     /// The topic is that of an exclusive queue.
     ExclusiveQueue,
     /// The topic is that of a queue, and has the setting [`AMQP_ONLY`].
@@ -36,41 +31,42 @@ pub enum Decision {
 }
 
 /// The ACL that decides. `Err` is no failure: it has the decision if no ACL makes it. Unlike a
-/// [`Decision`], this costs no clone of the ACL.
-type AclOrDefault<'a> = Result<&'a Acl, Decision>;
+/// [`AccessDecision`], this costs no clone of the ACL.
+type AclOrDefault<'a> = Result<&'a Acl, AccessDecision>;
 
 fn is_allowed(outcome: &AclOrDefault<'_>) -> bool {
-    outcome.as_ref().map_or_else(Decision::is_allowed, |acl| acl.allows)
+    outcome.as_ref().map_or_else(AccessDecision::is_allowed, |acl| acl.allows)
 }
 
-fn to_decision(outcome: AclOrDefault<'_>) -> Decision {
-    outcome.map_or_else(|other| other, |acl| Decision::Rule(acl.clone()))
+fn to_decision(outcome: AclOrDefault<'_>) -> AccessDecision {
+    outcome.map_or_else(|other| other, |acl| AccessDecision::Acl(acl.clone()))
 }
 
 /// Whether the decision about a Kafka topic also holds for all MQTT topics and NATS subjects stored in it. If so, their own ACLs cannot change it.
 fn is_final(topic_decision: &AclOrDefault<'_>) -> bool {
     match topic_decision {
         Ok(acl) => !acl.allows,
-        Err(other) => !matches!(other, Decision::Uncovered | Decision::NoRule),
+        Err(other) => {
+            !matches!(other, AccessDecision::AllowedWithoutAcl | AccessDecision::NoAllowingAcl)
+        }
     }
 }
 
-impl Decision {
+impl AccessDecision {
     /// Decides whether a principal may do `action` on `resource`, as a broker with these settings and ACLs does.
     #[must_use]
-    #[deprecated = "RN:pub:1730742:of:evaluate"]
-    pub fn of(
+    pub fn evaluate(
         config: &SecurityConfig,
         acls: &Acls,
         (principal, address): (&str, IpAddr),
         action: Action,
         resource: Resource<'_>,
-    ) -> Decision {
+    ) -> AccessDecision {
         to_decision(find_deciding_acl(config, acls, (principal, address), action, resource))
     }
 
     /// For a request that any of several permissions allows: the first decision that allows it, or else the first denial.
-    pub(super) fn first_allowed(decisions: impl Iterator<Item = Decision>) -> Decision {
+    pub(super) fn first_allowed(decisions: impl Iterator<Item = AccessDecision>) -> AccessDecision {
         let mut first_denial = None;
         for decision in decisions {
             if decision.is_allowed() {
@@ -78,51 +74,56 @@ impl Decision {
             }
             first_denial.get_or_insert(decision);
         }
-        first_denial.unwrap_or(Decision::NoRule)
+        first_denial.unwrap_or(AccessDecision::NoAllowingAcl)
     }
 
     /// Whether a principal may publish to or read at least one MQTT topic, in any of the Kafka topics that the MQTT mapping rules name.
     #[must_use]
-    #[deprecated = "RN:pub:2111730:may_use_names:may_use_any_mqtt_topic"]
-    pub fn may_use_names(
+    pub fn may_use_any_mqtt_topic(
         config: &SecurityConfig,
         mqtt: &config::MqttConfig,
         acls: &Acls,
         principal: &str,
     ) -> bool {
-        !config.is_enforced
+        !config.enforces_acls
             || config.allows_without_acl
             || config.super_users.iter().any(|user| user == principal)
-            || mqtt.rules().any(|mapping| acls.allow_names_in(principal, &mapping.topic))
+            || mqtt
+                .mapping_rules()
+                .any(|mapping| acls.allows_any_mqtt_in(principal, &mapping.topic))
     }
 
     /// Whether the answer is yes.
     #[must_use]
     pub fn is_allowed(&self) -> bool {
         match self {
-            Decision::Open | Decision::SuperUser | Decision::Uncovered => true,
-            Decision::Rule(acl) => acl.allows,
-            Decision::NoRule | Decision::ExclusiveQueue | Decision::AmqpOnly => false,
+            AccessDecision::NotEnforced
+            | AccessDecision::SuperUser
+            | AccessDecision::AllowedWithoutAcl => true,
+            AccessDecision::Acl(acl) => acl.allows,
+            AccessDecision::NoAllowingAcl
+            | AccessDecision::ExclusiveQueue
+            | AccessDecision::AmqpOnly => false,
         }
     }
 }
 
-impl fmt::Display for Decision {
+impl fmt::Display for AccessDecision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Decision::Open => {
+            AccessDecision::NotEnforced => {
                 f.write_str("no listener has a login, so the broker checks no permissions")
             }
-            Decision::SuperUser => f.write_str("the user is in super.users"),
-            Decision::Rule(acl) => write!(f, "{acl}"),
-            Decision::Uncovered => {
+            AccessDecision::SuperUser => f.write_str("the user is in super.users"),
+            AccessDecision::Acl(acl) => write!(f, "{acl}"),
+            AccessDecision::AllowedWithoutAcl => {
                 f.write_str("no rule covers it, and allow.everyone.if.no.acl.found is set")
             }
-            Decision::NoRule => f.write_str("no rule allows it"),
-            Decision::ExclusiveQueue => {
+            AccessDecision::NoAllowingAcl => f.write_str("no rule allows it"),
+            AccessDecision::ExclusiveQueue => {
                 f.write_str("it is an exclusive queue, which only its own connection may use")
             }
-            Decision::AmqpOnly => {
+            AccessDecision::AmqpOnly => {
                 write!(f, "the topic belongs to an AMQP queue, and has {AMQP_ONLY}=true")
             }
         }
@@ -137,40 +138,42 @@ fn find_deciding_acl<'a>(
     action: Action,
     resource: Resource<'_>,
 ) -> AclOrDefault<'a> {
-    if !config.is_enforced {
-        return Err(Decision::Open);
+    if !config.enforces_acls {
+        return Err(AccessDecision::NotEnforced);
     }
     if config.super_users.iter().any(|user| user == principal) {
-        return Err(Decision::SuperUser);
+        return Err(AccessDecision::SuperUser);
     }
-    acls.deciding(principal, address, action, resource).ok_or_else(|| {
+    acls.find_deciding(principal, address, action, resource).ok_or_else(|| {
         // Internal topics, retries and traces hold every user's data, so only an explicit ACL opens them.
-        let needs_explicit_acl = resource.reaches_all(action) || resource.reveals_copies(action);
+        let needs_explicit_acl =
+            resource.exposes_internal_topic(action) || resource.reads_retry_or_trace(action);
         // A topic that holds copies of another topic's records is not open to a user who is kept from reading that source.
         let is_restricted = |source| {
             let source = Resource::topic(source);
-            acls.cover(source) && acls.deciding(principal, address, action, source).is_none()
+            acls.any_covers(source)
+                && acls.find_deciding(principal, address, action, source).is_none()
         };
         let has_restricted_source = || {
             action == Action::Read
                 && resource.kind == ResourceKind::Topic
-                && acls.copies().sources_of(resource.name).into_iter().any(is_restricted)
-                && !acls.exempt_from_sources(principal, address, resource.name)
+                && acls.copy_sources().sources_of(resource.name).into_iter().any(is_restricted)
+                && !acls.is_exempt_from_source_denials(principal, address, resource.name)
         };
 
         if config.allows_without_acl
-            && !acls.cover(resource)
+            && !acls.any_covers(resource)
             && !needs_explicit_acl
             && !has_restricted_source()
         {
-            Decision::Uncovered
+            AccessDecision::AllowedWithoutAcl
         } else {
-            Decision::NoRule
+            AccessDecision::NoAllowingAcl
         }
     })
 }
 
-impl Guard {
+impl SecurityGuard {
     /// Decides about a request on one resource: by its ACLs, and for a topic also by whether an AMQP queue reserves it. Returns the deciding ACL, or in `Err` the decision that no ACL has made.
     fn decide<'a>(
         &self,
@@ -191,7 +194,7 @@ impl Guard {
             return if is_allowed(&on_cluster) { on_cluster } else { by_acls };
         }
         // A deny ACL is final, and so is a broker that enforces nothing.
-        if matches!(by_acls, Ok(Acl { allows: false, .. }) | Err(Decision::Open)) {
+        if matches!(by_acls, Ok(Acl { allows: false, .. }) | Err(AccessDecision::NotEnforced)) {
             return by_acls;
         }
         self.queue_denial(client.0, action, resource.name).map_or(by_acls, Err)
@@ -210,7 +213,7 @@ impl Guard {
         if is_final(&topic_decision) {
             return topic_decision;
         }
-        acls.deciding_names(client, action, filter).map_or(topic_decision, Ok)
+        acls.find_deciding_mqtt(client, action, filter).map_or(topic_decision, Ok)
     }
 
     /// Decides about a NATS subject or filter whose messages are stored in the Kafka topic `log_topic`. That is empty if there is none, and then only an ACL for all topics covers it.
@@ -224,16 +227,17 @@ impl Guard {
         let topic_decision = match self.decide(acls, client, action, Resource::topic(log_topic)) {
             topic_decision if is_final(&topic_decision) => return topic_decision,
             // `allow.everyone.if.no.acl.found` must not open a subject that has ACLs.
-            Err(Decision::Uncovered) if acls.cover_subjects(filter) => Err(Decision::NoRule),
+            Err(AccessDecision::AllowedWithoutAcl) if acls.any_covers_nats_filter(filter) => {
+                Err(AccessDecision::NoAllowingAcl)
+            }
             topic_decision => topic_decision,
         };
-        acls.deciding_subjects(principal, address, action, filter).map_or(topic_decision, Ok)
+        acls.find_deciding_nats(principal, address, action, filter).map_or(topic_decision, Ok)
     }
 
     /// Whether a principal at an address may publish or read a NATS subject or filter, whose messages are stored in the given Kafka topic.
     #[must_use]
-    #[deprecated = "RN:pub:9634762:permits_subjects:permits_nats_subject"]
-    pub fn permits_subjects(
+    pub fn permits_nats_subject(
         &self,
         principal_and_address: (&str, IpAddr),
         action: Action,
@@ -250,13 +254,12 @@ impl Guard {
 
     /// Decides whether a principal at an address may publish or read a NATS subject or filter, whose messages are stored in the given Kafka topic. The decision has the reason.
     #[must_use]
-    #[deprecated = "RN:pub:9846938:explain_subjects:explain_nats_subject"]
-    pub fn explain_subjects(
+    pub fn explain_nats_subject(
         &self,
         principal_and_address: (&str, IpAddr),
         action: Action,
         filter_and_topic: (&str, &str),
-    ) -> Decision {
+    ) -> AccessDecision {
         to_decision(self.decide_nats_subject(
             self.policy.load().acls(),
             principal_and_address,
@@ -267,8 +270,7 @@ impl Guard {
 
     /// Whether a client may publish or read an MQTT topic or filter, whose messages are stored in the given Kafka topic. `client` is the principal, its address and its client id.
     #[must_use]
-    #[deprecated = "RN:pub:4894049:permits_names:permits_mqtt_topic"]
-    pub fn permits_names(
+    pub fn permits_mqtt_topic(
         &self,
         client: (&str, IpAddr, &str),
         action: Action,
@@ -286,40 +288,41 @@ impl Guard {
     /// Whether an ACL denies reading the MQTT topic `name` to a principal with this address and
     /// client id.
     #[must_use]
-    #[deprecated = "RN:pub:210056:denies_name:denies_mqtt_topic"]
-    pub fn denies_name(&self, client @ (principal, ..): (&str, IpAddr, &str), name: &str) -> bool {
+    pub fn denies_mqtt_topic(
+        &self,
+        client @ (principal, ..): (&str, IpAddr, &str),
+        name: &str,
+    ) -> bool {
         let policy = self.policy.load();
-        let deciding = policy.acls().deciding_names(client, Action::Read, name);
+        let deciding = policy.acls().find_deciding_mqtt(client, Action::Read, name);
         !self.is_super_user(principal) && deciding.is_some_and(|acl| !acl.allows)
     }
 
     /// Whether an ACL denies a principal reading the MQTT topic `name` from every address and with every client id.
     #[must_use]
-    #[deprecated = "RN:pub:8104276:hides_name:hides_mqtt_topic"]
-    pub fn hides_name(&self, principal: &str, name: &str) -> bool {
-        !self.is_super_user(principal) && self.policy.load().acls().hide_name(principal, name)
+    pub fn hides_mqtt_topic(&self, principal: &str, name: &str) -> bool {
+        !self.is_super_user(principal)
+            && self.policy.load().acls().denies_mqtt_read(principal, name)
     }
 
     /// Whether a caller may do `action` on `resource`. A denial goes to the audit log.
     #[must_use]
-    #[deprecated = "RN:pub:4604584:allows:authorize"]
-    pub fn allows(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
+    pub fn authorize(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
         let is_allowed = self.permits(caller, action, resource);
         if !is_allowed {
             let decision = self.explain(caller.principal(), caller.address, action, resource);
-            self.refuse(caller, action, resource, &decision);
+            self.audit_denied_decision(caller, action, resource, &decision);
         }
         is_allowed
     }
 
     /// Writes to the audit log that a caller was denied `action` on `resource`. The reason is `decision`, unless the caller's login is revoked.
-    #[deprecated = "RN:pub:1967815:refuse:audit_denied_decision"]
-    pub fn refuse(
+    pub fn audit_denied_decision(
         &self,
         caller: &Caller,
         action: Action,
         resource: Resource<'_>,
-        decision: &Decision,
+        decision: &AccessDecision,
     ) {
         let reason = if self.is_revoked(caller) {
             "the login has ended".to_owned()
@@ -330,10 +333,12 @@ impl Guard {
         self.record_denial(caller, topic, [action.name(), &resource.to_string(), &reason]);
     }
 
-    /// Like [`Guard::allows`], but writes nothing to the audit log. Use it to filter lists.
+    /// Like [`SecurityGuard::authorize`], but writes nothing to the audit log. Use it to filter lists.
     #[must_use]
     pub fn permits(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
-        self.permits_if(caller, || self.permits_to(caller.who(), action, resource))
+        self.permits_if(caller, || {
+            self.permits_principal(caller.principal_and_address(), action, resource)
+        })
     }
 
     /// Whether a caller may do something, given whether its principal may. A node may do anything,
@@ -345,8 +350,7 @@ impl Guard {
 
     /// Whether a principal at an address has a permission. The principal may be a caller of another node.
     #[must_use]
-    #[deprecated = "RN:pub:8961861:permits_to:permits_principal"]
-    pub fn permits_to(
+    pub fn permits_principal(
         &self,
         principal_and_address: (&str, IpAddr),
         action: Action,
@@ -365,8 +369,7 @@ impl Guard {
 
     /// The ACL that denies a principal at an address an action on a topic. What the broker does on a user's behalf needs no allowing ACL, but obeys a denying one.
     #[must_use]
-    #[deprecated = "RN:pub:5822329:denial:denying_acl"]
-    pub fn denial(
+    pub fn denying_acl(
         &self,
         principal_and_address: (&str, IpAddr),
         action: Action,
@@ -379,17 +382,21 @@ impl Guard {
         self.policy
             .load()
             .acls()
-            .denying(principal, address, action, Resource::topic(topic))
+            .find_denial(principal, address, action, Resource::topic(topic))
             .cloned()
     }
 
     /// Whether a caller may do this with at least one resource of a kind.
     #[must_use]
-    #[deprecated = "RN:pub:7420930:permits_some:permits_any_resource"]
-    pub fn permits_some(&self, caller: &Caller, action: Action, kind: ResourceKind) -> bool {
+    pub fn permits_any_resource(
+        &self,
+        caller: &Caller,
+        action: Action,
+        kind: ResourceKind,
+    ) -> bool {
         // Only a wildcard covers the empty name.
         self.permits(caller, action, Resource { kind, name: "" })
-            || self.policy.load().acls().allow_some(
+            || self.policy.load().acls().allows_any_of_kind(
                 caller.principal(),
                 caller.address,
                 action,
@@ -405,7 +412,7 @@ impl Guard {
         address: IpAddr,
         action: Action,
         resource: Resource<'_>,
-    ) -> Decision {
+    ) -> AccessDecision {
         to_decision(self.decide(self.policy.load().acls(), (principal, address), action, resource))
     }
 
@@ -416,8 +423,8 @@ impl Guard {
         principal_and_address: (&str, IpAddr),
         action: Action,
         resource: Resource<'_>,
-    ) -> Decision {
-        Decision::of(
+    ) -> AccessDecision {
+        AccessDecision::evaluate(
             &self.config,
             self.policy.load().acls(),
             principal_and_address,
@@ -428,13 +435,12 @@ impl Guard {
 
     /// Decides whether a client may publish or read an MQTT topic or filter, whose messages are stored in the given Kafka topic. `client` is the principal, its address and its client id. The decision has the reason.
     #[must_use]
-    #[deprecated = "RN:pub:5361569:explain_names:explain_mqtt_topic"]
-    pub fn explain_names(
+    pub fn explain_mqtt_topic(
         &self,
         client: (&str, IpAddr, &str),
         action: Action,
         filter_and_topic: (&str, &str),
-    ) -> Decision {
+    ) -> AccessDecision {
         to_decision(self.decide_mqtt_topic(
             self.policy.load().acls(),
             client,
@@ -444,8 +450,7 @@ impl Guard {
     }
 
     /// Writes a denial to the audit log.
-    #[deprecated = "RN:pub:4627145:denied:audit_denial"]
-    pub fn denied(&self, caller: &Caller, operation: &str, subject: &str, reason: &str) {
+    pub fn audit_denial(&self, caller: &Caller, operation: &str, subject: &str, reason: &str) {
         self.record_denial(caller, None, [operation, subject, reason]);
     }
 
@@ -457,7 +462,12 @@ impl Guard {
         texts @ [operation, subject, _]: [&str; 3],
     ) {
         let detail = format!("{} may not {operation} {subject}", caller.principal());
-        activity::drops::note("", "denied", 1, DropDetails { topic, place: None, detail: &detail });
+        activity::drops::record(
+            "",
+            "denied",
+            1,
+            DropDetails { topic, partition_offset: None, detail: &detail },
+        );
         self.audit_event(Event::Denied, caller, texts);
     }
 

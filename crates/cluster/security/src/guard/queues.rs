@@ -10,16 +10,15 @@ use config::AMQP_ONLY;
 use metadata::quorum::{Change, Observer, Quorum};
 use metadata::{ConfigResource, Image};
 
-use super::Guard;
-use super::permissions::Decision;
+use super::SecurityGuard;
+use super::permissions::AccessDecision;
 
-impl Guard {
+impl SecurityGuard {
     /// Starts to observe the metadata image, which tells which topics belong to AMQP queues.
     ///
-    /// The policy arrives through [`Guard::set_policy`] a moment after its change. That would be too
+    /// The policy arrives through [`SecurityGuard::set_policy`] a moment after its change. That would be too
     /// late here, because a new queue would be open to other protocols for that moment.
-    #[deprecated = "RN:pub:5881191:follow_queues:observe_queues"]
-    pub fn follow_queues(self: &Arc<Guard>, quorum: &Quorum) {
+    pub fn observe_queues(self: &Arc<SecurityGuard>, quorum: &Quorum) {
         if !self.is_open() {
             self.advance_image(&quorum.observe(self.clone()));
         }
@@ -33,8 +32,7 @@ impl Guard {
 
     /// Whether `topic` belongs to a queue that no ACL lets this principal read as a topic.
     #[must_use]
-    #[deprecated = "RN:pub:6343450:is_closed_queue:is_reserved_for_queue"]
-    pub fn is_closed_queue(&self, principal: &str, topic: &str) -> bool {
+    pub fn is_reserved_for_queue(&self, principal: &str, topic: &str) -> bool {
         self.queue_denial(principal, Action::Read, topic).is_some()
     }
 
@@ -44,7 +42,7 @@ impl Guard {
         principal: &str,
         action: Action,
         topic: &str,
-    ) -> Option<Decision> {
+    ) -> Option<AccessDecision> {
         let reads_or_alters =
             matches!(action, Action::Read | Action::Delete | Action::Alter | Action::AlterConfigs);
         if !reads_or_alters && action != Action::Write {
@@ -66,17 +64,17 @@ impl Guard {
         };
         if is_exempt {
             None
-        } else if reads_or_alters && queue.declared.owner.is_some() {
-            Some(Decision::ExclusiveQueue)
+        } else if reads_or_alters && queue.declaration.owner.is_some() {
+            Some(AccessDecision::ExclusiveQueue)
         } else if matches!(action, Action::Read | Action::Write) && is_amqp_only() {
-            Some(Decision::AmqpOnly)
+            Some(AccessDecision::AmqpOnly)
         } else {
             None
         }
     }
 }
 
-impl Observer for Guard {
+impl Observer for SecurityGuard {
     fn changed(&self, change: &Change) {
         self.advance_image(&change.image);
     }

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use access::limits::NAME_BYTES_MAX;
-use access::{Entity, Name, QuotaKind};
+use access::{EntityName, QuotaEntity, QuotaKind};
 
-use super::{Guard, ListenerState};
+use super::{ListenerState, SecurityGuard};
 use crate::caller::Caller;
 use crate::limits::{CONNECTION_DELAY_MAX, CONNECTIONS_PER_SECOND};
 
@@ -22,7 +22,7 @@ pub(super) enum DefaultRateLimit {
 impl ListenerState {
     /// A listener limits connection rates by default if it authenticates its clients.
     pub(super) fn rate_limit_default(&self) -> DefaultRateLimit {
-        if self.settings.has_login() {
+        if self.settings.has_authentication() {
             DefaultRateLimit::RemoteAddresses
         } else {
             DefaultRateLimit::Off
@@ -30,7 +30,7 @@ impl ListenerState {
     }
 }
 
-impl Guard {
+impl SecurityGuard {
     /// Whether the cluster has any quota.
     #[inline]
     #[must_use]
@@ -40,8 +40,7 @@ impl Guard {
 
     /// What a client may use in a second, if there is a limit.
     #[must_use]
-    #[deprecated = "RN:pub:9705943:rate:quota_rate"]
-    pub fn rate(&self, caller: &Caller, client_id: &str, kind: QuotaKind) -> Option<f64> {
+    pub fn quota_rate(&self, caller: &Caller, client_id: &str, kind: QuotaKind) -> Option<f64> {
         self.quota(caller, client_id, kind).map(|(_, rate)| rate)
     }
 
@@ -66,14 +65,20 @@ impl Guard {
     }
 
     /// The quota that applies to a client: the entity that it is counted for, and the rate per second. Nodes have none.
-    fn quota(&self, caller: &Caller, client_id: &str, kind: QuotaKind) -> Option<(Entity, f64)> {
+    fn quota(
+        &self,
+        caller: &Caller,
+        client_id: &str,
+        kind: QuotaKind,
+    ) -> Option<(QuotaEntity, f64)> {
         if !self.has_quotas() || caller.is_node() {
             return None;
         }
-        let truncated =
-            |text: &str| Some(Name::new(text.get(..text.floor_char_boundary(NAME_BYTES_MAX))));
-        self.policy.load().quota(
-            &Entity { user: truncated(caller.name()), client: truncated(client_id), ip: None },
+        let truncated = |text: &str| {
+            Some(EntityName::new(text.get(..text.floor_char_boundary(NAME_BYTES_MAX))))
+        };
+        self.policy.load().find_quota(
+            &QuotaEntity { user: truncated(caller.name()), client: truncated(client_id), ip: None },
             kind,
         )
     }
@@ -85,16 +90,18 @@ impl Guard {
         address: IpAddr,
     ) -> bool {
         const KIND: QuotaKind = QuotaKind::Connections;
-        let entity = Entity::address(address);
+        let entity = QuotaEntity::from_address(address);
         let has_default_limit = default_limit == DefaultRateLimit::RemoteAddresses
             && !address.to_canonical().is_loopback();
         let address_limit = self
             .policy
             .load()
-            .quota(&entity, KIND)
+            .find_quota(&entity, KIND)
             .or(has_default_limit.then_some((entity, CONNECTIONS_PER_SECOND)));
-        let node_limit =
-            self.config.connections_per_second.map(|rate| (Entity::default(), f64::from(rate)));
+        let node_limit = self
+            .config
+            .connections_per_second
+            .map(|rate| (QuotaEntity::default(), f64::from(rate)));
 
         for (entity, rate) in address_limit.into_iter().chain(node_limit) {
             let now = self.env.clock.monotonic();

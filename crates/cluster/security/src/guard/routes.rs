@@ -6,16 +6,15 @@
 use std::net::IpAddr;
 
 use access::{Acl, Action};
-use metadata::topology::naming::{exchange_resource, topic_of};
-use metadata::topology::{Hop, Route, Target, Topology, table};
+use metadata::topology::naming::{exchange_resource, queue_topic_name};
+use metadata::topology::{Hop, Route, Target, Topology, parse_table};
 
-use super::Guard;
+use super::SecurityGuard;
 
-impl Guard {
+impl SecurityGuard {
     /// The ACL that keeps an AMQP message of `sender` from taking one routing step (`hop`) to a queue or exchange in the virtual host `vhost`. For a binding or an alternate exchange, the denial counts only if the user who created that route is denied too.
     #[must_use]
-    #[deprecated = "RN:pub:2998526:denial_of_hop:acl_denying_hop"]
-    pub fn denial_of_hop(
+    pub fn acl_denying_hop(
         &self,
         topology: &Topology,
         sender: (&str, IpAddr),
@@ -23,14 +22,14 @@ impl Guard {
         hop: Hop<'_>,
     ) -> Option<Acl> {
         let target = match hop {
-            Hop::Named(queue) => topic_of(vhost, queue),
+            Hop::Named(queue) => queue_topic_name(vhost, queue),
             Hop::Alternate(exchange) => exchange_resource(vhost, exchange.alternate()?),
             Hop::Binding(binding) => match &binding.target {
-                Target::Queue(name) => topic_of(vhost, name),
+                Target::Queue(name) => queue_topic_name(vhost, name),
                 Target::Exchange(name) => exchange_resource(vhost, name),
             },
         };
-        let denial = self.denial(sender, Action::Write, &target)?;
+        let denial = self.denying_acl(sender, Action::Write, &target)?;
 
         let route = match hop {
             // The default exchange routes by queue name, and no user has created that route.
@@ -38,12 +37,13 @@ impl Guard {
             Hop::Binding(binding) => Route::Binding(binding.clone()),
             Hop::Alternate(exchange) => {
                 // The alternate exchange comes from the exchange's arguments, or else from a policy.
-                match table(&exchange.arguments).get("alternate-exchange") {
+                match parse_table(&exchange.arguments).get("alternate-exchange") {
                     Some(_) => Route::Exchange(exchange.name.clone()),
                     None => Route::Policy(exchange.policy.as_ref()?.name.clone()),
                 }
             }
         };
-        self.denial(topology.author(&route)?.who(), Action::Write, &target).map(|_| denial)
+        self.denying_acl(topology.author(&route)?.principal_and_address(), Action::Write, &target)
+            .map(|_| denial)
     }
 }

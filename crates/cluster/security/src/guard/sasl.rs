@@ -3,21 +3,20 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use access::scram::{Mechanism, ScramClientFirst, split_header};
-use access::{Credential, Hash, Method};
+use access::scram::{Mechanism, ScramClientFirst, split_gs2_header};
+use access::{AuthMethod, Credential, ScramHash};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::login::{LoginFailed, LoginRejection, password_check_result};
-use super::{Guard, ListenerState};
+use super::{ListenerState, SecurityGuard};
 use crate::caller::{Caller, CredentialDetail};
 use crate::random::random_text;
 
 /// A login that waits for the client's next message.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1712653:Login:SaslExchange"]
-pub struct Login {
-    guard: Arc<Guard>,
+pub struct SaslExchange {
+    guard: Arc<SecurityGuard>,
     listener: Arc<ListenerState>,
     mechanism: Mechanism,
     address: IpAddr,
@@ -35,15 +34,14 @@ struct ScramState {
 
 /// How a login goes on.
 #[derive(Debug)]
-#[deprecated = "RN:pub:5805925:Step:SaslStep"]
-pub enum Step {
+pub enum SaslStep {
     /// The client has to answer.
-    More(Box<Login>),
+    More(Box<SaslExchange>),
     /// The client has logged in.
     Done(Caller),
 }
 
-impl Guard {
+impl SecurityGuard {
     /// The mechanisms of a listener.
     #[must_use]
     pub fn mechanisms(&self, listener: &str) -> &[Mechanism] {
@@ -52,17 +50,16 @@ impl Guard {
 
     /// Begins a SASL exchange on a listener. `None` if the listener does not have the mechanism.
     #[must_use]
-    #[deprecated = "RN:pub:1943982:begin_login:begin_sasl"]
-    pub fn begin_login(
-        self: &Arc<Guard>,
+    pub fn begin_sasl(
+        self: &Arc<SecurityGuard>,
         listener_name: &str,
         mechanism: &str,
         address: IpAddr,
-    ) -> Option<Box<Login>> {
+    ) -> Option<Box<SaslExchange>> {
         let listener = self.find_listener(listener_name)?.clone();
-        let mechanism = Mechanism::named(mechanism)
+        let mechanism = Mechanism::from_name(mechanism)
             .filter(|mechanism| listener.settings.mechanisms.contains(mechanism))?;
-        Some(Box::new(Login {
+        Some(Box::new(SaslExchange {
             guard: self.clone(),
             listener,
             mechanism,
@@ -72,10 +69,13 @@ impl Guard {
     }
 }
 
-impl Login {
+impl SaslExchange {
     /// Handles one SASL message of the client. Returns the server's reply, and either the exchange to continue or the authenticated caller. The caller's session ends at the listener's re-authentication limit at the latest.
     #[env::boxed]
-    pub async fn step(mut self: Box<Login>, message: &[u8]) -> Result<(String, Step), LoginFailed> {
+    pub async fn step(
+        mut self: Box<SaslExchange>,
+        message: &[u8],
+    ) -> Result<(String, SaslStep), LoginFailed> {
         let message = std::str::from_utf8(message).unwrap_or_default();
         let mut server_final = None;
         let result = match (self.mechanism, self.scram_state.take()) {
@@ -83,7 +83,7 @@ impl Login {
             (Mechanism::OauthBearer, _) => self.authenticate_bearer(message).await,
             (Mechanism::Scram(hash), None) => match ScramClientFirst::parse(message) {
                 Some(client_first) => {
-                    return Ok((self.scram_server_first(hash, client_first), Step::More(self)));
+                    return Ok((self.scram_server_first(hash, client_first), SaslStep::More(self)));
                 }
                 None => Err(malformed()),
             },
@@ -96,13 +96,13 @@ impl Login {
             }
         };
 
-        let Login { guard, listener, mechanism, address, .. } = *self;
+        let SaslExchange { guard, listener, mechanism, address, .. } = *self;
         let mut caller =
             guard.finish_login(mechanism.name(), &listener.settings.name, address, result).await?;
         let reauth_deadline_ms =
-            listener.settings.session_ms_max.map(|ms| guard.env.clock.wall_ms().saturating_add(ms));
+            listener.settings.reauth_ms_max.map(|ms| guard.env.clock.wall_ms().saturating_add(ms));
         caller.expires_ms = caller.expires_ms.into_iter().chain(reauth_deadline_ms).min();
-        Ok((server_final.unwrap_or_default(), Step::Done(caller)))
+        Ok((server_final.unwrap_or_default(), SaslStep::Done(caller)))
     }
 
     /// Checks a SASL/PLAIN message. The authorization identity must be empty or the user's own.
@@ -120,7 +120,7 @@ impl Login {
 
     /// Checks the token in a SASL/OAUTHBEARER message. The authorization identity, if there is one, must be the token's user.
     async fn authenticate_bearer(&self, message: &str) -> Result<Caller, LoginRejection> {
-        let (authzid, rest) = split_header(message).ok_or_else(malformed)?;
+        let (authzid, rest) = split_gs2_header(message).ok_or_else(malformed)?;
         let pairs = rest.strip_prefix('\x01').and_then(|rest| rest.strip_suffix("\x01\x01"));
         let auth_value = pairs.and_then(|pairs| {
             pairs.split('\x01').find_map(|pair| pair.strip_prefix("auth=")?.split_once(' '))
@@ -140,7 +140,7 @@ impl Login {
     }
 
     /// Builds SCRAM's server-first message, and stores what is needed to check the client's proof. An unknown user or delegation token gets a decoy challenge, so that it cannot be told from a known one.
-    fn scram_server_first(&mut self, hash: Hash, client_first: ScramClientFirst) -> String {
+    fn scram_server_first(&mut self, hash: ScramHash, client_first: ScramClientFirst) -> String {
         let (credential, caller) = if client_first.is_token {
             self.delegation_token_credential(&client_first.user, hash)
                 .unwrap_or_else(|| (self.guard.decoy_credential(&client_first.user, hash), None))
@@ -148,7 +148,7 @@ impl Login {
             self.guard.look_up_credential(&client_first.user, hash, self.address)
         };
         let nonce = random_text(&self.guard.env);
-        let challenge = client_first.challenge(&credential, &nonce);
+        let challenge = client_first.server_first_message(&credential, &nonce);
         self.scram_state = Some(ScramState { client_first, nonce, credential, caller });
         challenge
     }
@@ -157,7 +157,7 @@ impl Login {
     fn delegation_token_credential(
         &self,
         id: &str,
-        hash: Hash,
+        hash: ScramHash,
     ) -> Option<(Credential, Option<Caller>)> {
         let policy = self.guard.policy();
         let token = policy
@@ -170,14 +170,14 @@ impl Login {
 
         let password = STANDARD.encode(self.guard.token_secret(id)?.expose());
         let owner = token.owner.strip_prefix("User:")?;
-        let method = Method::Token(id.to_owned());
+        let method = AuthMethod::Token(id.to_owned());
         let mut caller =
             Caller::authenticated(&policy, owner, self.address, method, CredentialDetail::None)
                 .ok()?;
         caller.expires_ms = Some(token.expires_ms);
         // The salt is that of an unknown token's decoy, so that the challenge does not tell whether the token exists.
         Some((
-            Credential::of_password(
+            Credential::from_password(
                 hash,
                 password.as_bytes(),
                 &self.guard.decoy_credential(id, hash).salt,

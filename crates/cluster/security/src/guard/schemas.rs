@@ -5,12 +5,12 @@
 
 use std::net::IpAddr;
 
-use access::{Action, Resource, SCHEMAS};
+use access::{Action, Resource, SCHEMA_ACL_PREFIX};
 
-use super::Guard;
-use super::permissions::Decision;
+use super::SecurityGuard;
+use super::permissions::AccessDecision;
 
-impl Guard {
+impl SecurityGuard {
     /// Decides whether a principal at an address may do `action` on a subject of the schema registry. The subject's ACLs decide first. For `TOPIC-key` and `TOPIC-value`, the permissions on the topic also count: consumers and producers may read the schemas, and producers may register them.
     #[must_use]
     pub fn explain_schema(
@@ -18,8 +18,8 @@ impl Guard {
         principal_and_address: (&str, IpAddr),
         action: Action,
         subject: &str,
-    ) -> Decision {
-        let name = format!("{SCHEMAS}{subject}");
+    ) -> AccessDecision {
+        let name = format!("{SCHEMA_ACL_PREFIX}{subject}");
         let subject_decision =
             self.explain_acls(principal_and_address, action, Resource::topic(&name));
 
@@ -38,10 +38,11 @@ impl Guard {
         };
         match &subject_decision {
             // `allow.everyone.if.no.acl.found` must not open the subjects of a topic that has ACLs.
-            Decision::NoRule | Decision::Uncovered if !topic_actions.is_empty() => {}
-            Decision::Uncovered => topic_actions.push(action),
+            AccessDecision::NoAllowingAcl | AccessDecision::AllowedWithoutAcl
+                if !topic_actions.is_empty() => {}
+            AccessDecision::AllowedWithoutAcl => topic_actions.push(action),
             // An ACL for all topics must not open them either, if another ACL denies this topic.
-            Decision::Rule(acl) if acl.allows && !acl.name.starts_with('@') => {
+            AccessDecision::Acl(acl) if acl.allows && !acl.name.starts_with('@') => {
                 topic_actions.push(action);
             }
             _ => return subject_decision,
@@ -49,6 +50,6 @@ impl Guard {
 
         let decide_on_topic =
             |action| self.explain_acls(principal_and_address, action, Resource::topic(topic));
-        Decision::first_allowed(topic_actions.into_iter().map(decide_on_topic))
+        AccessDecision::first_allowed(topic_actions.into_iter().map(decide_on_topic))
     }
 }

@@ -6,19 +6,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use access::Token;
+use access::DelegationToken;
 
-use super::{Guard, trusted_ca_keys, trusted_certificates};
+use super::{SecurityGuard, trusted_ca_keys, trusted_certificates};
 use crate::caller::{Caller, CredentialDetail};
 use crate::certificate::Certificate;
 
-impl Guard {
+impl SecurityGuard {
     /// The key ids of the trusted CAs behind the caller's client certificate. A delegation token for this caller ends once one of them is no longer trusted. Empty if the caller has no certificate, and `None` if its certificate has no trusted CA any more.
     ///
     /// A client can add certificates to its chain. So every CA that the chain names counts, which includes the one that has verified it.
     #[must_use]
-    #[deprecated = "RN:pub:5929993:authorities_of:trusted_ca_keys_of"]
-    pub fn authorities_of(&self, caller: &Caller) -> Option<Vec<String>> {
+    pub fn trusted_ca_keys_of(&self, caller: &Caller) -> Option<Vec<String>> {
         let CredentialDetail::Certificate { issuers } = caller.credential_detail() else {
             return Some(Vec::new());
         };
@@ -34,7 +33,7 @@ impl Guard {
 
     /// Whether this node still trusts all CAs that a token relies on.
     #[must_use]
-    pub fn trusts_token(&self, token: &Token) -> bool {
+    pub fn trusts_token(&self, token: &DelegationToken) -> bool {
         token.authorities().all(|key_id| self.trusted_ca_keys.load().contains(key_id))
     }
 

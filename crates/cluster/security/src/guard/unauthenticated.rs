@@ -12,12 +12,15 @@ pub(super) struct UnauthenticatedCounts(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
 /// A connection that has not logged in yet. It counts towards its address's limit until this is dropped.
 #[derive(Debug)]
-#[deprecated = "RN:pub:4059068:Stranger:UnauthenticatedConnection"]
-pub struct Stranger(UnauthenticatedCounts, IpAddr);
+pub struct UnauthenticatedConnection(UnauthenticatedCounts, IpAddr);
 
 impl UnauthenticatedCounts {
     /// Counts a connection that has not authenticated yet. `None` if its address already has `limit` of those.
-    pub(super) fn track(&self, address: IpAddr, limit: Option<usize>) -> Option<Stranger> {
+    pub(super) fn track(
+        &self,
+        address: IpAddr,
+        limit: Option<usize>,
+    ) -> Option<UnauthenticatedConnection> {
         let mut counts = self.0.lock();
         let count = counts.entry(address).or_default();
         if limit.is_some_and(|limit| *count >= limit) {
@@ -25,11 +28,11 @@ impl UnauthenticatedCounts {
         }
 
         *count += 1;
-        Some(Stranger(self.clone(), address))
+        Some(UnauthenticatedConnection(self.clone(), address))
     }
 }
 
-impl Drop for Stranger {
+impl Drop for UnauthenticatedConnection {
     fn drop(&mut self) {
         if let Entry::Occupied(mut count) = self.0.0.lock().entry(self.1) {
             *count.get_mut() -= 1;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use env::sim::Sim;
-use metadata::Security;
+use metadata::SecurityProtocol;
 use rcgen::KeyUsagePurpose::CrlSign;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 
@@ -70,14 +70,14 @@ impl Listener {
         env.disk.create_dir_all(Path::new("/tls")).unwrap();
         let store = |path: &str, text: &str| {
             env.disk.replace(Path::new(path), text.as_bytes()).unwrap();
-            Store::File(path.into(), Secret::default())
+            KeyStoreSource::File(path.into(), Secret::default())
         };
         let settings = ListenerSecurity {
             name: "SSL".to_owned(),
-            protocol: Security::Tls,
+            protocol: SecurityProtocol::Tls,
             tls: TlsSettings {
-                keys: Some(store("/tls/keys", keys)),
-                trust: trusted.map(|ca| store("/tls/trust", &ca.pem)),
+                keystore: Some(store("/tls/keys", keys)),
+                truststore: trusted.map(|ca| store("/tls/trust", &ca.pem)),
                 ..TlsSettings::default()
             },
             client_auth: ClientAuth::None,
@@ -85,10 +85,10 @@ impl Listener {
             mechanisms: Vec::new(),
             plain_users: Default::default(),
             oauth: None,
-            session_ms_max: None,
+            reauth_ms_max: None,
         };
 
-        let folder = Folder::of(Path::new("/data"));
+        let folder = SecurityDir::in_data_dir(Path::new("/data"));
         let revoked = Arc::new(RevokedKeys::load(&env, &folder));
         let keyring = Keyring::open(&env, &settings, None, &folder, revoked).unwrap();
         Listener { sim, keyring, audience }

@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 use crate::error::SetupError;
 use crate::limits::{FETCH_WITHIN, STORE_BYTES_MAX};
 use crate::tls;
-use crate::web::{self, Connection, Failure};
+use crate::web::{self, Connection, HttpError};
 
 /// The characters that are percent-encoded in a form.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*');
@@ -35,16 +35,14 @@ pub struct OauthClient {
     /// The scopes to ask for, separated by spaces.
     pub scope: Option<String>,
     /// Whether the header has the id and the secret escaped. Kafka's clients leave that out by default.
-    #[deprecated = "RN:pub:2311478:escapes:url_encodes_credentials"]
-    pub escapes: bool,
+    pub url_encodes_credentials: bool,
     /// How to check the issuer's certificate.
     pub tls: TlsSettings,
 }
 
 /// Why there is no token.
 #[derive(Debug)]
-#[deprecated = "RN:pub:3922389:NoToken:TokenError"]
-pub struct NoToken {
+pub struct TokenError {
     /// The message for an operator.
     pub reason: String,
     /// Whether the issuer has refused the client, as opposed to being unavailable.
@@ -108,7 +106,7 @@ impl TokenEndpoint {
 
     /// Returns the cached OAuth token while a fifth of its TTL is left, and otherwise requests a new one. A file is read each time.
     #[env::boxed]
-    pub async fn token(&self) -> Result<Secret, NoToken> {
+    pub async fn token(&self) -> Result<Secret, TokenError> {
         let (url, client) = match &self.source {
             TokenOrigin::File(path) => return self.read_token_file(path.clone()).await,
             TokenOrigin::Server { url, client } => (url, client),
@@ -124,11 +122,11 @@ impl TokenEndpoint {
             env::clock::timeout(FETCH_WITHIN, request_token(&self.env, url, client)).await;
         let (status, body) =
             response.unwrap_or_else(|| Err("no answer in time".into())).map_err(|error| {
-                NoToken { reason: format!("{url} does not answer: {error}"), is_refused: false }
+                TokenError { reason: format!("{url} does not answer: {error}"), is_refused: false }
             })?;
         let Some(token) = body["access_token"].as_str().filter(|_| status.is_success()) else {
             let code = body["error"].as_str().unwrap_or("no access_token");
-            return Err(NoToken {
+            return Err(TokenError {
                 reason: format!("{url} answers {status}: {code:.64}"),
                 is_refused: !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS,
             });
@@ -142,7 +140,7 @@ impl TokenEndpoint {
     }
 
     /// Reads a token from a file, without a byte order mark and surrounding white space.
-    async fn read_token_file(&self, path: PathBuf) -> Result<Secret, NoToken> {
+    async fn read_token_file(&self, path: PathBuf) -> Result<Secret, TokenError> {
         let disk = self.env.disk.clone();
         let reading = env::blocking(move || {
             let bytes = disk.read(&path, STORE_BYTES_MAX);
@@ -150,7 +148,7 @@ impl TokenEndpoint {
         });
         let bytes = reading.await.unwrap_or_else(|error| Err(error.to_string()));
         // `is_refused` keeps the client from retrying.
-        let bytes = bytes.map_err(|reason| NoToken { reason, is_refused: true })?;
+        let bytes = bytes.map_err(|reason| TokenError { reason, is_refused: true })?;
         Ok(Secret::new(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).trim_ascii()))
     }
 }
@@ -160,9 +158,9 @@ async fn request_token(
     env: &Env,
     url: &Uri,
     client: &OauthClient,
-) -> Result<(StatusCode, Value), Failure> {
+) -> Result<(StatusCode, Value), HttpError> {
     let escaped = |text| utf8_percent_encode(text, ESCAPED);
-    let credentials = if client.escapes {
+    let credentials = if client.url_encodes_credentials {
         format!("{}:{}", escaped(&client.id), escaped(client.secret.expose_text()))
     } else {
         format!("{}:{}", client.id, client.secret.expose_text())
@@ -179,6 +177,6 @@ async fn request_token(
     let mut connection = Connection::open(env, url).await?;
     let response = connection.send(Method::POST, url, &headers, form.into()).await?;
     let status = response.status();
-    let body = web::body(response, usize::try_from(STORE_BYTES_MAX)?).await?;
+    let body = web::read_body(response, usize::try_from(STORE_BYTES_MAX)?).await?;
     Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
 }

@@ -47,10 +47,10 @@ impl TlsMaterial {
             return Some("has expired".to_owned());
         }
         // Nothing is lost by replacing a certificate that no client accepts.
-        if !(old.begins_ms..=old.expires_ms).contains(&now_ms) {
+        if !(old.not_before_ms..=old.expires_ms).contains(&now_ms) {
             return None;
         }
-        if now_ms < new.begins_ms {
+        if now_ms < new.not_before_ms {
             return Some("is not valid yet, and will be loaded once it is".to_owned());
         }
 

@@ -136,7 +136,7 @@ impl Layer for Encrypted {
         }
     }
 
-    fn unit_bytes(&self) -> Option<usize> {
+    fn record_bytes(&self) -> Option<usize> {
         Some(RECORD_BYTES)
     }
 
@@ -145,7 +145,7 @@ impl Layer for Encrypted {
         read_ahead.inner.socket()
     }
 
-    fn into_below(self: Box<Self>) -> Option<Stream> {
+    fn into_inner(self: Box<Self>) -> Option<Stream> {
         Some(match self.inner {
             TlsStream::Client(stream) => stream.into_inner().0.inner,
             TlsStream::Server(stream) => stream.into_inner().0.inner,

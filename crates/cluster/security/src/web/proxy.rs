@@ -11,7 +11,7 @@ use hyper::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Failure, address};
+use super::{HttpError, address};
 use crate::tls;
 
 /// The most bytes of a proxy's response to `CONNECT`.
@@ -25,7 +25,7 @@ impl Proxy {
     pub(super) fn for_url(
         url: &Uri,
         read_variable: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Option<Proxy>, Failure> {
+    ) -> Result<Option<Proxy>, HttpError> {
         let setting = |name: &str| {
             let values = [name.to_owned(), name.to_lowercase()]
                 .into_iter()
@@ -51,16 +51,21 @@ impl Proxy {
     }
 
     /// Opens a tunnel to `host_and_port`, and runs the handshake of `env` in it.
-    pub(super) async fn tunnel(&self, env: &Env, host_and_port: &str) -> Result<Stream, Failure> {
+    pub(super) async fn tunnel(&self, env: &Env, host_and_port: &str) -> Result<Stream, HttpError> {
         let proxy = address(self.0.uri()).unwrap_or_default();
         let stream = self.send_connect(env, &proxy, host_and_port).await;
         let stream =
             stream.map_err(|error| format!("the proxy {proxy} of HTTPS_PROXY: {error}"))?;
-        Ok(env.net.shake_hands(stream, host_and_port).await?)
+        Ok(env.net.run_handshake(stream, host_and_port).await?)
     }
 
     /// Sends `CONNECT` for `target` to the proxy at the address `proxy`, and returns the stream once the tunnel is open.
-    async fn send_connect(&self, env: &Env, proxy: &str, target: &str) -> Result<Stream, Failure> {
+    async fn send_connect(
+        &self,
+        env: &Env,
+        proxy: &str,
+        target: &str,
+    ) -> Result<Stream, HttpError> {
         let authorization = self.0.basic_auth().and_then(|header| header.to_str().ok());
         let authorization = authorization
             .map(|credentials| format!("Proxy-Authorization: {credentials}\r\n"))
@@ -101,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    fn proxy_for(url: &str, proxy: &str) -> Result<Option<Proxy>, Failure> {
+    fn proxy_for(url: &str, proxy: &str) -> Result<Option<Proxy>, HttpError> {
         Proxy::for_url(&url.parse().unwrap(), &|name| match name {
             "https_proxy" => Some(proxy.to_owned()),
             "NO_PROXY" => Some(".svc, 10.0.0.0/8".to_owned()),

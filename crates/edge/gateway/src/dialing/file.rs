@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::path::Path;
 
-use broker::Security;
+use broker::SecurityProtocol;
 use broker::access::Secret;
 use broker::config::{jaas_options, read_plain_properties, read_properties};
 use broker::security::limits::STORE_BYTES_MAX;
@@ -67,19 +67,19 @@ impl ClientFile {
         for (key, value) in &raw_properties {
             // A stray backslash makes the next line a part of the value.
             if QUOTED_KEYS.iter().any(|suffix| key.ends_with(suffix)) && has_secret_key(value) {
-                return Err(file.fault(format_args!("the line of {key} ends with a backslash")));
+                return Err(file.error(format_args!("the line of {key} ends with a backslash")));
             }
 
             let name = keys::java_name(key);
             let value = if keys::is_used(&name) {
                 providers::expand(env, value, &raw_properties, env_var)
-                    .map_err(|reason| file.fault(format_args!("{key} {reason}")))?
+                    .map_err(|reason| file.error(format_args!("{key} {reason}")))?
             } else {
                 value.clone()
             };
             if file.entries.get(&name).is_some_and(|earlier| *earlier != value) {
                 return Err(
-                    file.fault(format_args!("{key} contradicts another name of the same setting"))
+                    file.error(format_args!("{key} contradicts another name of the same setting"))
                 );
             }
             file.entries.insert(name, value);
@@ -111,7 +111,7 @@ impl ClientFile {
                     return Err(self.unsupported_value_error(key, &format!("only {supported}")));
                 }
                 AllowedValues::Nothing(name) => {
-                    return Err(self.fault(format_args!(
+                    return Err(self.error(format_args!(
                         "Walser does not know the key {name:.100}, which is about security; correct or remove it"
                     )));
                 }
@@ -124,12 +124,13 @@ impl ClientFile {
     /// Fails if a key other than `security.protocol` names a TLS or SASL protocol. Call this if `security.protocol` is absent.
     pub(super) fn require_plaintext(&self) -> Result<(), ClientSettingsError> {
         let is_secure_protocol = |value: &str| {
-            Security::named(value).is_some_and(|protocol| protocol != Security::Plaintext)
+            SecurityProtocol::from_name(value)
+                .is_some_and(|protocol| protocol != SecurityProtocol::Plaintext)
         };
         let mut entries = self.entries.iter().filter(|(key, _)| !keys::is_ignored(key));
         match entries.find(|(_, value)| is_secure_protocol(value)) {
             None => Ok(()),
-            Some((key, value)) => Err(self.fault(format_args!(
+            Some((key, value)) => Err(self.error(format_args!(
                 "{key:.100} is {value}, but only the key security.protocol chooses the protocol"
             ))),
         }
@@ -149,7 +150,7 @@ impl ClientFile {
             }
         };
         if is_kerberos {
-            return Err(self.fault("the file is for Kerberos (GSSAPI), which Walser does not support; use SCRAM, PLAIN, OAUTHBEARER or a certificate"));
+            return Err(self.error("the file is for Kerberos (GSSAPI), which Walser does not support; use SCRAM, PLAIN, OAUTHBEARER or a certificate"));
         }
         Ok(())
     }
@@ -189,8 +190,7 @@ impl ClientFile {
     }
 
     /// Builds an error whose message begins with the file's path.
-    #[deprecated = "RN:pub:1088623:fault:error"]
-    pub fn fault(&self, reason: impl Display) -> ClientSettingsError {
+    pub fn error(&self, reason: impl Display) -> ClientSettingsError {
         ClientSettingsError::File(format!("{}: {reason}", self.display_path))
     }
 
@@ -209,7 +209,7 @@ impl ClientFile {
                 .all(|character| character.is_ascii_alphanumeric() || "._-".contains(character));
         let setting =
             if is_word { format!("{key}={value}") } else { format!("the value of {key}") };
-        self.fault(format_args!("{setting} is not one that Walser knows; it has {supported}"))
+        self.error(format_args!("{setting} is not one that Walser knows; it has {supported}"))
     }
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use broker::access::Secret;
 use broker::access::scram::Mechanism;
-use broker::config::{Store, TlsSettings};
-use broker::security::{NoToken, OauthClient, TokenEndpoint};
+use broker::config::{KeyStoreSource, TlsSettings};
+use broker::security::{OauthClient, TokenEndpoint, TokenError};
 use client::{ClientError, Login, PendingToken, TokenSource};
 use env::Env;
 
@@ -21,7 +21,7 @@ impl TokenSource for Endpoint {
     fn token(&self) -> PendingToken<'_> {
         Box::pin(async {
             let token = self.0.token().await;
-            token.map_err(|NoToken { reason, is_refused }| ClientError::NoToken {
+            token.map_err(|TokenError { reason, is_refused }| ClientError::NoToken {
                 reason,
                 is_refused,
             })
@@ -40,15 +40,15 @@ pub(super) fn oauth_credentials(
         mechanism: Mechanism::OauthBearer,
         user,
         password: Secret::default(),
-        is_token: false,
-        tokens: None,
+        is_delegation_token: false,
+        token_source: None,
         extensions: sasl_extensions(file),
     };
     let Some(url) = property_or_jaas_option(file, TOKEN_URL_KEY, &["oauth.token.endpoint.uri"])
     else {
         let token = file.jaas_option("oauth.access.token").map(Secret::new).or(password);
         login.password = token.ok_or_else(|| {
-            file.fault(format_args!(
+            file.error(format_args!(
                 "OAUTHBEARER needs {TOKEN_URL_KEY}, or a token as the password"
             ))
         })?;
@@ -61,8 +61,8 @@ pub(super) fn oauth_credentials(
         login.user.clone_from(&client.id);
     }
     let endpoint = TokenEndpoint::new(env, &url, client)
-        .map_err(|error| file.fault(format_args!("{TOKEN_URL_KEY}: {error}")))?;
-    login.tokens = Some(Arc::new(Endpoint(endpoint)));
+        .map_err(|error| file.error(format_args!("{TOKEN_URL_KEY}: {error}")))?;
+    login.token_source = Some(Arc::new(Endpoint(endpoint)));
     Ok(login)
 }
 
@@ -86,7 +86,7 @@ fn read_oauth_client(file: &ClientFile) -> Result<OauthClient, ClientSettingsErr
         &["clientSecret", "oauth.client.secret"],
     );
     let (id, secret) = id.zip(secret).ok_or_else(|| {
-        file.fault(format_args!(
+        file.error(format_args!(
             "{TOKEN_URL_KEY} needs sasl.oauthbearer.client.id and sasl.oauthbearer.client.secret"
         ))
     })?;
@@ -95,17 +95,17 @@ fn read_oauth_client(file: &ClientFile) -> Result<OauthClient, ClientSettingsErr
         file.jaas_option(key).or_else(|| file.jaas_option(&format!("oauth.{key}")))
     });
     if let Some(path) = file.get("https.ca.location").filter(|path| *path != "probe") {
-        tls.trust = Some(Store::File(path.into(), Secret::default()));
+        tls.truststore = Some(KeyStoreSource::File(path.into(), Secret::default()));
     }
     if let Some(pem) = file.get("https.ca.pem") {
-        tls.trust = Some(Store::Text(Secret::new(pem)));
+        tls.truststore = Some(KeyStoreSource::Text(Secret::new(pem)));
     }
 
     Ok(OauthClient {
         id,
         secret: Secret::new(secret),
         scope: property_or_jaas_option(file, "sasl.oauthbearer.scope", &["scope", "oauth.scope"]),
-        escapes: file
+        url_encodes_credentials: file
             .get("sasl.oauthbearer.header.urlencode")
             .is_some_and(|value| value.eq_ignore_ascii_case("true")),
         tls,

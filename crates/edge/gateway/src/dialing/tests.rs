@@ -9,13 +9,14 @@ fn parse(text: &str) -> Result<ClientFile, ClientSettingsError> {
 
 /// The login in words, or the error.
 fn outcome(lines: &str) -> String {
-    let resolved = parse(&format!("security.protocol=sasl_plaintext\n{lines}"))
-        .and_then(|file| resolve(&Env::system(), &file, ClientOverrides::default()));
+    let resolved = parse(&format!("security.protocol=sasl_plaintext\n{lines}")).and_then(|file| {
+        resolve_connection_settings(&Env::system(), &file, ClientOverrides::default())
+    });
     match resolved {
         Ok((_, login)) => {
             let login = login.unwrap();
             let secret =
-                if login.tokens.is_some() { "issued" } else { login.password.expose_text() };
+                if login.token_source.is_some() { "issued" } else { login.password.expose_text() };
             format!("{} {} {secret} {:?}", login.mechanism.name(), login.user, login.extensions)
         }
         Err(error) => format!("{error:?}"),
@@ -130,8 +131,9 @@ fn a_given_user_wins_over_the_file_s_token_endpoint() {
         password: Some(Secret::new("own")),
         ..ClientOverrides::default()
     };
-    let login = resolve(&Env::system(), &file.unwrap(), given).unwrap().1.unwrap();
-    assert_eq!((login.password, login.tokens.is_none()), (Secret::new("own"), true));
+    let login =
+        resolve_connection_settings(&Env::system(), &file.unwrap(), given).unwrap().1.unwrap();
+    assert_eq!((login.password, login.token_source.is_none()), (Secret::new("own"), true));
 }
 
 #[test]
@@ -150,7 +152,12 @@ fn no_mix_of_separators_panics() {
 #[test]
 fn a_protocol_under_a_wrong_key_gives_no_plaintext() {
     let resolved = |text: &str| {
-        resolve(&Env::system(), &parse(text).unwrap(), ClientOverrides::default()).map(drop)
+        resolve_connection_settings(
+            &Env::system(),
+            &parse(text).unwrap(),
+            ClientOverrides::default(),
+        )
+        .map(drop)
     };
 
     for key in ["securty.protocol", "SECURITY_PROTOCOL", "spring.kafka.security.protocol"] {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use broker::access::Secret;
-use broker::config::{Store, TlsSettings};
+use broker::config::{KeyStoreSource, TlsSettings};
 use broker::security::limits::STORE_BYTES_MAX;
 use env::Env;
 
@@ -31,7 +31,7 @@ pub(super) fn read_settings(
             Some(path) => env
                 .disk
                 .read(Path::new(&path), STORE_BYTES_MAX)
-                .map_err(|error| file.fault(format_args!("cannot read {path}: {error}")))?,
+                .map_err(|error| file.error(format_args!("cannot read {path}: {error}")))?,
             None => get(text_key).unwrap_or_default().into_bytes(),
         };
         pem.extend(text);
@@ -39,7 +39,7 @@ pub(super) fn read_settings(
     }
     if !pem.trim_ascii().is_empty() && file.get(&format!("{prefix}ssl.keystore.location")).is_none()
     {
-        tls.keys = Some(Store::Text(Secret::new(pem)));
+        tls.keystore = Some(KeyStoreSource::Text(Secret::new(pem)));
     }
     Ok(tls)
 }

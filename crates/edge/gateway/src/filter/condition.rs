@@ -39,11 +39,9 @@ pub enum Value<'a> {
     /// True or false.
     Boolean(bool),
     /// An integer.
-    #[deprecated = "RN:pub:2544889:Whole:Integer"]
-    Whole(i128),
+    Integer(i128),
     /// A floating-point number.
-    #[deprecated = "RN:pub:4934971:Fraction:Float"]
-    Fraction(f64),
+    Float(f64),
     /// A string.
     Text(Cow<'a, str>),
 }
@@ -75,8 +73,8 @@ impl Filter {
             Filter::Property(name) => return message.value(name).unwrap_or(Value::Null),
             Filter::Minus(inner) => {
                 return match inner.evaluate(message) {
-                    Value::Whole(number) => Value::Whole(number.saturating_neg()),
-                    Value::Fraction(number) => Value::Fraction(-number),
+                    Value::Integer(number) => Value::Integer(number.saturating_neg()),
+                    Value::Float(number) => Value::Float(-number),
                     Value::Null | Value::Boolean(_) | Value::Text(_) => Value::Null,
                 };
             }
@@ -194,10 +192,10 @@ impl Value<'_> {
                 "*" => left.checked_mul(right),
                 _ => left.checked_div(right),
             }
-            .map(Value::Whole);
+            .map(Value::Integer);
         }
         let (left, right) = self.as_float().zip(other.as_float())?;
-        Some(Value::Fraction(match operator {
+        Some(Value::Float(match operator {
             "+" => left + right,
             "-" => left - right,
             "*" => left * right,
@@ -218,17 +216,17 @@ impl Value<'_> {
 
     fn as_integer(&self) -> Option<i128> {
         match self {
-            Value::Whole(number) => Some(*number),
+            Value::Integer(number) => Some(*number),
             Value::Text(text) => text.parse().ok(),
-            Value::Null | Value::Boolean(_) | Value::Fraction(_) => None,
+            Value::Null | Value::Boolean(_) | Value::Float(_) => None,
         }
     }
 
     /// The value as a floating-point number. A string may have one of Java's suffixes, `d` or `f`.
     fn as_float(&self) -> Option<f64> {
         match self {
-            Value::Whole(number) => Some(*number as f64),
-            Value::Fraction(number) => Some(*number),
+            Value::Integer(number) => Some(*number as f64),
+            Value::Float(number) => Some(*number),
             Value::Text(text) => {
                 let text = text.trim();
                 text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text).parse().ok()

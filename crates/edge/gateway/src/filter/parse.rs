@@ -53,9 +53,9 @@ fn require_condition(filter: Filter) -> Result<Filter> {
         filter,
         Filter::Minus(_)
             | Filter::Arithmetic(..)
-            | Filter::Constant(Value::Whole(_) | Value::Fraction(_) | Value::Text(_))
+            | Filter::Constant(Value::Integer(_) | Value::Float(_) | Value::Text(_))
     );
-    Kind::BadFilter.unless(!is_value, "a number or a text is no condition").map(|()| filter)
+    Kind::BadFilter.ensure(!is_value, "a number or a text is no condition").map(|()| filter)
 }
 
 /// Builds the test that `left` compares to `right` as `ordering`. Fails unless both operands can be numbers.
@@ -66,21 +66,21 @@ fn build_comparison(left: &Filter, ordering: Ordering, right: Filter) -> Result<
             Filter::Property(_)
                 | Filter::Minus(_)
                 | Filter::Arithmetic(..)
-                | Filter::Constant(Value::Whole(_) | Value::Fraction(_))
+                | Filter::Constant(Value::Integer(_) | Value::Float(_))
         )
     };
 
     // A number in quotes may stand on the left.
     let is_left_valid = may_be_number(left) || matches!(left, Filter::Constant(Value::Text(_)));
     Kind::BadFilter
-        .unless(is_left_valid && may_be_number(&right), "<, > and BETWEEN compare numbers")?;
+        .ensure(is_left_valid && may_be_number(&right), "<, > and BETWEEN compare numbers")?;
     Ok(Filter::Compare(Box::new(left.clone()), ordering, Box::new(right)))
 }
 
 /// The nesting depth one level down. Fails at `FILTER_DEPTH_MAX`.
 fn increment_depth(depth: usize) -> Result<usize> {
     Kind::BadFilter
-        .unless(depth < FILTER_DEPTH_MAX, "the filter is nested too deeply")
+        .ensure(depth < FILTER_DEPTH_MAX, "the filter is nested too deeply")
         .map(|()| depth + 1)
 }
 
@@ -150,7 +150,7 @@ impl Parser<'_> {
             {
                 let Filter::Constant(Value::Text(substring)) = self.parse_operand(depth)? else {
                     return Err(Kind::BadFilter
-                        .because("CONTAINS, STARTSWITH and ENDSWITH need a text in quotes"));
+                        .error("CONTAINS, STARTSWITH and ENDSWITH need a text in quotes"));
                 };
                 Filter::Substring(Box::new(left), position, substring.into_owned(), !is_negated)
             } else if self.consume_if("LIKE") {

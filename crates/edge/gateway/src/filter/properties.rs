@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use broker::entries::Entry;
 use broker::groups::delay::DELIVER_AT;
 use messages::{
-    BORN_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, TAG_HEADER, TRACE_HEADER, id_of,
-    message_group,
+    BORN_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, TAG_HEADER, TRACE_HEADER,
+    message_group, short_message_id,
 };
 use records::Record;
 
@@ -38,7 +38,7 @@ impl<'a> Properties<'a> {
                     .chain(kafka_key)
                     .reduce(|joined_keys, key| format!("{joined_keys} {key}").into())
             }
-            "UNIQ_KEY" => Some(id_of(
+            "UNIQ_KEY" => Some(short_message_id(
                 &record,
                 self.topic_partition,
                 self.entry.offset.0,

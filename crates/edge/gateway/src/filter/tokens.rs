@@ -58,8 +58,8 @@ pub(super) fn tokenize(mut rest: &str, dialect: Dialect) -> Result<Vec<(Token<'_
 /// Builds the syntax error that `what` was expected at the start of `rest`.
 pub(super) fn expected_error(what: &str, rest: &str) -> Error {
     match rest {
-        "" => Kind::BadFilter.because(format_args!("the filter needs {what} at its end")),
-        rest => Kind::BadFilter.because(format_args!("the filter needs {what} at `{rest:.40}`")),
+        "" => Kind::BadFilter.error(format_args!("the filter needs {what} at its end")),
+        rest => Kind::BadFilter.error(format_args!("the filter needs {what} at `{rest:.40}`")),
     }
 }
 
@@ -167,9 +167,10 @@ fn read_number(text: &str) -> Option<(Token<'_>, &str)> {
         .map_or(after_fraction, after_digits);
     let number = text.strip_suffix(rest)?;
     Some(match number.parse() {
-        Ok(integer) => {
-            (Token::Constant(Value::Whole(integer)), rest.strip_prefix(['l', 'L']).unwrap_or(rest))
-        }
-        Err(_) => (Token::Constant(Value::Fraction(number.parse().ok()?)), rest),
+        Ok(integer) => (
+            Token::Constant(Value::Integer(integer)),
+            rest.strip_prefix(['l', 'L']).unwrap_or(rest),
+        ),
+        Err(_) => (Token::Constant(Value::Float(number.parse().ok()?)), rest),
     })
 }

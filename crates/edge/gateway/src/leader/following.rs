@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use broker::error::ReadRefusal;
-use broker::read::{Isolation, wait_for_more};
+use broker::error::PartitionReadError;
+use broker::read::{Isolation, wait_for_records};
 use broker::{Partition, TopicRef};
 use env::clock::{sleep, timeout};
 use records::Offset;
 
 use super::RequestHandler;
 use crate::error::Result;
-use crate::limits::SETTLED_AFTER;
+use crate::limits::METADATA_PROPAGATION_TIME;
 use crate::request::Read;
-use crate::stored::{FIRST_DELIVERY, PartitionId, Response, Stored};
+use crate::stored::{FIRST_DELIVERY, PartitionId, Response, StoredRecord};
 
 impl RequestHandler {
     fn leader_partition_by_id(&self, id: PartitionId) -> Result<Arc<Partition>> {
-        Ok(self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?)
+        Ok(self.replicas.topic(TopicRef::Id(id.topic_id()))?.leader_partition(id.number)?)
     }
 
     /// Reads committed records from offset `from`, and waits up to `max_wait` for the first. The response's `offset` is the next to read.
@@ -39,14 +39,14 @@ impl RequestHandler {
             let fetched =
                 match self.replicas.read_entries(&partition, from, Isolation::Committed).await {
                     Ok(fetched) => fetched,
-                    Err(ReadRefusal::OutOfRange { end, .. })
-                        if has_waited_for_metadata && !self.node.may_be_deposed() =>
+                    Err(PartitionReadError::OutOfRange { end, .. })
+                        if has_waited_for_metadata && !self.node.may_have_lost_leadership() =>
                     {
                         return Ok(end.into());
                     }
                     // The offset may come from a newer leader that this node does not know yet, so wait for the metadata and retry.
-                    Err(ReadRefusal::OutOfRange { .. }) => {
-                        sleep(SETTLED_AFTER).await;
+                    Err(PartitionReadError::OutOfRange { .. }) => {
+                        sleep(METADATA_PROPAGATION_TIME).await;
                         has_waited_for_metadata = true;
                         continue;
                     }
@@ -58,11 +58,11 @@ impl RequestHandler {
                 let messages = fetched
                     .entries
                     .into_iter()
-                    .map(|entry| Stored::new(id.number, FIRST_DELIVERY, entry))
+                    .map(|entry| StoredRecord::new(id.number, FIRST_DELIVERY, entry))
                     .collect();
                 return Ok(Response { messages, ..fetched.offsets.end.into() });
             }
-            timeout(remaining, wait_for_more(&high_watermarks)).await;
+            timeout(remaining, wait_for_records(&high_watermarks)).await;
         }
     }
 }

@@ -110,7 +110,7 @@ impl RequestHandler {
             .find_map(|partition| partition.offset);
         match committed {
             Some(committed) => Ok(committed.offset.into()),
-            None => Err(Kind::NoOffset.because("the group has no offset in this queue")),
+            None => Err(Kind::NoOffset.error("the group has no offset in this queue")),
         }
     }
 }

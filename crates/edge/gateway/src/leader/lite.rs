@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::queues::{ANSWER_BYTES, Lease, Selector};
-use broker::read::wait_for_more;
+use broker::queues::{LEASE_RESPONSE_BYTES, Lease, RecordSelector};
+use broker::read::wait_for_records;
 use env::clock::timeout;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -14,7 +14,7 @@ use records::Offset;
 
 use super::RequestHandler;
 use crate::error::Result;
-use crate::request::{Position, Source, Start};
+use crate::request::{KeySeekTarget, LeaseSource, Position};
 use crate::stored::{Response, TopicAndPartition};
 
 /// A lease request returns what it has after this time. Otherwise its caller would time out and lose the messages.
@@ -25,16 +25,22 @@ const RESCAN_BACKOFF: Duration = Duration::from_millis(5);
 
 impl RequestHandler {
     /// Lists the per-key queues that may have unconsumed messages for a consumer of RocketMQ lite topics. Each lite topic is one key.
-    pub(super) async fn queues_with_backlog(&self, source: &Source) -> Result<Vec<Source>> {
+    pub(super) async fn queues_with_backlog(
+        &self,
+        source: &LeaseSource,
+    ) -> Result<Vec<LeaseSource>> {
         let keys = source.lite_topics.clone().unwrap_or_default();
         let mut queues = Vec::new();
         for &partition_index in &source.partitions {
             let partition = self.leader_partition(&(source.topic.clone(), partition_index))?;
-            for group in
-                self.drivers.queues.unfinished_queues(&source.group, &partition, &*keys).await?
+            for group in self
+                .drivers
+                .queues
+                .keyed_queues_with_backlog(&source.group, &partition, &*keys)
+                .await?
             {
                 let topic = source.topic.clone();
-                queues.push(Source {
+                queues.push(LeaseSource {
                     group,
                     topic,
                     partitions: vec![partition_index],
@@ -50,10 +56,10 @@ impl RequestHandler {
     /// The error of one queue is returned only if no message was leased.
     pub(super) async fn lease_from_lite_topics(
         &self,
-        source: &Source,
+        source: &LeaseSource,
         lease: &Lease,
         max_count: usize,
-        selector: &dyn Selector,
+        selector: &dyn RecordSelector,
     ) -> Result<Response> {
         let sources =
             timeout(LEASE_TIME_MAX, self.queues_with_backlog(source)).await.transpose()?;
@@ -62,7 +68,10 @@ impl RequestHandler {
         let mut leased_bytes = 0;
         let mut last_error = None;
         for source in sources.unwrap_or_default() {
-            if leased.len() >= max_count || leased_bytes >= ANSWER_BYTES || self.now() >= deadline {
+            if leased.len() >= max_count
+                || leased_bytes >= LEASE_RESPONSE_BYTES
+                || self.now() >= deadline
+            {
                 break;
             }
 
@@ -95,7 +104,7 @@ impl RequestHandler {
     }
 
     /// Waits until one of a consumer's RocketMQ lite topics may have messages. Lists their queues again after each append.
-    pub(super) async fn wait_for_lite_topics(&self, source: Source) -> Result<Response> {
+    pub(super) async fn wait_for_lite_topics(&self, source: LeaseSource) -> Result<Response> {
         loop {
             let mut high_watermarks = Vec::new();
             for &partition_index in &source.partitions {
@@ -110,7 +119,7 @@ impl RequestHandler {
                 .map(|queue| self.wait_for_messages(queue))
                 .collect();
             let appended = async {
-                tokio::join!(wait_for_more(&high_watermarks), env::clock::sleep(RESCAN_BACKOFF))
+                tokio::join!(wait_for_records(&high_watermarks), env::clock::sleep(RESCAN_BACKOFF))
             };
             tokio::select! {
                 Some(outcome) = waits.next() => return outcome,
@@ -125,21 +134,21 @@ impl RequestHandler {
         topic_partition: TopicAndPartition,
         group: Arc<str>,
         key: Arc<str>,
-        start: Start,
+        start: KeySeekTarget,
     ) -> Result<Response> {
         let partition = self.leader_partition(&topic_partition)?;
         let offset = match start {
-            Start::At(position) => {
+            KeySeekTarget::At(position) => {
                 Offset(self.resolve_offset(topic_partition, position).await?.offset)
             }
-            Start::Offset(offset) => Offset(
+            KeySeekTarget::Offset(offset) => Offset(
                 offset.clamp(0, self.resolve_offset(topic_partition, Position::End).await?.offset),
             ),
-            Start::Tail(count) => {
-                self.drivers.queues.tail_of_key(&group, &key, &partition, count).await?
+            KeySeekTarget::Tail(count) => {
+                self.drivers.queues.offset_of_last_records(&group, &key, &partition, count).await?
             }
         };
-        self.drivers.queues.reset_key(&group, &key, &partition, offset).await?;
+        self.drivers.queues.reset_keyed_queue(&group, &key, &partition, offset).await?;
         Ok(offset.into())
     }
 }

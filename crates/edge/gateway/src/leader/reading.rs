@@ -6,10 +6,10 @@ use std::sync::Arc;
 use broker::TopicRef;
 use broker::config::ConsumeOrder;
 use broker::entries::Entry;
-use broker::error::ReadRefusal;
-use broker::offsets::OffsetAt;
-use broker::queues::{Lease, Line, Selector, Subscription};
-use broker::read::{Isolation, wait_for_more};
+use broker::error::PartitionReadError;
+use broker::offsets::OffsetSpec;
+use broker::queues::{Lease, LeaseSubscription, OrderingKeyHash, RecordSelector};
+use broker::read::{Isolation, wait_for_records};
 use env::clock::timeout;
 use messages::message_group;
 use records::delivery::QueueId;
@@ -18,8 +18,8 @@ use records::{Offset, Timestamp};
 use super::RequestHandler;
 use crate::error::{Kind, Result, unavailable};
 use crate::filter::{Expression, Filter, Properties};
-use crate::request::{AwaitRecords, Disposition, Position, Pull, PullResult, Source};
-use crate::stored::{FIRST_DELIVERY, Response, Stored, TopicAndPartition};
+use crate::request::{AwaitRecords, Disposition, LeaseSource, Position, Pull, PullResult};
+use crate::stored::{FIRST_DELIVERY, Response, StoredRecord, TopicAndPartition};
 
 /// Applies a consumer's filter to the records of a topic, and finds their ordering keys.
 struct MessageSelector {
@@ -29,12 +29,12 @@ struct MessageSelector {
     orders_by_record_key: bool,
 }
 
-impl Selector for MessageSelector {
+impl RecordSelector for MessageSelector {
     fn matches(&self, partition: i32, entry: &Entry) -> bool {
         self.filter.matches(&Properties { topic_partition: (&self.topic, partition), entry })
     }
 
-    fn line(&self, entry: &Entry) -> Option<Line> {
+    fn ordering_key(&self, entry: &Entry) -> Option<OrderingKeyHash> {
         let group = message_group(&entry.record(), self.orders_by_record_key)?;
         Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(group))
     }
@@ -42,12 +42,12 @@ impl Selector for MessageSelector {
 
 impl RequestHandler {
     /// The subscription of the source's group to its topic, with the source's partitions added.
-    pub(super) fn subscription(&self, source: &Source) -> Result<Arc<Subscription>> {
+    pub(super) fn subscription(&self, source: &LeaseSource) -> Result<Arc<LeaseSubscription>> {
         let topic = self.replicas.topic(TopicRef::Name(&source.topic))?.id;
         self.drivers
             .leases
-            .subscription(&source.group, topic, &source.partitions)
-            .map_err(|error| Kind::Busy.because(error))
+            .subscribe(&source.group, topic, &source.partitions)
+            .map_err(|error| Kind::Busy.error(error))
     }
 
     /// Leases up to `max_count` messages that match `filter` to a consumer. Does not wait for messages.
@@ -55,7 +55,7 @@ impl RequestHandler {
     /// The response has `is_early` set if a queue that must be read first is still loading.
     pub(super) async fn lease_messages(
         &self,
-        source: Source,
+        source: LeaseSource,
         lease: Lease,
         max_count: usize,
         filter: Expression,
@@ -81,7 +81,11 @@ impl RequestHandler {
     }
 
     /// Reads the messages that are still leased under `lease_token` again.
-    pub(super) async fn reread_leased(&self, source: Source, lease_token: i64) -> Result<Response> {
+    pub(super) async fn reread_leased(
+        &self,
+        source: LeaseSource,
+        lease_token: i64,
+    ) -> Result<Response> {
         let holder = Lease::holder_of(lease_token);
         let sources = if source.lite_topics.is_some() {
             self.queues_with_backlog(&source).await?
@@ -91,7 +95,9 @@ impl RequestHandler {
 
         let mut leased = Vec::new();
         for source in sources {
-            leased.extend(self.subscription(&source)?.repeat(&source.partitions, &holder).await?);
+            leased.extend(
+                self.subscription(&source)?.reread_leased(&source.partitions, &holder).await?,
+            );
         }
         Ok(Response::from(leased))
     }
@@ -108,16 +114,16 @@ impl RequestHandler {
                 let mut high_watermarks = Vec::new();
                 for &(partition_index, offset) in &fetch_offsets {
                     // A bad partition or offset also ends the wait. The caller's next fetch reports the error.
-                    let Ok(partition) = topic.partition(partition_index) else { return };
+                    let Ok(partition) = topic.leader_partition(partition_index) else { return };
                     let high_watermark = partition.high_watermark();
                     let visible_end =
-                        if is_committed { partition.last_stable() } else { high_watermark };
+                        if is_committed { partition.last_stable_offset() } else { high_watermark };
                     if !(visible_end.0..=high_watermark.0).contains(&offset) {
                         return;
                     }
                     high_watermarks.push((partition, high_watermark));
                 }
-                wait_for_more(&high_watermarks).await;
+                wait_for_records(&high_watermarks).await;
             }
         };
 
@@ -125,7 +131,7 @@ impl RequestHandler {
     }
 
     /// Waits until the consumer's partitions may have messages to lease.
-    pub(super) async fn wait_for_messages(&self, source: Source) -> Result<Response> {
+    pub(super) async fn wait_for_messages(&self, source: LeaseSource) -> Result<Response> {
         self.subscription(&source)?.wait(&source.partitions).await;
         Ok(Response::default())
     }
@@ -144,7 +150,7 @@ impl RequestHandler {
         let queue_id = QueueId { topic: topic_id, partition };
         self.drivers
             .leases
-            .dispose(&group, queue_id, Offset(offset), lease_token, disposition.into())
+            .update_lease(&group, queue_id, Offset(offset), lease_token, disposition.into())
             .await?;
         Ok(Response::default())
     }
@@ -174,7 +180,7 @@ impl RequestHandler {
                 messages,
                 next: next_offset.0,
                 start: partition.log_start().0,
-                end: partition.last_stable().0,
+                end: partition.last_stable_offset().0,
             };
 
             let window = match self
@@ -182,10 +188,14 @@ impl RequestHandler {
                 .read_entries(&partition, next_offset, Isolation::Committed)
                 .await
             {
-                Err(ReadRefusal::OutOfRange { .. }) if next_offset > partition.high_watermark() => {
-                    Kind::Unavailable
-                        .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
-                    return Ok(build_result(Vec::new(), partition.last_stable()));
+                Err(PartitionReadError::OutOfRange { .. })
+                    if next_offset > partition.high_watermark() =>
+                {
+                    Kind::Unavailable.ensure(
+                        partition.is_high_watermark_current(),
+                        "the new leader is not ready",
+                    )?;
+                    return Ok(build_result(Vec::new(), partition.last_stable_offset()));
                 }
                 window => window?,
             };
@@ -200,7 +210,7 @@ impl RequestHandler {
                     next_offset = entry.offset;
                     break;
                 }
-                messages.push(Stored::new(*partition_index, FIRST_DELIVERY, entry));
+                messages.push(StoredRecord::new(*partition_index, FIRST_DELIVERY, entry));
             }
 
             let remaining = deadline.saturating_sub(self.now());
@@ -209,7 +219,7 @@ impl RequestHandler {
             }
 
             if window.offsets.is_empty() {
-                timeout(remaining, wait_for_more(&high_watermarks)).await;
+                timeout(remaining, wait_for_records(&high_watermarks)).await;
             } else {
                 // Nothing in this window matched. Let other tasks run before reading the next.
                 tokio::task::yield_now().await;
@@ -221,7 +231,7 @@ impl RequestHandler {
     pub(super) async fn pull(&self, request: Pull) -> Result<Response> {
         let requested_offset = request.offset;
         let PullResult { messages, next: next_offset, .. } = self.read_filtered(request).await?;
-        Kind::OutOfRange.unless(
+        Kind::OutOfRange.ensure(
             next_offset >= requested_offset,
             format_args!("the queue ends before the offset {requested_offset}"),
         )?;
@@ -236,22 +246,22 @@ impl RequestHandler {
     ) -> Result<Response> {
         let partition = self.leader_partition(&topic_partition)?;
         let (at, isolation) = match at {
-            Position::Start => (OffsetAt::Earliest, Isolation::Committed),
-            Position::End => (OffsetAt::Latest, Isolation::Committed),
+            Position::Start => (OffsetSpec::Earliest, Isolation::Committed),
+            Position::End => (OffsetSpec::Latest, Isolation::Committed),
             Position::Time(timestamp_ms) => {
-                (OffsetAt::Time(Timestamp(timestamp_ms)), Isolation::Committed)
+                (OffsetSpec::Time(Timestamp(timestamp_ms)), Isolation::Committed)
             }
-            Position::AfterWritten => (OffsetAt::Latest, Isolation::Uncommitted),
+            Position::AfterWritten => (OffsetSpec::Latest, Isolation::Uncommitted),
             Position::WrittenSince(timestamp_ms) => {
-                (OffsetAt::Time(Timestamp(timestamp_ms)), Isolation::Uncommitted)
+                (OffsetSpec::Time(Timestamp(timestamp_ms)), Isolation::Uncommitted)
             }
         };
         // Only a search by time falls back to `end_offset`.
         let end_offset = match (at, isolation) {
-            (OffsetAt::Time(_), Isolation::Committed) => {
-                self.replicas.stable_end(&partition).await.map_err(unavailable)?
+            (OffsetSpec::Time(_), Isolation::Committed) => {
+                self.replicas.last_stable_offset(&partition).await.map_err(unavailable)?
             }
-            _ => isolation.end(&partition),
+            _ => isolation.readable_end(&partition),
         };
         let lookup = self.replicas.find_offset(&partition, at, isolation).await;
         Ok(lookup.map_err(unavailable)?.offset.unwrap_or(end_offset).into())

@@ -1,7 +1,7 @@
 //! Checks a batch at the leader of a topic that demands schemas.
 
-use broker::schema_gate::SchemaRefusal;
-use broker::{AppendRefusal, TopicRef};
+use broker::schema_gate::SchemaCheckError;
+use broker::{PartitionAppendError, TopicRef};
 
 use super::RequestHandler;
 use crate::error::{Result, unavailable};
@@ -22,8 +22,8 @@ impl RequestHandler {
         let topic = self.replicas.topic(TopicRef::Name(topic_name))?;
         let validation = Box::pin(self.replicas.schema_gate.check(&topic, batch)).await;
         validation.map_err(|schema_error| match schema_error {
-            SchemaRefusal::Refused(error) => AppendRefusal::from(error).into(),
-            SchemaRefusal::Unknown => {
+            SchemaCheckError::Rejected(error) => PartitionAppendError::from(error).into(),
+            SchemaCheckError::RegistryUnavailable => {
                 unavailable("the topic demands schemas, and the registry does not answer")
             }
         })

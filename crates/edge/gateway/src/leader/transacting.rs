@@ -1,6 +1,6 @@
 //! The steps of a gateway's transaction, at its coordinator and at the leaders of its partitions.
 
-use broker::append::acknowledged;
+use broker::append::wait_for_acks;
 use broker::transactions::{Producer, TransactionError};
 use records::{ProducerEpoch, ProducerId};
 use std::sync::Arc;
@@ -19,9 +19,9 @@ fn to_gateway_error(error: TransactionError) -> Error {
     match error {
         _ if error.is_retriable() => unavailable(error),
         TransactionError::UnknownServerError => {
-            Kind::TooLarge.because("the transaction has too many queues")
+            Kind::TooLarge.error("the transaction has too many queues")
         }
-        _ => Kind::Ended.because(error),
+        _ => Kind::Ended.error(error),
     }
 }
 
@@ -73,12 +73,12 @@ impl RequestHandler {
     /// Checks that a partition accepts writes, without writing: it has disk space and enough replicas, and they acknowledge its log end.
     async fn check_writable(&self, topic_partition: &TopicAndPartition) -> Result<()> {
         let partition = self.leader_partition(topic_partition)?;
-        Kind::Unavailable.unless(
-            !partition.storage().dir.is_full() && !partition.lacks_replicas(),
+        Kind::Unavailable.ensure(
+            !partition.storage().dir.is_full() && !partition.is_under_min_isr(),
             "the partition has no room, or too few replicas",
         )?;
-        let log_end = partition.own_end();
+        let log_end = partition.stored_end();
         let epoch = partition.leader_epoch();
-        acknowledged(&partition, log_end, epoch).await.map_err(unavailable)
+        wait_for_acks(&partition, log_end, epoch).await.map_err(unavailable)
     }
 }

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use broker::append::{Acks, Admission, Appended, acknowledged, append};
+use broker::append::{Acks, AppendedBatches, TransactionVerification, append, wait_for_acks};
 use broker::entries::Entry;
-use broker::groups::delay::{End, Key};
+use broker::groups::delay::{FiringKey, HalfOutcome};
 use broker::read::Isolation;
-use broker::transactions::GATEWAY_VERSION;
-use broker::{NotAppended, Partition, ProducedBatch, TopicId, TopicRef};
+use broker::transactions::GATEWAY_TRANSACTION_VERSION;
+use broker::{ConditionalAppendError, Partition, ProducedBatch, TopicId, TopicRef};
 use bytes::Bytes;
-use messages::{ID_HEADER, OWNER_HEADER, is_owned_by, is_user, text};
+use messages::{ID_HEADER, OWNER_HEADER, header_text, is_authenticated_owner, is_owned_by};
 use records::{Batch, BatchHeader, LeaderEpoch, Offset, ProducerId, Record, Timestamp};
 
 use super::{AppendKind, Attempt, Delivery, ExpectedMessage, RequestHandler};
 use crate::error::{Kind, Result, unavailable};
 use crate::idempotency::FindBatches;
 use crate::request::AppendUnless;
-use crate::stored::{FIRST_DELIVERY, Response, Stored, TopicAndPartition};
+use crate::stored::{FIRST_DELIVERY, Response, StoredRecord, TopicAndPartition};
 
 impl RequestHandler {
     /// Appends a batch, and waits for all in-sync replicas. `topic_id` guards against another topic with the same name.
@@ -34,18 +34,20 @@ impl RequestHandler {
             self.validate_schemas(&topic_partition, &batch).await?;
         }
         let partition = self.leader_partition(&topic_partition)?;
-        Kind::Unavailable
-            .unless(!self.node.is_cut_off(), "the leader has lost contact to its cluster")?;
+        Kind::Unavailable.ensure(
+            !self.node.is_cut_off_from_quorum(),
+            "the leader has lost contact to its cluster",
+        )?;
 
         let is_same_topic = topic_id.is_none_or(|id| id == partition.id().topic_id);
-        Kind::Unavailable.unless(is_same_topic, "this node has another topic of that name")?;
-        Kind::Unavailable.unless(
+        Kind::Unavailable.ensure(is_same_topic, "this node has another topic of that name")?;
+        Kind::Unavailable.ensure(
             delivery == Delivery::Immediate || partition.delays_delivery(),
             "delivery.delay is not in force yet",
         )?;
 
         if let Some((stored, epoch)) = duplicate {
-            acknowledged(&partition, stored.last_offset.next(), epoch)
+            wait_for_acks(&partition, stored.last_offset.next(), epoch)
                 .await
                 .map_err(unavailable)?;
             return Ok(self.duplicate_response(&partition, stored.first_offset()).await);
@@ -55,16 +57,16 @@ impl RequestHandler {
             AppendKind::Transactional => transaction_verification(&partition, &batch)?,
             AppendKind::Idempotent => None,
         };
-        let Appended { info, acknowledged_at, epoch, .. } =
+        let AppendedBatches { info, end_offset: acknowledged_at, epoch, .. } =
             append(&partition, &batch, Acks::All, verification)?;
-        acknowledged(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
+        wait_for_acks(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
 
-        if info.duplicate && has_idempotency_key(&batch) {
-            return Ok(self.duplicate_response(&partition, info.first).await);
+        if info.is_duplicate && has_idempotency_key(&batch) {
+            return Ok(self.duplicate_response(&partition, info.first_offset).await);
         }
         Ok(Response {
             timestamp: info.append_time.map(|timestamp| timestamp.0),
-            ..info.first.into()
+            ..info.first_offset.into()
         })
     }
 
@@ -89,7 +91,8 @@ impl RequestHandler {
         batch: &[u8],
     ) -> Option<(ProducedBatch, LeaderEpoch)> {
         let header = BatchHeader::parse(batch).ok()?;
-        let producer_id = header.producer_id.filter(|producer_id| producer_id.is_of_key())?;
+        let producer_id =
+            header.producer_id.filter(|producer_id| producer_id.is_idempotency_key())?;
         let partition = self.leader_partition(topic_partition).ok()?;
         let epoch = partition.leader_epoch();
         let stored = partition.log().ok()?.first_batch_of(producer_id, header.producer_epoch)?;
@@ -101,7 +104,7 @@ impl RequestHandler {
     /// The record count of each batch that earlier attempts with the request's idempotency key have stored in a partition.
     pub(super) fn find_batches(&self, request: &FindBatches) -> Result<Vec<usize>> {
         let partition = self.leader_partition(&request.partition)?;
-        Kind::Unavailable.unless(partition.is_leader(), "the partition has another leader")?;
+        Kind::Unavailable.ensure(partition.is_leader(), "the partition has another leader")?;
         let log = partition.log().map_err(unavailable)?;
         let record_counts = (0..).map_while(|batch_index| {
             let (id, epoch, sequence) = request.key.derive_producer(batch_index);
@@ -119,26 +122,33 @@ impl RequestHandler {
     pub(super) async fn append_unless_conflict(
         self: Arc<RequestHandler>,
         request: AppendUnless,
-    ) -> Result<Option<Stored>> {
+    ) -> Result<Option<StoredRecord>> {
         let AppendUnless { partition: id, batch, from, key, header } = request;
-        let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
+        let partition =
+            self.replicas.topic(TopicRef::Id(id.topic_id()))?.leader_partition(id.number)?;
         self.validate_schemas(&(partition.id().topic.clone(), id.number), &batch).await?;
 
         let conflicts = move |entry: &Entry| {
             let record = entry.record();
             record.key == Some(&key)
-                && header.as_ref().is_none_or(|(name, value)| text(&record, name) == Some(value))
+                && header
+                    .as_ref()
+                    .is_none_or(|(name, value)| header_text(&record, name) == Some(value))
         };
         let epoch = partition.leader_epoch();
-        let appending =
-            self.replicas.append_unless(partition.clone(), batch.clone(), Offset(from), conflicts);
+        let appending = self.replicas.append_unless_conflict(
+            partition.clone(),
+            batch.clone(),
+            Offset(from),
+            conflicts,
+        );
         let (required_offset, conflict) = match appending.await {
-            Ok(appended) => (appended.acknowledged_at, None),
-            Err(NotAppended::Conflict(entry)) => (entry.offset.next(), Some(entry)),
-            Err(NotAppended::Unreadable(error)) => return Err(unavailable(error)),
-            Err(NotAppended::Refused(error)) => return Err(error.into()),
+            Ok(appended) => (appended.end_offset, None),
+            Err(ConditionalAppendError::Conflict(entry)) => (entry.offset.next(), Some(entry)),
+            Err(ConditionalAppendError::Unreadable(error)) => return Err(unavailable(error)),
+            Err(ConditionalAppendError::Rejected(error)) => return Err(error.into()),
         };
-        acknowledged(&partition, required_offset, epoch).await.map_err(unavailable)?;
+        wait_for_acks(&partition, required_offset, epoch).await.map_err(unavailable)?;
 
         // A retry finds the record of its first attempt, which is not a conflict.
         let is_from_earlier_attempt = |entry: &Entry| {
@@ -149,7 +159,7 @@ impl RequestHandler {
         };
         Ok(conflict
             .filter(|entry| !is_from_earlier_attempt(entry))
-            .map(|entry| Stored::new(id.number, FIRST_DELIVERY, entry)))
+            .map(|entry| StoredRecord::new(id.number, FIRST_DELIVERY, entry)))
     }
 
     /// Stores a RocketMQ half message, which stays invisible until its transaction commits.
@@ -169,7 +179,7 @@ impl RequestHandler {
         let duplicate_check = (attempt == Attempt::Retry).then_some(is_same_message);
         let delays = &self.drivers.delays;
         let offset = delays
-            .prepare_half(&partition, batch, first_check, quota_owner_of, duplicate_check)
+            .append_half_record(&partition, batch, first_check, quota_owner_of, duplicate_check)
             .await?;
         Ok(offset.into())
     }
@@ -180,12 +190,12 @@ impl RequestHandler {
         topic_partition: TopicAndPartition,
         offset: i64,
         expected: ExpectedMessage,
-        decision: End,
+        decision: HalfOutcome,
     ) -> Result<Response> {
         let partition = self.leader_partition(&topic_partition)?;
         self.drivers
             .delays
-            .end_half(&partition, Offset(offset), decision, expected.matcher())
+            .end_half_record(&partition, Offset(offset), decision, expected.matcher())
             .await?;
         Ok(Response::default())
     }
@@ -198,8 +208,8 @@ impl RequestHandler {
         expected: ExpectedMessage,
         deliver_at_ms: i64,
     ) -> Result<Response> {
-        let key = Key { due: Timestamp(deliver_at_ms), origin: Offset(offset) };
-        let user = expected.owner.clone().filter(|owner| is_user(owner));
+        let key = FiringKey { due_time: Timestamp(deliver_at_ms), original_offset: Offset(offset) };
+        let user = expected.owner.clone().filter(|owner| is_authenticated_owner(owner));
         let partition = self.leader_partition(&topic_partition)?;
         self.drivers
             .delays
@@ -212,28 +222,36 @@ impl RequestHandler {
 /// Whether the producer id of a batch was derived from a client's idempotency key.
 fn has_idempotency_key(batch: &[u8]) -> bool {
     BatchHeader::parse(batch)
-        .is_ok_and(|header| header.producer_id.is_some_and(ProducerId::is_of_key))
+        .is_ok_and(|header| header.producer_id.is_some_and(ProducerId::is_idempotency_key))
 }
 
 /// Whether two records have the same value, message id and owner.
 fn is_same_message(left: &Record<'_>, right: &Record<'_>) -> bool {
     left.value == right.value
-        && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(left, name) == text(right, name))
+        && [ID_HEADER, OWNER_HEADER]
+            .iter()
+            .all(|name| header_text(left, name) == header_text(right, name))
 }
 
 /// Admits a transactional batch to a partition.
 ///
 /// The leader does not ask the coordinator, because the sending gateway has done that for all its partitions at once.
-fn transaction_verification(partition: &Arc<Partition>, batch: &[u8]) -> Result<Admission> {
-    let header = BatchHeader::parse(batch).map_err(|error| Kind::Invalid.because(error))?;
-    let verification =
-        partition.verification(header.producer_id.unwrap_or_default(), header.producer_epoch)?;
-    Ok(verification.map(|verification| verification.of_version(GATEWAY_VERSION)))
+fn transaction_verification(
+    partition: &Arc<Partition>,
+    batch: &[u8],
+) -> Result<TransactionVerification> {
+    let header = BatchHeader::parse(batch).map_err(|error| Kind::Invalid.error(error))?;
+    let verification = partition
+        .required_verification(header.producer_id.unwrap_or_default(), header.producer_epoch)?;
+    Ok(verification
+        .map(|verification| verification.with_transaction_version(GATEWAY_TRANSACTION_VERSION)))
 }
 
 /// The user against whose limit a delayed or half message counts.
 fn quota_owner_of(record: &Record<'_>) -> Option<String> {
-    text(record, OWNER_HEADER).filter(|owner| is_user(owner)).map(str::to_owned)
+    header_text(record, OWNER_HEADER)
+        .filter(|owner| is_authenticated_owner(owner))
+        .map(str::to_owned)
 }
 
 impl ExpectedMessage {
@@ -241,7 +259,7 @@ impl ExpectedMessage {
     fn matcher(self) -> impl FnOnce(&Record<'_>) -> bool {
         let ExpectedMessage { id, owner } = self;
         move |record| {
-            text(record, ID_HEADER) == Some(&id)
+            header_text(record, ID_HEADER) == Some(&id)
                 && owner.is_none_or(|owner| is_owned_by(record, &owner))
         }
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use broker::access::{
-    ANONYMOUS, Acl, Action, Change, Credential, Defect, Hash, WILDCARD, principal_of,
+    ANONYMOUS, Acl, Action, Credential, PolicyChange, PolicyMistake, ScramHash, WILDCARD,
+    principal_of,
 };
 use serde::{Deserialize, Serialize};
 
@@ -50,8 +51,7 @@ pub struct ImportedAccounts {
 
 impl ImportedAccounts {
     /// The warnings to show to the operator, one line each.
-    #[deprecated = "RN:pub:9676716:notes:warnings"]
-    pub fn notes(&self) -> impl Iterator<Item = String> {
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
         let skipped = self.kept.iter().map(|user| {
             format!("the user {user} is left out with its permissions, because that name is taken here; to give it those permissions, import them without the user")
         });
@@ -97,7 +97,7 @@ impl Agent {
     /// Removals and denials come first, and users last, so that nobody has too many permissions if the import is interrupted.
     #[env::boxed]
     pub async fn import_accounts(&self, accounts: Accounts) -> Result<ImportedAccounts> {
-        self.require_for_cluster(Action::Alter)?;
+        self.require_cluster_permission(Action::Alter)?;
         let Accounts {
             users,
             rules: mut acls,
@@ -113,7 +113,7 @@ impl Agent {
         for (user, new_credential) in users {
             let existing_user = policy.users().get(&user);
             let imported_credential =
-                existing_user.and_then(|by_hash| by_hash.get(&Hash::Imported));
+                existing_user.and_then(|by_hash| by_hash.get(&ScramHash::Imported));
             let has_same_hash_format = |credential: &Credential| {
                 credential.to_rabbitmq().is_some() == new_credential.to_rabbitmq().is_some()
             };
@@ -130,9 +130,9 @@ impl Agent {
                 if existing_user.is_some() {
                     report.changed.push(user.clone());
                 }
-                credentials.push(Change::SetCredential {
+                credentials.push(PolicyChange::SetCredential {
                     user,
-                    hash: Hash::Imported,
+                    hash: ScramHash::Imported,
                     credential: Some(new_credential),
                 });
             }
@@ -147,7 +147,9 @@ impl Agent {
         // The other broker's names are exact, so an odd one is no mistake here.
         let config = self.gateway.config();
         acls.retain(|acl| {
-            let defect = acl.defect(&config.security.super_users).filter(Defect::matches_nothing);
+            let defect = acl
+                .find_mistake(&config.security.super_users)
+                .filter(PolicyMistake::matches_nothing);
             let Some(defect) = defect else { return true };
             report.ineffective.push(format!("the ACL '{acl}' is left out: {defect}"));
             false
@@ -164,15 +166,18 @@ impl Agent {
             BTreeSet::from_iter(&replaced_acls).into_iter().map(ToString::to_string).collect();
         acls.retain(|acl| !policy.acls().contains(acl));
 
-        let mut changes = Vec::from_iter(acls.into_iter().map(Change::AddAcl).chain(credentials));
+        let mut changes =
+            Vec::from_iter(acls.into_iter().map(PolicyChange::AddAcl).chain(credentials));
         report.is_idle = total_count > 0 && self.gateway.guard().is_open();
         report.added = changes.len();
         report.unchanged = total_count - changes.len();
-        changes.splice(..0, BTreeSet::from_iter(replaced_acls).into_iter().map(Change::RemoveAcl));
+        changes.splice(
+            ..0,
+            BTreeSet::from_iter(replaced_acls).into_iter().map(PolicyChange::RemoveAcl),
+        );
 
         for change in &changes {
-            let to_error =
-                |reason| Kind::Invalid.because(format_args!("Cannot {change}: {reason}"));
+            let to_error = |reason| Kind::Invalid.error(format_args!("Cannot {change}: {reason}"));
             policy.check(change).map_err(to_error)?;
         }
 

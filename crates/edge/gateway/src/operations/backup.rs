@@ -49,9 +49,12 @@ pub enum BackupRequest {
 impl Agent {
     /// Handles a backup request, and appends the response to `buffer`. Reading the metadata goes to the audit log.
     #[env::boxed]
-    #[deprecated = "RN:pub:8477713:back_up:handle_backup_request"]
-    pub async fn back_up(&self, request: BackupRequest, buffer: Vec<u8>) -> Result<Vec<u8>> {
-        self.require_for_cluster(broker::access::Action::Alter)?;
+    pub async fn handle_backup_request(
+        &self,
+        request: BackupRequest,
+        buffer: Vec<u8>,
+    ) -> Result<Vec<u8>> {
+        self.require_cluster_permission(broker::access::Action::Alter)?;
         let outcome = self.execute_backup_request(request, buffer).await;
         match request {
             BackupRequest::Metadata => self.audit("Backup", "read the metadata", outcome),
@@ -71,8 +74,8 @@ impl Agent {
         let broker = &self.gateway.broker;
         match request {
             BackupRequest::Metadata => {
-                Kind::Unavailable.unless(
-                    !broker.member().is_cut_off(),
+                Kind::Unavailable.ensure(
+                    !broker.local_node().is_cut_off_from_quorum(),
                     "This node cannot reach a majority of the cluster.",
                 )?;
                 let image = broker.image();
@@ -82,22 +85,25 @@ impl Agent {
                 encoding.await.map_err(unavailable)?.map_err(unavailable)
             }
             BackupRequest::Pause { token, time_max } => {
-                let is_paused = broker.replicas().pause(token, time_max).await;
+                let is_paused = broker.replicas().pause_high_watermarks(token, time_max).await;
                 Kind::Unavailable
-                    .unless(is_paused, "Another backup pauses this node.")
+                    .ensure(is_paused, "Another backup pauses this node.")
                     .map(|()| buffer)
             }
             BackupRequest::Resume(token) => {
-                let paused =
-                    broker.replicas().resume(token).await.filter(|_| !broker.member().is_cut_off());
+                let paused = broker
+                    .replicas()
+                    .resume_high_watermarks(token)
+                    .await
+                    .filter(|_| !broker.local_node().is_cut_off_from_quorum());
                 let paused = paused.ok_or_else(|| unavailable("The pause has ended early."))?;
                 postcard::to_extend(&paused, buffer).map_err(unavailable)
             }
             BackupRequest::Complete(time_ms) => {
-                broker.replicas().note_backup(time_ms).await.map(|()| buffer).map_err(unavailable)
+                broker.replicas().record_backup(time_ms).await.map(|()| buffer).map_err(unavailable)
             }
             BackupRequest::Hold(blocks_trims) => {
-                broker.replicas().hold_trims(if blocks_trims {
+                broker.replicas().block_deletions_for(if blocks_trims {
                     TRIM_BLOCK_TIME
                 } else {
                     Duration::ZERO
@@ -111,10 +117,15 @@ impl Agent {
                 last: previous_batch,
                 is_old: is_from_earlier_backup,
             } => {
-                let partition = broker.topic(TopicRef::Id(topic))?.partition(partition)?;
+                let partition = broker.topic(TopicRef::Id(topic))?.leader_partition(partition)?;
                 let stored = broker
                     .replicas()
-                    .read_stored(&partition, Offset(from), previous_batch, is_from_earlier_backup)
+                    .read_for_backup(
+                        &partition,
+                        Offset(from),
+                        previous_batch,
+                        is_from_earlier_backup,
+                    )
                     .await?;
                 postcard::to_extend(&stored, buffer).map_err(unavailable)
             }

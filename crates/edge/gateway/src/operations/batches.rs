@@ -13,9 +13,9 @@ use wire::messages::fetch::{
 };
 
 use crate::agent::Agent;
-use crate::error::{Kind, Result, check_error_code, incomplete, unavailable};
-use crate::limits::NODE_WAIT;
-use crate::peers::{Offsets, insist};
+use crate::error::{Kind, Result, check_error_code, incomplete_response, unavailable};
+use crate::limits::NODE_TIMEOUT;
+use crate::peers::{Offsets, retry_while_unavailable};
 
 /// How long a fetch waits if it finds nothing although the leader has reported records.
 const EMPTY_FETCH_WAIT_MS: i32 = 10;
@@ -25,8 +25,7 @@ pub struct FetchedBatches {
     /// The partition.
     pub partition: i32,
     /// The offset that was asked for, or the start of the log if that is later.
-    #[deprecated = "RN:pub:7765677:next:next_offset"]
-    pub next: i64,
+    pub next_offset: i64,
     /// The end of what readers could see at the time of the fetch.
     end_offset: i64,
     /// The batches. The last one may be cut off.
@@ -36,52 +35,55 @@ pub struct FetchedBatches {
 }
 
 impl Agent {
-    /// Looks up the offsets of partitions at `timestamp`, which may be [`crate::START`] or [`crate::END`]. A time after the last record gives the end.
+    /// Looks up the offsets of partitions at `timestamp`, which may be [`crate::EARLIEST_TIMESTAMP`] or [`crate::LATEST_TIMESTAMP`]. A time after the last record gives the end.
     #[env::boxed]
-    #[deprecated = "RN:pub:8252029:offsets:list_offsets"]
-    pub async fn offsets(
+    pub async fn list_offsets(
         &self,
         topic: &TopicImage,
         partitions: &[i32],
         timestamp: i64,
         isolation: Isolation,
     ) -> Result<Offsets> {
-        self.require_sight(Resource::topic(&topic.name))?;
-        self.gateway.kafka_clients.offsets(topic, partitions, timestamp, isolation).await
+        self.require_visible(Resource::topic(&topic.name))?;
+        self.gateway.kafka_clients.list_offsets(topic, partitions, timestamp, isolation).await
     }
 
     /// The last leader epoch in which a partition may have been truncated; 0 if there was none.
     #[must_use]
-    #[deprecated = "RN:pub:542404:last_recovery:last_truncation_epoch"]
-    pub fn last_recovery(&self, topic: TopicId, partition: i32) -> i32 {
-        self.gateway.broker.drivers().last_recovery(topic, partition).0
+    pub fn last_truncation_epoch(&self, topic: TopicId, partition: i32) -> i32 {
+        self.gateway.broker.drivers().last_truncation_epoch(topic, partition).0
     }
 
     /// Checks a consumer's position in `topic` for log truncation, and returns the position at which to resume.
-    #[deprecated = "RN:pub:8195729:validate:validate_position"]
-    pub async fn validate(&self, topic: &TopicImage, position: LogPosition) -> Result<LogPosition> {
-        self.gateway.remote().validate(LogPosition { topic: topic.id, ..position }).await
+    pub async fn validate_position(
+        &self,
+        topic: &TopicImage,
+        position: LogPosition,
+    ) -> Result<LogPosition> {
+        self.gateway
+            .internal_client()
+            .validate_position(LogPosition { topic: topic.id, ..position })
+            .await
     }
 
     /// The offset at which an earlier leader epoch ended. A position from that epoch is valid only up to this offset.
     #[env::boxed]
-    #[deprecated = "RN:pub:298705:end_of_epoch:end_offset_for_epoch"]
-    pub async fn end_of_epoch(
+    pub async fn end_offset_for_epoch(
         &self,
         topic: &TopicImage,
         partition: i32,
         epoch: i32,
     ) -> Result<i64> {
-        self.require_sight_of_queue(&topic.name)?;
+        self.require_topic_visible(&topic.name)?;
         let (epoch, offset) = (records::LeaderEpoch(epoch), records::Offset::MAX);
         let position = LogPosition { topic: topic.id, partition, epoch, offset };
-        Ok(self.gateway.remote().validate(position).await?.offset.0)
+        Ok(self.gateway.internal_client().validate_position(position).await?.offset.0)
     }
 
     /// Sends one Fetch request for partitions that `leader` leads. `fetch_offsets` has each partition with its offset. Each partition succeeds or
     /// fails by itself.
     ///
-    /// This charges no quota. A search reads more than it returns, so the caller charges what it uses with [`Agent::pay`].
+    /// This charges no quota. A search reads more than it returns, so the caller charges what it uses with [`Agent::charge_quota_and_wait`].
     #[env::boxed]
     pub async fn fetch(
         &self,
@@ -104,13 +106,13 @@ impl Agent {
             let has_records = self
                 .gateway
                 .router
-                .at_node(leader, &await_request, wait + NODE_WAIT)
+                .call_node(leader, &await_request, wait + NODE_TIMEOUT)
                 .await
                 .map_err(|error| unavailable(error.message))?;
 
             // If the fetch finds nothing although records were reported, the caller must not spin.
             max_wait_ms = if has_records { EMPTY_FETCH_WAIT_MS } else { 0 };
-            permit = self.gateway.kafka_clients.fetch_turn(leader).await;
+            permit = self.gateway.kafka_clients.acquire_fetch_permit(leader).await;
         }
 
         let to_fetch_partition = |&(partition, fetch_offset): &(i32, i64)| FetchPartition {
@@ -134,7 +136,7 @@ impl Agent {
             ..Default::default()
         };
 
-        let response = self.gateway.kafka_clients.ask(leader, &request).await?;
+        let response = self.gateway.kafka_clients.send_request(leader, &request).await?;
         drop(permit);
         check_error_code(response.error_code, None)?;
         let fetch_offsets = fetch_offsets.iter().copied().collect();
@@ -147,8 +149,7 @@ impl Agent {
 
     /// Fetches one partition from an offset below its end, with retries. The result has batches, or its `next` has skipped a gap.
     #[env::boxed]
-    #[deprecated = "RN:pub:1859067:read:fetch_partition"]
-    pub async fn read(
+    pub async fn fetch_partition(
         &self,
         source: (&TopicImage, Isolation),
         partition: i32,
@@ -160,18 +161,18 @@ impl Agent {
             let leader = self.gateway.kafka_clients.leader(topic.id, partition)?;
             let mut results =
                 self.fetch(source, leader, &[(partition, offset)], max_bytes, 0).await?;
-            let mut fetched = results.pop().ok_or_else(incomplete)??;
-            if fetched.bytes.is_empty() && fetched.next == offset {
+            let mut fetched = results.pop().ok_or_else(incomplete_response)??;
+            if fetched.bytes.is_empty() && fetched.next_offset == offset {
                 if fetched.end_offset <= offset {
                     return Err(unavailable(format_args!(
                         "The new leader of partition {partition} is not ready."
                     )));
                 }
-                fetched.next = fetched.end_offset;
+                fetched.next_offset = fetched.end_offset;
             }
             Ok(fetched)
         };
-        insist(attempt).await
+        retry_while_unavailable(attempt).await
     }
 }
 
@@ -182,7 +183,7 @@ fn to_fetched_batches(
     isolation: Isolation,
 ) -> Result<FetchedBatches> {
     let partition = data.partition_index;
-    let mut next_offset = *fetch_offsets.get(&partition).ok_or_else(incomplete)?;
+    let mut next_offset = *fetch_offsets.get(&partition).ok_or_else(incomplete_response)?;
     match ErrorCode::from_wire(data.error_code) {
         // Retention has deleted the records.
         ErrorCode::OffsetOutOfRange if next_offset < data.log_start_offset => {
@@ -190,7 +191,7 @@ fn to_fetched_batches(
         }
         ErrorCode::OffsetOutOfRange => {
             return Err(Kind::OutOfRange
-                .because(format!("Partition {partition} ends before offset {next_offset}.")));
+                .error(format!("Partition {partition} ends before offset {next_offset}.")));
         }
         _ => check_error_code(data.error_code, None)?,
     }
@@ -202,7 +203,7 @@ fn to_fetched_batches(
     let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
     Ok(FetchedBatches {
         partition,
-        next: next_offset,
+        next_offset,
         end_offset,
         bytes,
         aborted: data.aborted_transactions.unwrap_or_default(),

@@ -31,24 +31,24 @@ pub enum CertificateRequest {
 impl Agent {
     /// Makes all nodes reject the certificates with a key, and close the connections that have presented one. Also revokes the delegation tokens that the key's holder may know.
     pub async fn revoke_key(&self, key_id: String, subject: String) -> Result<()> {
-        self.require_for_cluster(Action::Alter)?;
-        if let Some(reason) = self.gateway.guard().objection_to_revoking(&key_id) {
-            return Err(Kind::Invalid.because(reason));
+        self.require_cluster_permission(Action::Alter)?;
+        if let Some(reason) = self.gateway.guard().reason_not_to_revoke(&key_id) {
+            return Err(Kind::Invalid.error(reason));
         }
         let outcome = self.gateway.accounts().revoke_key(self.caller(), key_id, subject).await?;
-        outcome.map_err(|error| Kind::Invalid.because(error))
+        outcome.map_err(|error| Kind::Invalid.error(error))
     }
 
     /// Revokes the delegation tokens that a user owns, has requested or may renew, or all tokens for `None`. The user needs no stored password. Returns how many tokens were revoked.
     pub async fn revoke_tokens(&self, user: Option<String>) -> Result<usize> {
-        self.require_for_cluster(Action::Alter)?;
+        self.require_cluster_permission(Action::Alter)?;
         let principals = user.map(|user| vec![principal_of(&user)]);
         Ok(self.gateway.accounts().revoke_tokens(self.caller(), principals).await?)
     }
 
     /// The ids of the revoked keys, each with the subject of its certificate.
     pub fn revoked_keys(&self) -> Result<BTreeMap<String, String>> {
-        self.require_for_cluster(Action::Describe)?;
+        self.require_cluster_permission(Action::Describe)?;
         Ok(BTreeMap::clone(self.gateway.guard().policy().revoked_keys()))
     }
 }

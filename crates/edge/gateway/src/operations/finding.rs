@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use broker::TopicImage;
 use broker::access::{Action, QuotaKind, Resource};
-use broker::search::STEP_BYTES;
+use broker::search::SEARCH_STEP_BYTES_MAX;
 use env::clock::timeout;
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
-use crate::finding::{FindRequest, Page, SearchQuery, SearchRange, SearchResult, SearchStep, Term};
+use crate::finding::{
+    FindRequest, SearchPage, SearchQuery, SearchRange, SearchResult, SearchStep, SearchTerm,
+};
 use crate::limits::CALL_TIME_MAX;
-use crate::stored::Stored;
+use crate::stored::StoredRecord;
 
 /// The partitions that one search reads at a time. Consumers need the other threads that read from disks.
 const CONCURRENT_STEPS_MAX: usize = 8;
@@ -27,7 +29,7 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The most records in a response.
 const RESPONSE_RECORDS_MAX: usize = 10_000;
 
-fn total_record_bytes(messages: &[Stored]) -> usize {
+fn total_record_bytes(messages: &[StoredRecord]) -> usize {
     messages.iter().map(|message| message.record.len()).sum()
 }
 
@@ -43,15 +45,14 @@ impl Agent {
     ///
     /// Each partition contributes the matches with its highest offsets. An error in a partition fails the search only if nothing was found.
     #[env::boxed]
-    #[deprecated = "RN:pub:9101581:find:search"]
-    pub async fn find(
+    pub async fn search(
         &self,
         topic: &TopicImage,
         query: &SearchQuery,
         timeout: Duration,
     ) -> Result<SearchResult> {
         self.require_search(topic)?;
-        let timeout = self.throttle(QuotaKind::Fetch, timeout).await?;
+        let timeout = self.wait_for_quota(QuotaKind::Fetch, timeout).await?;
         let deadline = self.gateway.router.now().saturating_add(timeout);
         let backward_range = |partition, offsets| SearchRange {
             partition,
@@ -76,11 +77,11 @@ impl Agent {
 
         let full_ranges =
             Vec::from_iter(partitions.map(|partition| backward_range(partition, 0..i64::MAX)));
-        if let Term::Any(text) = &query.term
+        if let SearchTerm::Any(text) = &query.term
             && self.has_key_index(topic)
         {
             // The index finds keys and message ids. Only other ids need the scan.
-            for term in [Term::Key(text.clone().into()), Term::Id(text.clone())] {
+            for term in [SearchTerm::Key(text.clone().into()), SearchTerm::Id(text.clone())] {
                 let query = SearchQuery { term, ..query.clone() };
                 let result =
                     self.search_newest(topic, &query, full_ranges.clone(), deadline).await?;
@@ -152,25 +153,24 @@ impl Agent {
 
     /// Runs one search step in each range, or in as many as fill a response. Each step returns at most `query.count` records.
     #[env::boxed]
-    #[deprecated = "RN:pub:4194629:find_page:search_page"]
-    pub async fn find_page(
+    pub async fn search_page(
         &self,
         topic: &TopicImage,
         query: &SearchQuery,
         ranges: Vec<SearchRange>,
-    ) -> Result<Page> {
+    ) -> Result<SearchPage> {
         self.require_search(topic)?;
         let partition_exists = |range: &SearchRange| topic.partition(range.partition).is_some();
         let are_ranges_valid =
             ranges.len() <= topic.partitions.len() && ranges.iter().all(partition_exists);
-        Kind::Invalid.unless(are_ranges_valid, "the topic has no such partition")?;
+        Kind::Invalid.ensure(are_ranges_valid, "the topic has no such partition")?;
 
         let deadline = self.gateway.router.now() + CALL_TIME_MAX;
         let steps = stream::iter(ranges.clone());
         let mut steps = steps
             .map(|range| self.run_search_step(topic, query.clone(), range, deadline))
             .buffered(CONCURRENT_STEPS_MAX);
-        let mut merged = Page::default();
+        let mut merged = SearchPage::default();
         let mut completed_steps = 0;
         let mut bytes = 0;
         while bytes < RESPONSE_BYTES_MAX
@@ -199,22 +199,25 @@ impl Agent {
         query: SearchQuery,
         mut range: SearchRange,
         deadline: Duration,
-    ) -> Result<Page> {
+    ) -> Result<SearchPage> {
         let router = &self.gateway.router;
         let topic_partition = (topic.name.clone(), range.partition);
         // Wait for the quota that earlier steps have used before this step, so that no match is delayed by it.
-        self.pay(QuotaKind::Fetch, 0).await;
+        self.charge_quota_and_wait(QuotaKind::Fetch, 0).await;
 
         let request = SearchStep {
             topic: (topic.name.clone(), topic.id),
             stretch: range.clone(),
             sought: query,
         };
-        let deadlines = router.within(deadline.saturating_sub(router.now()));
-        let response = router.at_leader(&topic_partition, &request, deadlines).await?;
+        let deadlines = router.deadlines_after(deadline.saturating_sub(router.now()));
+        let response = router.call_leader(&topic_partition, &request, deadlines).await?;
         // A step that has stopped early has scanned its full byte limit.
-        let scanned_bytes = if response.is_early { STEP_BYTES } else { 0 };
-        self.charge(QuotaKind::Fetch, total_record_bytes(&response.messages).max(scanned_bytes));
+        let scanned_bytes = if response.is_early { SEARCH_STEP_BYTES_MAX } else { 0 };
+        self.charge_quota(
+            QuotaKind::Fetch,
+            total_record_bytes(&response.messages).max(scanned_bytes),
+        );
         if range.is_backward {
             range.offsets.end = response.offset;
         } else {
@@ -222,15 +225,18 @@ impl Agent {
         }
 
         let rest = if range.offsets.is_empty() { Vec::new() } else { vec![range] };
-        Ok(Page { messages: response.messages, rest })
+        Ok(SearchPage { messages: response.messages, rest })
     }
 
     /// Serves a [`FindRequest`] of the command line with one page. `None` if the topic has no key index.
-    pub(crate) async fn handle_find_request(&self, request: FindRequest) -> Result<Option<Page>> {
+    pub(crate) async fn handle_find_request(
+        &self,
+        request: FindRequest,
+    ) -> Result<Option<SearchPage>> {
         self.require(Action::Read, Resource::topic(&request.topic))?;
         let topic = self.gateway.topic(&request.topic)?;
         if self.has_key_index(&topic) {
-            self.find_page(&topic, &request.sought, request.stretches).await.map(Some)
+            self.search_page(&topic, &request.sought, request.stretches).await.map(Some)
         } else {
             Ok(None)
         }
@@ -238,7 +244,7 @@ impl Agent {
 }
 
 /// Sorts the messages newest first, and truncates them to `max_count` and to `RESPONSE_BYTES_MAX`. Returns false if the byte limit dropped any.
-fn keep_newest(messages: &mut Vec<Stored>, max_count: usize) -> bool {
+fn keep_newest(messages: &mut Vec<StoredRecord>, max_count: usize) -> bool {
     messages.sort_by_key(|message| Reverse((message.timestamp, message.offset, message.partition)));
     messages.truncate(max_count);
     let len_before = messages.len();

@@ -12,7 +12,7 @@ use records::Offset;
 use wire::ErrorCode;
 
 use crate::agent::Agent;
-use crate::error::{Result, no_such};
+use crate::error::{Result, not_found};
 use crate::limits::CALL_TIME_MAX;
 use crate::request::Request;
 use crate::stored::TopicAndPartition;
@@ -22,17 +22,19 @@ pub type CommittedOffsets = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>
 
 impl Agent {
     async fn admin_client(&self) -> Result<Admin> {
-        Ok(Admin::new(&self.gateway.kafka_clients.cluster().await?))
+        Ok(Admin::new(&self.gateway.kafka_clients.connect_to_cluster().await?))
     }
 
     /// Adds a topic to a share group at its coordinator, so that tools show the group's lag in it.
     #[env::boxed]
-    #[deprecated = "RN:pub:9396078:register:register_share_topic"]
-    pub async fn register(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
-        self.require_reading(&group, &topic)?;
+    pub async fn register_share_topic(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
+        self.require_group_read(&group, &topic)?;
         let router = &self.gateway.router;
         let request = Request::Register { group: group.clone(), topic };
-        router.at_coordinator(&group, &request, router.within(CALL_TIME_MAX)).await.map(drop)
+        router
+            .call_coordinator(&group, &request, router.deadlines_after(CALL_TIME_MAX))
+            .await
+            .map(drop)
     }
 
     /// Commits one offset of a group without members.
@@ -45,11 +47,11 @@ impl Agent {
         timeout: Duration,
     ) -> Result<()> {
         let (topic, _) = &topic_partition;
-        self.require_reading(&group, topic)?;
+        self.require_group_read(&group, topic)?;
         let router = &self.gateway.router;
         let request =
             Request::CommitOffset { group: group.clone(), place: topic_partition, offset };
-        router.at_coordinator(&group, &request, router.within(timeout)).await.map(drop)
+        router.call_coordinator(&group, &request, router.deadlines_after(timeout)).await.map(drop)
     }
 
     /// Fetches a group's committed offset in one partition from its coordinator.
@@ -60,12 +62,12 @@ impl Agent {
         topic_partition: TopicAndPartition,
         timeout: Duration,
     ) -> Result<i64> {
-        self.require_sight(Resource::group(&group))?;
+        self.require_visible(Resource::group(&group))?;
         let (topic, _) = &topic_partition;
-        self.require_sight(Resource::topic(topic))?;
+        self.require_visible(Resource::topic(topic))?;
         let router = &self.gateway.router;
         let request = Request::FetchOffset { group: group.clone(), place: topic_partition };
-        Ok(router.at_coordinator(&group, &request, router.within(timeout)).await?.offset)
+        Ok(router.call_coordinator(&group, &request, router.deadlines_after(timeout)).await?.offset)
     }
 
     /// The node that coordinates a group.
@@ -81,13 +83,13 @@ impl Agent {
         &self,
         name: &str,
     ) -> Result<(GroupDescription, CommittedOffsets, bool)> {
-        self.require_sight(Resource::group(name))?;
+        self.require_visible(Resource::group(name))?;
         // Looking for a coordinator would create the offsets topic.
-        self.gateway.topic(OFFSETS_TOPIC).map_err(|_| no_such("group", name))?;
+        self.gateway.topic(OFFSETS_TOPIC).map_err(|_| not_found("group", name))?;
         let admin = self.admin_client().await?;
         let mut group = match admin.describe_group(name).await {
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
-                return Err(no_such("group", name));
+                return Err(not_found("group", name));
             }
             described => described?,
         };
@@ -96,19 +98,25 @@ impl Agent {
             let start_offsets = admin.share_offsets(name).await?.into_iter();
             start_offsets
                 .map(|share_offset| {
-                    (share_offset.place, (Some(share_offset.start.0), share_offset.lag))
+                    (
+                        share_offset.topic_partition,
+                        (Some(share_offset.start_offset.0), share_offset.lag),
+                    )
                 })
                 .collect()
         } else {
             let offsets = admin.group_offsets(name, None).await?.into_iter();
             offsets
-                .map(|group_offset| (group_offset.place, (Some(group_offset.offset.0), None)))
+                .map(|group_offset| {
+                    (group_offset.topic_partition, (Some(group_offset.offset.0), None))
+                })
                 .collect()
         };
 
         let mut is_complete = true;
         let mut check_visible = |topic_partition: &TopicPartition| {
-            let is_allowed = self.may(Action::Describe, Resource::topic(&topic_partition.topic));
+            let is_allowed =
+                self.is_allowed(Action::Describe, Resource::topic(&topic_partition.topic));
             is_complete &= is_allowed;
             is_allowed
         };
@@ -119,8 +127,7 @@ impl Agent {
 
     /// Resets the committed offsets of an empty consumer group, or the start offsets of an empty share group.
     #[env::boxed]
-    #[deprecated = "RN:pub:2188686:reset_group:reset_group_offsets"]
-    pub async fn reset_group(
+    pub async fn reset_group_offsets(
         &self,
         name: &str,
         kind: GroupKind,
@@ -136,7 +143,7 @@ impl Agent {
             GroupKind::Share => admin.set_share_offsets(name, offsets).await,
             _ => admin.set_group_offsets(name, offsets).await,
         };
-        self.gateway.surveyor().invalidate();
+        self.gateway.stats_collector().invalidate();
         self.audit("ResetOffsets", name, outcome.map_err(Into::into))
     }
 
@@ -145,7 +152,7 @@ impl Agent {
     pub async fn delete_group(&self, name: &str) -> Result<()> {
         self.require(Action::Delete, Resource::group(name))?;
         let outcome = self.admin_client().await?.delete_group(name).await;
-        self.gateway.surveyor().invalidate();
+        self.gateway.stats_collector().invalidate();
         self.audit("DeleteGroups", name, outcome.map_err(Into::into))
     }
 }

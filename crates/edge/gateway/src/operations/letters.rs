@@ -5,12 +5,12 @@
 
 use broker::TopicImage;
 use broker::access::{Action, QuotaKind, Resource};
-use broker::admin::Mode;
-use broker::security::SourceFilter;
+use broker::admin::ExecutionMode;
+use broker::security::DeadLetterFilter;
 use client::{Cluster, ConsumedRecord};
 use dead_letters::{
-    Consumed, Counts, DeadLetter, Extent, LEDGER, Letters, Originals, Settlement, SourceRecord,
-    StampPolicy,
+    ConsumedDeadLetters, DeadLetter, DeadLetterReader, LEDGER_TOPIC, OriginalFinder,
+    PartitionRange, SettlementCounts, SettlementRun, SourcePosition, StampPolicy,
 };
 use env::clock::timeout;
 use futures_util::future::BoxFuture;
@@ -33,27 +33,27 @@ pub struct DeadLetterCursor<'a> {
     agent: &'a Agent,
     topic: &'a TopicImage,
     cluster: Cluster,
-    reader: Letters,
+    reader: DeadLetterReader,
     /// Set if the caller is denied some of the topic's sources.
-    filter: Option<SourceFilter>,
-    originals: Originals,
+    filter: Option<DeadLetterFilter>,
+    originals: OriginalFinder,
     /// The redrive or discard in progress, with its action and whether it is a dry run.
-    settlement: Option<(Settlement<'a>, dead_letters::Action<'a>, bool)>,
+    settlement: Option<(SettlementRun<'a>, dead_letters::SettleAction<'a>, bool)>,
 }
 
 impl Agent {
     /// Opens a cursor over a dead-letter topic. `select_range` gets each partition's offset range, and returns the part to read.
-    #[deprecated = "RN:pub:5394038:letters:open_dead_letters"]
-    pub async fn letters<'a>(
+    pub async fn open_dead_letters<'a>(
         &'a self,
         topic: &'a TopicImage,
-        select_range: impl FnMut(Extent) -> Option<Extent>,
+        select_range: impl FnMut(PartitionRange) -> Option<PartitionRange>,
     ) -> Result<DeadLetterCursor<'a>> {
-        let filter = self.require_reading_letters(&topic.name)?;
-        let cluster = self.gateway.kafka_clients.cluster().await?;
-        let mut reader = Box::pin(Letters::open(&cluster, &topic.name, None, select_range)).await?;
-        reader.pass_over(self.consumed_letters(&topic.name).await?);
-        let originals = Originals::new(&cluster);
+        let filter = self.require_dead_letter_read(&topic.name)?;
+        let cluster = self.gateway.kafka_clients.connect_to_cluster().await?;
+        let mut reader =
+            Box::pin(DeadLetterReader::open(&cluster, &topic.name, None, select_range)).await?;
+        reader.mark_consumed(self.consumed_dead_letters(&topic.name).await?);
+        let originals = OriginalFinder::new(&cluster);
         Ok(DeadLetterCursor {
             agent: self,
             topic,
@@ -67,9 +67,8 @@ impl Agent {
 
     /// Fails unless the caller may read at least some dead letters of a topic. Returns the filter
     /// for them, unless it may read all.
-    #[deprecated = "RN:pub:7555033:require_reading_letters:require_dead_letter_read"]
-    pub fn require_reading_letters(&self, topic: &str) -> Result<Option<SourceFilter>> {
-        let filter = self.gateway.guard().source_filter(self.caller(), topic);
+    pub fn require_dead_letter_read(&self, topic: &str) -> Result<Option<DeadLetterFilter>> {
+        let filter = self.gateway.guard().dead_letter_filter(self.caller(), topic);
         if filter.is_none() {
             self.require(Action::Read, Resource::topic(topic))?;
         }
@@ -84,22 +83,20 @@ impl Agent {
 
     /// The dead letters in a topic that a queue's consumer has already settled.
     #[env::boxed]
-    #[deprecated = "RN:pub:4776433:consumed_letters:consumed_dead_letters"]
-    pub async fn consumed_letters(&self, topic: &str) -> Result<Consumed> {
-        self.require_reading_letters(topic)?;
+    pub async fn consumed_dead_letters(&self, topic: &str) -> Result<ConsumedDeadLetters> {
+        self.require_dead_letter_read(topic)?;
         let topic = self.gateway.topic(topic)?;
-        match self.gateway.find_part::<LetterQueues>() {
+        match self.gateway.find_extension::<DeadLetterQueueHooks>() {
             Some(queues) => (queues.consumed)(self.clone(), topic).await,
-            None => Ok(Consumed::default()),
+            None => Ok(ConsumedDeadLetters::default()),
         }
     }
 
     /// The topics of the queues that get dead letters, as far as the caller may see them.
     #[must_use]
-    #[deprecated = "RN:pub:4339467:letter_queues:dead_letter_queue_topics"]
-    pub fn letter_queues(&self) -> BTreeSet<String> {
+    pub fn dead_letter_queue_topics(&self) -> BTreeSet<String> {
         self.gateway
-            .find_part::<LetterQueues>()
+            .find_extension::<DeadLetterQueueHooks>()
             .map(|queues| (queues.topics)(self.clone()))
             .unwrap_or_default()
     }
@@ -111,22 +108,22 @@ impl Gateway {
     /// The offsets are `None` if the look-up fails or times out.
     pub(crate) fn register_dead_letter_queue_lookup(self: &Arc<Gateway>) {
         let gateway = Arc::downgrade(self);
-        _ = self.surveyor().dead_letter_queue_lookup.set(Box::new(move |stats| {
+        _ = self.stats_collector().dead_letter_queue_lookup.set(Box::new(move |stats| {
             let agent = gateway.upgrade().map(|gateway| {
-                Agent::new(gateway.clone(), gateway.guard().own_node(), Arc::default())
+                Agent::new(gateway.clone(), gateway.guard().local_node_caller(), Arc::default())
             });
             Box::pin(async move {
                 let Some(agent) = &agent else { return Vec::new() };
                 let deadline = agent.gateway.router.now() + COUNT_TIMEOUT;
-                let queues = agent.gateway.find_part::<LetterQueues>();
+                let queues = agent.gateway.find_extension::<DeadLetterQueueHooks>();
                 let topic_names =
                     queues.map(|queues| (queues.final_topics)(agent.clone())).unwrap_or_default();
                 let lookups = topic_names.iter().filter_map(|name| stats.image.topic(name)).map(
                     |topic| async move {
                         let remaining = deadline.saturating_sub(agent.gateway.router.now());
                         let consumed = match stats.topic(topic.id).records {
-                            0 => Some(Consumed::default()),
-                            _ => timeout(remaining, agent.consumed_letters(&topic.name))
+                            0 => Some(ConsumedDeadLetters::default()),
+                            _ => timeout(remaining, agent.consumed_dead_letters(&topic.name))
                                 .await
                                 .and_then(Result::ok),
                         };
@@ -144,14 +141,13 @@ impl Gateway {
 }
 
 /// The callbacks that a protocol attaches if its queues consume dead letters.
-#[deprecated = "RN:pub:5837523:LetterQueues:DeadLetterQueueHooks"]
-pub struct LetterQueues {
-    /// Implements [`Agent::letter_queues`].
+pub struct DeadLetterQueueHooks {
+    /// Implements [`Agent::dead_letter_queue_topics`].
     pub topics: fn(Agent) -> BTreeSet<String>,
     /// Those of `topics` that are not a stage of a delay or a retry. Only their dead letters count as open.
     pub final_topics: fn(Agent) -> BTreeSet<String>,
-    /// Implements [`Agent::consumed_letters`].
-    pub consumed: fn(Agent, Arc<TopicImage>) -> BoxFuture<'static, Result<Consumed>>,
+    /// Implements [`Agent::consumed_dead_letters`].
+    pub consumed: fn(Agent, Arc<TopicImage>) -> BoxFuture<'static, Result<ConsumedDeadLetters>>,
 }
 
 impl<'a> DeadLetterCursor<'a> {
@@ -162,56 +158,63 @@ impl<'a> DeadLetterCursor<'a> {
         let is_visible = |dead_letter: &DeadLetter| {
             let headers = dead_letter.record.headers.iter();
             let headers = headers.map(|header| (header.name.as_bytes(), header.value.as_deref()));
-            self.filter.as_ref().is_none_or(|filter| broker::sources::is_visible(filter, headers))
+            self.filter
+                .as_ref()
+                .is_none_or(|filter| broker::sources::are_sources_allowed(filter, headers))
         };
-        Ok(self.reader.read().await?.map(|dead_letter| dead_letter.filter(is_visible)))
+        Ok(self.reader.read_next().await?.map(|dead_letter| dead_letter.filter(is_visible)))
     }
 
     /// The offset ranges that have not been read yet, and their approximate record count.
     #[must_use]
-    #[deprecated = "RN:pub:7716399:rest:remaining"]
-    pub fn rest(&self) -> (Vec<Extent>, u64) {
-        (self.reader.rest(), self.reader.left())
+    pub fn remaining(&self) -> (Vec<PartitionRange>, u64) {
+        (self.reader.unread_ranges(), self.reader.unread_count())
     }
 
     /// The record that a dead letter refers to. `None` if it is deleted, or if the caller may not read it.
     #[env::boxed]
-    #[deprecated = "RN:pub:9592176:original:original_record"]
-    pub async fn original(&mut self, dead_letter: &DeadLetter) -> Result<Option<ConsumedRecord>> {
+    pub async fn original_record(
+        &mut self,
+        dead_letter: &DeadLetter,
+    ) -> Result<Option<ConsumedRecord>> {
         // A copy inside the dead letter needs no permission on the source topic.
         let may_read = dead_letter.has_copy()
-            || self.agent.may(Action::Read, Resource::topic(&dead_letter.source.topic));
-        if may_read { Ok(self.originals.of(dead_letter).await?) } else { Ok(None) }
+            || self.agent.is_allowed(Action::Read, Resource::topic(&dead_letter.source.topic));
+        if may_read { Ok(self.originals.find(dead_letter).await?) } else { Ok(None) }
     }
 
-    /// Starts a redrive or discard, which [`DeadLetterCursor::take`] then applies to each dead letter. A dry run only counts.
+    /// Starts a redrive or discard, which [`DeadLetterCursor::settle`] then applies to each dead letter. A dry run only counts.
     ///
     /// The caller must be allowed to write to the ledger, the topic that records which dead letters are settled.
     #[env::boxed]
-    #[deprecated = "RN:pub:8683506:begin:begin_settlement"]
-    pub async fn begin(&mut self, action: dead_letters::Action<'a>, mode: Mode) -> Result<()> {
-        let dry_run = mode == Mode::DryRun;
-        self.agent.require(Action::Write, Resource::topic(LEDGER))?;
+    pub async fn begin_settlement(
+        &mut self,
+        action: dead_letters::SettleAction<'a>,
+        mode: ExecutionMode,
+    ) -> Result<()> {
+        let dry_run = mode == ExecutionMode::DryRun;
+        self.agent.require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
         let stamp_policy = self.agent.stamp_policy();
         let send_deadline = Some(env::clock::Deadline::after(SEND_TIMEOUT));
         let mut settlement =
-            Settlement::begin(&self.cluster, action, stamp_policy, dry_run).await?;
-        settlement.patience = send_deadline;
+            SettlementRun::begin(&self.cluster, action, stamp_policy, dry_run).await?;
+        settlement.send_deadline = send_deadline;
         self.settlement = Some((settlement, action, dry_run));
         Ok(())
     }
 
-    /// Checks the caller's permissions, and redrives or discards one dead letter. [`DeadLetterCursor::save`] then records it as settled.
+    /// Checks the caller's permissions, and redrives or discards one dead letter. [`DeadLetterCursor::save_settlement`] then records it as settled.
     #[env::boxed]
-    #[deprecated = "RN:pub:3976079:take:settle"]
-    pub async fn take(&mut self, dead_letter: DeadLetter) -> Result<()> {
+    pub async fn settle(&mut self, dead_letter: DeadLetter) -> Result<()> {
         let (settlement, action, _) = self.settlement.as_mut().ok_or_else(no_settlement_error)?;
-        if let dead_letters::Action::Redrive { to: target_topic } = *action {
+        if let dead_letters::SettleAction::Redrive { target_topic } = *action {
             if !dead_letter.has_copy() {
                 self.agent.require(Action::Read, Resource::topic(&dead_letter.source.topic))?;
             }
-            self.agent
-                .require_change(Action::Write, target_topic.unwrap_or(&dead_letter.source.topic))?;
+            self.agent.require_topic_change(
+                Action::Write,
+                target_topic.unwrap_or(&dead_letter.source.topic),
+            )?;
         }
         let (agent, is_stamped) = (self.agent, dead_letter.is_stamped());
         let prepare = |record: &mut client::NewRecord| {
@@ -221,42 +224,48 @@ impl<'a> DeadLetterCursor<'a> {
             }
             agent.add_author_header(record);
             let bytes = [&record.key, &record.value].into_iter().flatten().map(bytes::Bytes::len);
-            agent.charge(QuotaKind::Produce, bytes.sum());
+            agent.charge_quota(QuotaKind::Produce, bytes.sum());
         };
-        Ok(settlement.take(dead_letter, &prepare).await?)
+        Ok(settlement.settle(dead_letter, &prepare).await?)
     }
 
     /// Marks these records as already redriven, so that they are not sent again.
-    pub(super) fn mark_sent(&mut self, records: Vec<SourceRecord>) {
+    pub(super) fn mark_sent(&mut self, records: Vec<SourcePosition>) {
         if let Some((settlement, ..)) = &mut self.settlement {
-            settlement.sent.extend(records);
+            settlement.sent_records.extend(records);
         }
     }
 
-    pub(super) fn sent_records(&self) -> Vec<SourceRecord> {
-        self.settlement.iter().flat_map(|(settlement, ..)| &settlement.sent).cloned().collect()
+    pub(super) fn sent_records(&self) -> Vec<SourcePosition> {
+        self.settlement
+            .iter()
+            .flat_map(|(settlement, ..)| &settlement.sent_records)
+            .cloned()
+            .collect()
     }
 
-    /// Records the dead letters passed to [`DeadLetterCursor::take`] as settled, also after a `failure`.
+    /// Records the dead letters passed to [`DeadLetterCursor::settle`] as settled, also after a `failure`.
     /// Returns their counts, and the first failure.
     #[env::boxed]
-    #[deprecated = "RN:pub:7764198:save:save_settlement"]
-    pub async fn save(&mut self, failure: Option<Error>) -> (Counts, Option<Error>) {
+    pub async fn save_settlement(
+        &mut self,
+        failure: Option<Error>,
+    ) -> (SettlementCounts, Option<Error>) {
         let Some((mut settlement, action, dry_run)) = self.settlement.take() else {
-            return (Counts::default(), Some(no_settlement_error()));
+            return (SettlementCounts::default(), Some(no_settlement_error()));
         };
-        let saved = settlement.save(&mut self.reader).await.map_err(Into::into);
+        let saved = settlement.commit(&mut self.reader).await.map_err(Into::into);
         let (counts, outcome) = (settlement.counts, failure.map_or(saved, Err));
         if dry_run {
             return (counts, outcome.err());
         }
 
-        self.agent.gateway.surveyor().invalidate();
+        self.agent.gateway.stats_collector().invalidate();
         let subject = format!("{}: {} {}", self.topic.name, counts.settled, action.outcome());
         (counts, self.agent.audit("SettleLetters", &subject, outcome).err())
     }
 }
 
 fn no_settlement_error() -> Error {
-    Kind::Failed.because("no action was chosen for the dead letters")
+    Kind::Failed.error("no action was chosen for the dead letters")
 }

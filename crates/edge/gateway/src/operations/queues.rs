@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
 use broker::budget::DeliveryReservation;
-use broker::queues::{Census, keyed};
+use broker::queues::{QueueStats, keyed};
 use broker::{NodeId, TopicImage};
-use messages::owner_of;
+use messages::owner_hash;
 use records::Offset;
 
 use crate::agent::Agent;
 use crate::error::Result;
 use crate::filter::Expression;
 use crate::limits::CALL_TIME_MAX;
-use crate::request::{Disposition, Position, Request, Source, Start};
-use crate::stored::{self, Response, TopicAndPartition, keep};
+use crate::request::{Disposition, KeySeekTarget, LeaseSource, Position, Request};
+use crate::stored::{self, Response, TopicAndPartition, try_reserve_memory};
 
 /// A lease up to this long expires soon enough that it need not be released when its holder is logged out.
 const SHORT_LEASE: Duration = Duration::from_secs(60);
@@ -26,13 +26,11 @@ pub struct LeaseOptions {
     /// Identifies the lease.
     pub token: i64,
     /// How long the lease lasts.
-    #[deprecated = "RN:pub:6701978:time:duration"]
-    pub time: Duration,
+    pub duration: Duration,
     /// Whether the consumer may hold several messages of one key.
     pub is_sequential: bool,
     /// The maximum number of messages.
-    #[deprecated = "RN:pub:6564623:count:max_count"]
-    pub count: usize,
+    pub max_count: usize,
     /// The group permanently skips the messages that do not match.
     pub filter: Expression,
 }
@@ -50,8 +48,7 @@ pub enum ProducerDecision {
 
 impl Agent {
     /// Fails unless the caller may read a topic as a member of a group. `queue` is the group, or one of its keyed queues.
-    #[deprecated = "RN:pub:7411900:require_reading:require_group_read"]
-    pub fn require_reading(&self, queue: &str, topic: &str) -> Result<()> {
+    pub fn require_group_read(&self, queue: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(keyed::group_of(queue)))?;
         self.require(Action::Read, Resource::topic(topic))
     }
@@ -64,13 +61,13 @@ impl Agent {
     ) -> Result<Response> {
         self.gateway
             .router
-            .at_leader(topic_partition, &request, self.gateway.router.within(timeout))
+            .call_leader(topic_partition, &request, self.gateway.router.deadlines_after(timeout))
             .await
     }
 
     /// Charges the messages of a response to the caller's fetch quota, and returns the response.
     fn charge_fetch_quota(&self, response: Response) -> Response {
-        self.charge(
+        self.charge_quota(
             QuotaKind::Fetch,
             response.messages.iter().map(|message| message.record.len()).sum(),
         );
@@ -81,16 +78,15 @@ impl Agent {
     ///
     /// If `reservation` has no memory for them, releases them without counting a delivery, and returns an empty response with `is_early` set.
     #[env::boxed]
-    #[deprecated = "RN:pub:5977952:lease:lease_messages"]
-    pub async fn lease(
+    pub async fn lease_messages(
         &self,
         node: NodeId,
-        source: Source,
+        source: LeaseSource,
         options: LeaseOptions,
         reservation: &mut DeliveryReservation,
     ) -> Result<Response> {
-        self.require_reading(&source.group, &source.topic)?;
-        let LeaseOptions { token, time: duration, is_sequential, count, filter } = options;
+        self.require_group_read(&source.group, &source.topic)?;
+        let LeaseOptions { token, duration, is_sequential, max_count: count, filter } = options;
         let router = &self.gateway.router;
         let group = source.group.clone();
         let topic = source.topic.clone();
@@ -108,13 +104,16 @@ impl Agent {
 
         // Each RocketMQ lite topic has its own queue. Their messages count against the memory budget only once they are in a response.
         if is_lite {
-            self.gateway.budget().deliveries().until_room().await;
+            self.gateway.budget().deliveries().wait_for_free_memory().await;
         }
 
-        let mut response = router.at_node(node, &request, CALL_TIME_MAX).await?;
+        let mut response = router.call_node(node, &request, CALL_TIME_MAX).await?;
         let needs_reservation = !is_lite && !response.messages.is_empty();
-        let can_deliver =
-            if needs_reservation { keep(reservation, &mut response.messages) } else { true };
+        let can_deliver = if needs_reservation {
+            try_reserve_memory(reservation, &mut response.messages)
+        } else {
+            true
+        };
         if can_deliver {
             if !is_lite && duration > SHORT_LEASE {
                 for message in &response.messages {
@@ -138,7 +137,7 @@ impl Agent {
             let disposition = Disposition::Suspend(Duration::ZERO);
             let request =
                 Request::Settle { place: topic_partition, group, offset, token, disposition };
-            async move { router.at_node(node, &request, CALL_TIME_MAX).await }
+            async move { router.call_node(node, &request, CALL_TIME_MAX).await }
         });
         Box::pin(futures_util::future::join_all(Vec::from_iter(releases))).await;
         Ok(Response { is_early: true, ..Response::default() })
@@ -146,28 +145,39 @@ impl Agent {
 
     /// Reads the messages of an earlier lease again.
     #[env::boxed]
-    #[deprecated = "RN:pub:1262329:repeat:reread_leased"]
-    pub async fn repeat(&self, node: NodeId, source: Source, lease_token: i64) -> Result<Response> {
-        self.require_reading(&source.group, &source.topic)?;
+    pub async fn reread_leased(
+        &self,
+        node: NodeId,
+        source: LeaseSource,
+        lease_token: i64,
+    ) -> Result<Response> {
+        self.require_group_read(&source.group, &source.topic)?;
         let request = Request::Repeat { source: source.clone(), token: lease_token };
-        let read = || self.gateway.router.at_node(node, &request, CALL_TIME_MAX);
+        let read = || self.gateway.router.call_node(node, &request, CALL_TIME_MAX);
         Ok(self.charge_fetch_quota(
-            stored::within(self.room(&source.topic), Response::messages, read).await?,
+            stored::read_within_budget(
+                self.new_delivery_reservation(&source.topic),
+                Response::messages,
+                read,
+            )
+            .await?,
         ))
     }
 
     /// Waits until the consumer's partitions on `node` may have messages to lease.
     #[env::boxed]
-    #[deprecated = "RN:pub:295696:wait:wait_for_messages"]
-    pub async fn wait(&self, node: NodeId, source: Source) -> Result<()> {
-        self.require_reading(&source.group, &source.topic)?;
-        self.gateway.router.at_node(node, &Request::Wait { source }, CALL_TIME_MAX).await.map(drop)
+    pub async fn wait_for_messages(&self, node: NodeId, source: LeaseSource) -> Result<()> {
+        self.require_group_read(&source.group, &source.topic)?;
+        self.gateway
+            .router
+            .call_node(node, &Request::Wait { source }, CALL_TIME_MAX)
+            .await
+            .map(drop)
     }
 
     /// Ends or extends the lease of a message, given its offset and token.
     #[env::boxed]
-    #[deprecated = "RN:pub:6767028:settle:settle_lease"]
-    pub async fn settle(
+    pub async fn settle_lease(
         &self,
         queue: Arc<str>,
         topic_partition: TopicAndPartition,
@@ -177,7 +187,7 @@ impl Agent {
         timeout: Duration,
     ) -> Result<()> {
         let (topic, _) = &topic_partition;
-        self.require_reading(&queue, topic)?;
+        self.require_group_read(&queue, topic)?;
         if matches!(disposition, Disposition::Reject) {
             self.require_dead_lettering(&queue)?;
         }
@@ -207,7 +217,10 @@ impl Agent {
                     duration,
                 );
             }
-            _ => self.gateway.guard().let_go(self.caller(), (&queue, &topic_partition, offset)),
+            _ => self
+                .gateway
+                .guard()
+                .cancel_release_on_revocation(self.caller(), (&queue, &topic_partition, offset)),
         }
         Ok(())
     }
@@ -221,7 +234,7 @@ impl Agent {
         token: i64,
         duration: Duration,
     ) {
-        self.gateway.guard().hold(
+        self.gateway.guard().release_on_revocation(
             self.caller(),
             (queue, topic_partition, offset),
             duration,
@@ -239,10 +252,10 @@ impl Agent {
                         token,
                         disposition,
                     };
-                    let _ = Box::pin(router.at_leader(
+                    let _ = Box::pin(router.call_leader(
                         &topic_partition,
                         &request,
-                        router.within(CALL_TIME_MAX),
+                        router.deadlines_after(CALL_TIME_MAX),
                     ))
                     .await;
                 }
@@ -265,7 +278,7 @@ impl Agent {
         let (max_wait, timeout) = timeouts;
         let (topic, _) = &topic_partition;
         self.require(Action::Read, Resource::topic(topic))?;
-        let timeout = self.throttle(QuotaKind::Fetch, timeout).await?;
+        let timeout = self.wait_for_quota(QuotaKind::Fetch, timeout).await?;
         // Leave a tenth of the timeout for the response.
         let max_wait = max_wait.min(timeout * 9 / 10);
         let request = Request::Pull {
@@ -276,7 +289,12 @@ impl Agent {
             wait: max_wait,
         };
         let read = || self.call_leader(&topic_partition, request.clone(), timeout);
-        let response = stored::within(self.room(topic), Response::messages, read).await?;
+        let response = stored::read_within_budget(
+            self.new_delivery_reservation(topic),
+            Response::messages,
+            read,
+        )
+        .await?;
 
         // The ACLs may have changed during the wait.
         self.require(Action::Read, Resource::topic(topic))?;
@@ -285,15 +303,14 @@ impl Agent {
 
     /// Asks the partition's leader for the offset of a position (start, end or timestamp).
     #[env::boxed]
-    #[deprecated = "RN:pub:4076606:locate:resolve_offset"]
-    pub async fn locate(
+    pub async fn resolve_offset(
         &self,
         topic_partition: TopicAndPartition,
         position: Position,
         timeout: Duration,
     ) -> Result<i64> {
         let (topic, _) = &topic_partition;
-        self.require_sight(Resource::topic(topic))?;
+        self.require_visible(Resource::topic(topic))?;
         let request = Request::Locate { place: topic_partition.clone(), at: position };
         Ok(self.call_leader(&topic_partition, request, timeout).await?.offset)
     }
@@ -305,10 +322,10 @@ impl Agent {
         group: Arc<str>,
         topic: &TopicImage,
         key: Arc<str>,
-        start: Start,
+        start: KeySeekTarget,
         timeout: Duration,
     ) -> Result<()> {
-        self.require_reading(&group, &topic.name)?;
+        self.require_group_read(&group, &topic.name)?;
         let topic_partition =
             (topic.name.clone(), client::partition_for_key(key.as_bytes(), topic.partitions.len()));
         self.call_leader(
@@ -323,34 +340,32 @@ impl Agent {
     /// Stores that a group reads a topic by key.
     #[env::boxed]
     pub async fn mark_keyed(&self, group: &Arc<str>, topic: &TopicImage) -> Result<()> {
-        self.require_reading(group, &topic.name)?;
+        self.require_group_read(group, &topic.name)?;
         Ok(self.gateway.broker.queues().mark_keyed(group, topic.id).await?)
     }
 
     /// Whether a group reads a topic by key.
     #[env::boxed]
     pub async fn is_keyed(&self, group: &Arc<str>, topic: &TopicImage) -> Result<bool> {
-        self.require_reading(group, &topic.name)?;
+        self.require_group_read(group, &topic.name)?;
         Ok(self.gateway.broker.queues().is_keyed(group, topic.id).await?)
     }
 
     /// Gets the stats of a group's queues, given their start offsets and lags. Omits the topics that the caller may not describe.
     #[env::boxed]
-    #[deprecated = "RN:pub:914335:count_queues:queue_stats"]
-    pub async fn count_queues(
+    pub async fn queue_stats(
         &self,
         group: &str,
         mut queues: Vec<(TopicAndPartition, (Offset, i64))>,
-    ) -> Result<BTreeMap<TopicAndPartition, Census>> {
-        self.require_sight(Resource::group(group))?;
-        queues.retain(|((topic, _), _)| self.may(Action::Describe, Resource::topic(topic)));
+    ) -> Result<BTreeMap<TopicAndPartition, QueueStats>> {
+        self.require_visible(Resource::group(group))?;
+        queues.retain(|((topic, _), _)| self.is_allowed(Action::Describe, Resource::topic(topic)));
         Ok(self.gateway.broker.queues().count_queues(group, queues).await)
     }
 
     /// Commits or rolls back one of the caller's RocketMQ half (transactional) messages, or recalls one of its delayed messages.
     #[env::boxed]
-    #[deprecated = "RN:pub:7319732:end_hidden:resolve_pending_message"]
-    pub async fn end_hidden(
+    pub async fn resolve_pending_message(
         &self,
         topic_partition: TopicAndPartition,
         offset: i64,
@@ -359,7 +374,7 @@ impl Agent {
         timeout: Duration,
     ) -> Result<()> {
         let (topic, _) = &topic_partition;
-        self.require_change(Action::Write, topic)?;
+        self.require_topic_change(Action::Write, topic)?;
         let message_id = message_id.to_owned();
         let commits = matches!(decision, ProducerDecision::Commit);
         let request = match decision {
@@ -374,8 +389,8 @@ impl Agent {
             }
         };
 
-        let request = match self.sender() {
-            Some(caller) => Request::Owned { owner: owner_of(caller), task: Box::new(request) },
+        let request = match self.authenticated_caller() {
+            Some(caller) => Request::Owned { owner: owner_hash(caller), task: Box::new(request) },
             _ => request,
         };
         self.call_leader(&topic_partition, request, timeout).await.map(drop)

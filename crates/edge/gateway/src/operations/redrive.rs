@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use broker::TopicImage;
 use broker::access::{Action, QuotaKind, Resource};
-use dead_letters::{Counts, Extent, LEDGER, LetterId, Pace, SourceRecord};
+use dead_letters::{
+    DeadLetterId, LEDGER_TOPIC, PartitionRange, RateLimiter, SettlementCounts, SourcePosition,
+};
 use env::clock::{Deadline, sleep, timeout};
 use records::Offset;
 use serde::{Deserialize, Serialize};
@@ -25,104 +27,112 @@ const LEASE_MARGIN: Duration = Duration::from_secs(5);
 /// How long a batch waits for the lease.
 const LEASE_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(25);
 /// The interval between attempts to acquire the lease.
-#[deprecated = "RN:pub:1169244:TURN_PAUSE:LEASE_RETRY_BACKOFF"]
-pub const TURN_PAUSE: Duration = Duration::from_millis(50);
+pub const LEASE_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// After this time, a batch of the command line takes no further dead letter.
 const BATCH_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A request of the command line to redrive or discard one batch of dead letters.
 #[derive(Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2387396:SettleLetters:SettleDeadLetters"]
-pub struct SettleLetters {
+pub struct SettleDeadLetters {
     /// The dead-letter topic.
     pub topic: String,
     /// The dead letters.
-    pub letters: BTreeSet<LetterId>,
+    pub letters: BTreeSet<DeadLetterId>,
     /// Those of their records that an earlier turn has sent for another dead letter.
-    pub sent: Vec<SourceRecord>,
+    pub sent: Vec<SourcePosition>,
     /// What happens to them.
-    pub action: LetterAction,
+    pub action: DeadLetterAction,
     /// Whether a letter counts that is settled already.
     pub includes_settled: bool,
     /// The most letters per second.
     pub rate: Option<NonZeroU32>,
 }
 
-/// A [`dead_letters::Action`] that owns its topic.
+/// A [`dead_letters::SettleAction`] that owns its topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5449732:LetterAction:DeadLetterAction"]
-pub enum LetterAction {
+pub enum DeadLetterAction {
     /// Redrive, to this topic or to the source.
     Redrive(Option<String>),
     /// Discard.
     Discard,
 }
 
-impl LetterAction {
+impl DeadLetterAction {
     /// The same action, as the ledger's code takes it.
     #[must_use]
-    pub fn borrowed(&self) -> dead_letters::Action<'_> {
+    pub fn borrowed(&self) -> dead_letters::SettleAction<'_> {
         match self {
-            LetterAction::Redrive(to) => dead_letters::Action::Redrive { to: to.as_deref() },
-            LetterAction::Discard => dead_letters::Action::Discard,
+            DeadLetterAction::Redrive(to) => {
+                dead_letters::SettleAction::Redrive { target_topic: to.as_deref() }
+            }
+            DeadLetterAction::Discard => dead_letters::SettleAction::Discard,
         }
     }
 }
 
-/// The result of a [`SettleLetters`] request.
+/// The result of a [`SettleDeadLetters`] request.
 #[derive(Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:1395170:SettledLetters:SettledDeadLetters"]
-pub struct SettledLetters {
+pub struct SettledDeadLetters {
     /// What has become of the letters that it took.
-    pub counts: Counts,
+    pub counts: SettlementCounts,
     /// The records that are sent.
-    pub sent: Vec<SourceRecord>,
+    pub sent: Vec<SourcePosition>,
     /// The letters that it had no time for.
-    pub rest: BTreeSet<LetterId>,
+    pub rest: BTreeSet<DeadLetterId>,
     /// Why it has stopped early.
     pub failure: Option<crate::error::Error>,
 }
 
 impl Agent {
     /// Runs `work`, which redrives or discards dead letters of `topic`, under a cluster-wide exclusive lease on that topic.
-    #[deprecated = "RN:pub:7703848:in_turn:with_redrive_lease"]
-    pub async fn in_turn<T>(&self, topic: &TopicImage, work: impl Future<Output = T>) -> Result<T> {
-        self.require_reading_letters(&topic.name)?;
-        self.require(Action::Write, Resource::topic(LEDGER))?;
-        self.pay(QuotaKind::Produce, 0).await;
-        let node = self.gateway.remote().node();
-        let lease_name = format!("{LEDGER} {}", topic.id);
+    pub async fn with_redrive_lease<T>(
+        &self,
+        topic: &TopicImage,
+        work: impl Future<Output = T>,
+    ) -> Result<T> {
+        self.require_dead_letter_read(&topic.name)?;
+        self.require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
+        self.charge_quota_and_wait(QuotaKind::Produce, 0).await;
+        let node = self.gateway.internal_client().node();
+        let lease_name = format!("{LEDGER_TOPIC} {}", topic.id);
         let holder = node.env.random.next_u64();
 
         let acquire_deadline = Deadline::after(LEASE_ACQUIRE_TIMEOUT);
         let work_timeout = loop {
             let requested_at = node.env.clock.monotonic();
-            if node.lease(&lease_name, holder, Some(LEASE_TIME)).await? {
+            if node.update_lease(&lease_name, holder, Some(LEASE_TIME)).await? {
                 let elapsed = node.env.clock.monotonic().saturating_sub(requested_at);
                 break LEASE_TIME.saturating_sub(LEASE_MARGIN + elapsed);
             }
-            Kind::Conflict.unless(
+            Kind::Conflict.ensure(
                 !acquire_deadline.has_passed(),
                 "Another redrive or discard works on this topic. Wait for its end.",
             )?;
-            sleep(TURN_PAUSE).await;
+            sleep(LEASE_RETRY_BACKOFF).await;
         };
 
         // After a timeout, writes may still be in flight, so let the lease expire instead of releasing it.
         let outcome = timeout(work_timeout, work).await.ok_or_else(|| {
             unavailable("A topic of these dead letters takes no records. Try again later.")
         })?;
-        let _ = node.lease(&lease_name, holder, None).await;
+        let _ = node.update_lease(&lease_name, holder, None).await;
         Ok(outcome)
     }
 
     /// Redrives or discards one batch of dead letters. Runs in its own task, so that it completes even if the caller stops waiting.
-    #[deprecated = "RN:pub:4086232:settle_letters:settle_dead_letters"]
-    pub async fn settle_letters(&self, request: SettleLetters) -> Result<SettledLetters> {
+    pub async fn settle_dead_letters(
+        &self,
+        request: SettleDeadLetters,
+    ) -> Result<SettledDeadLetters> {
         let agent = self.clone();
         let task = env::spawn(async move {
             let topic = agent.gateway.topic(&request.topic)?;
-            agent.in_turn(&topic, Box::pin(agent.settle_dead_letter_batch(&topic, request))).await?
+            agent
+                .with_redrive_lease(
+                    &topic,
+                    Box::pin(agent.settle_dead_letter_batch(&topic, request)),
+                )
+                .await?
         });
         task.await.map_err(unavailable)?
     }
@@ -133,12 +143,17 @@ impl Agent {
     async fn settle_dead_letter_batch(
         &self,
         topic: &TopicImage,
-        request: SettleLetters,
-    ) -> Result<SettledLetters> {
-        let SettleLetters {
-            letters: mut pending_ids, sent, action, includes_settled, rate, ..
+        request: SettleDeadLetters,
+    ) -> Result<SettledDeadLetters> {
+        let SettleDeadLetters {
+            letters: mut pending_ids,
+            sent,
+            action,
+            includes_settled,
+            rate,
+            ..
         } = request;
-        let select_range = |(partition, retained): Extent| {
+        let select_range = |(partition, retained): PartitionRange| {
             let partition_index = partition.partition;
             let mut partition_ids = pending_ids.range(
                 (partition_index, i64::MIN, i64::MIN)..=(partition_index, i64::MAX, i64::MAX),
@@ -149,11 +164,11 @@ impl Agent {
             let end = Offset(last_offset.saturating_add(1));
             Some((partition, retained.start.max(first)..retained.end.min(end)))
         };
-        let mut cursor = self.letters(topic, select_range).await?;
-        cursor.begin(action.borrowed(), broker::admin::Mode::Apply).await?;
+        let mut cursor = self.open_dead_letters(topic, select_range).await?;
+        cursor.begin_settlement(action.borrowed(), broker::admin::ExecutionMode::Apply).await?;
         cursor.mark_sent(sent);
 
-        let mut rate_limiter = Pace::new(self.gateway.env(), rate);
+        let mut rate_limiter = RateLimiter::new(self.gateway.env(), rate);
         let settle_all = async {
             let mut deadline = None;
             while !deadline.is_some_and(Deadline::has_passed) {
@@ -169,7 +184,7 @@ impl Agent {
                 deadline.get_or_insert_with(|| Deadline::after(BATCH_TIME_MAX));
                 if includes_settled || !dead_letter.is_settled {
                     rate_limiter.wait().await;
-                    cursor.take(dead_letter).await?;
+                    cursor.settle(dead_letter).await?;
                 }
             }
             Ok(())
@@ -177,9 +192,9 @@ impl Agent {
         let result: Result<()> = settle_all.await;
 
         let sent = cursor.sent_records();
-        let (counts, failure) = cursor.save(result.err()).await;
+        let (counts, failure) = cursor.save_settlement(result.err()).await;
         // The next batch begins at once, so the rate limit's delay for the last dead letter has to pass here.
         rate_limiter.wait().await;
-        Ok(SettledLetters { counts, sent, rest: pending_ids, failure })
+        Ok(SettledDeadLetters { counts, sent, rest: pending_ids, failure })
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! The leader cannot do that, because a batch on the link may have the records of several callers.
 
-use broker::append::Sender;
+use broker::append::BatchSender;
 use broker::groups::delay::{DELIVER_AFTER, DELIVER_AT};
 use bytes::Bytes;
 use client::{NewRecord, RecordHeader};
-use records::stamps::{AUTHOR, Claimant, Verdict, remove_false_claims, write_record};
+use records::stamps::{
+    AUTHOR_HEADER, HeaderAction, ProducerIdentity, remove_forged_stamps, write_record,
+};
 use records::{Batch, Codec, Record, recompress_section};
 
 use crate::agent::Agent;
@@ -16,12 +18,11 @@ impl Agent {
     /// Removes the identity headers that do not match the caller from an uncompressed batch.
     ///
     /// `owner` is the caller's `rocketmq.owner`, if the protocol has added that header.
-    #[deprecated = "RN:pub:5737636:without_false_claims:without_forged_headers"]
-    pub fn without_false_claims(&self, bytes: Bytes, owner: Option<&str>) -> Result<Bytes> {
+    pub fn without_forged_headers(&self, bytes: Bytes, owner: Option<&str>) -> Result<Bytes> {
         let Some(claimant) = self.as_sender().claimant else { return Ok(bytes) };
         let batch = parse_uncompressed(&bytes)?;
         let records = batch.records(batch.record_section());
-        match remove_false_claims(records, Claimant { owner, ..claimant }) {
+        match remove_forged_stamps(records, ProducerIdentity { owner_hash: owner, ..claimant }) {
             Some(record_section) => rebuild_batch(&batch, &record_section),
             None => Ok(bytes),
         }
@@ -30,8 +31,7 @@ impl Agent {
     /// Adds a header that names the caller as the author to each delayed record in an uncompressed batch.
     ///
     /// The batch must go to a topic with `delivery.delay`, whose leader hides that header.
-    #[deprecated = "RN:pub:2074099:with_author:with_author_headers"]
-    pub fn with_author(&self, bytes: Bytes) -> Result<Bytes> {
+    pub fn with_author_headers(&self, bytes: Bytes) -> Result<Bytes> {
         let Some(author) = self.as_sender().author else { return Ok(bytes) };
         let batch = parse_uncompressed(&bytes)?;
         let records = batch.records(batch.record_section()).flatten();
@@ -42,8 +42,8 @@ impl Agent {
         let author = author.encode();
         let mut record_section = Vec::with_capacity(bytes.len());
         for record in records {
-            let author_header =
-                has_delay_header(&record).then_some((AUTHOR.as_bytes(), Some(author.as_bytes())));
+            let author_header = has_delay_header(&record)
+                .then_some((AUTHOR_HEADER.as_bytes(), Some(author.as_bytes())));
             write_record(&mut record_section, &record, record.headers.chain(author_header));
         }
         rebuild_batch(&batch, &record_section)
@@ -53,10 +53,10 @@ impl Agent {
     pub(super) fn remove_forged_headers(&self, headers: &mut Vec<RecordHeader>) {
         let Some(claimant) = self.as_sender().claimant else { return };
         headers.retain_mut(|header| {
-            match claimant.judge((header.name.as_bytes(), header.value.as_deref())) {
-                Verdict::Keep => {}
-                Verdict::Remove => return false,
-                Verdict::Replace(value) => header.value = Some(value.into()),
+            match claimant.check_header((header.name.as_bytes(), header.value.as_deref())) {
+                HeaderAction::Keep => {}
+                HeaderAction::Remove => return false,
+                HeaderAction::Replace(value) => header.value = Some(value.into()),
             }
             true
         });
@@ -75,12 +75,12 @@ impl Agent {
             && topic_has_delivery_delay()
         {
             let value = Some(author.encode().into());
-            record.headers.push(RecordHeader { name: AUTHOR.to_owned(), value });
+            record.headers.push(RecordHeader { name: AUTHOR_HEADER.to_owned(), value });
         }
     }
 
-    fn as_sender(&self) -> Sender<'_> {
-        Sender::of(self.gateway.guard(), self.caller())
+    fn as_sender(&self) -> BatchSender<'_> {
+        BatchSender::from_caller(self.gateway.guard(), self.caller())
     }
 }
 
@@ -93,13 +93,13 @@ fn has_delay_header(record: &Record<'_>) -> bool {
 }
 
 fn parse_uncompressed(bytes: &[u8]) -> Result<Batch<'_>> {
-    let batch = Batch::parse(bytes).map_err(|error| Kind::Invalid.because(error))?;
+    let batch = Batch::parse(bytes).map_err(|error| Kind::Invalid.error(error))?;
     let is_uncompressed = batch.header.codec() == Codec::None;
-    Kind::Failed.unless(is_uncompressed, "a protocol has built a compressed batch")?;
+    Kind::Failed.ensure(is_uncompressed, "a protocol has built a compressed batch")?;
     Ok(batch)
 }
 
 fn rebuild_batch(batch: &Batch<'_>, record_section: &[u8]) -> Result<Bytes> {
     let rebuilt = recompress_section(batch, Codec::None, None, record_section);
-    Ok(rebuilt.map_err(|error| Kind::TooLarge.because(error))?.into())
+    Ok(rebuilt.map_err(|error| Kind::TooLarge.error(error))?.into())
 }

@@ -3,37 +3,36 @@
 use std::sync::Arc;
 
 use broker::access::Action;
-use broker::admin::{DeleteTopic, Mode};
+use broker::admin::{DeleteTopic, ExecutionMode};
 use broker::{CreateTopic, GrowTopic, TopicImage};
 use wire::ErrorCode;
 use wire::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
 
-use crate::agent::{Agent, refuse_internal};
-use crate::error::{Kind, Result, check_error_code, incomplete, unavailable};
+use crate::agent::{Agent, reject_internal_topic};
+use crate::error::{Kind, Result, check_error_code, incomplete_response, unavailable};
 use crate::limits::REPLICATION_TIMEOUT;
-use crate::peers::insist;
+use crate::peers::retry_while_unavailable;
 
 impl Agent {
     /// Creates a topic, if the caller may create this one or any.
     #[env::boxed]
     pub async fn create_topic(&self, request: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = request.name.clone();
-        refuse_internal(&name)?;
-        self.execute(request, Mode::Apply).await?;
+        reject_internal_topic(&name)?;
+        self.execute(request, ExecutionMode::Apply).await?;
         self.gateway.topic(&name)
     }
 
     /// Creates a topic, or returns the existing one if another caller has created it first.
     #[env::boxed]
-    #[deprecated = "RN:pub:6368469:create_missing_topic:get_or_create_topic"]
-    pub async fn create_missing_topic(&self, request: CreateTopic) -> Result<Arc<TopicImage>> {
+    pub async fn get_or_create_topic(&self, request: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = request.name.clone();
         match self.create_topic(request).await {
             // The topic exists, but this node's metadata may not have it yet.
             Err(error) if error.is(Kind::Conflict) => {
-                insist(|| {
+                retry_while_unavailable(|| {
                     std::future::ready(
                         self.gateway.topic(&name).map_err(|error| unavailable(error.message)),
                     )
@@ -47,40 +46,46 @@ impl Agent {
     /// Creates a topic with the settings for dead letters.
     #[env::boxed]
     pub async fn create_dead_letter_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
-        self.require_change(Action::Create, name)?;
+        self.require_topic_change(Action::Create, name)?;
         let is_required = true;
         let outcome = self.gateway.broker.replicas().dead_letter_topic(name, is_required).await;
-        self.audit("CreateTopics", name, outcome.map_err(|error| Kind::Invalid.because(error)))?;
+        self.audit("CreateTopics", name, outcome.map_err(|error| Kind::Invalid.error(error)))?;
         self.gateway.topic(name)
     }
 
     /// Deletes a topic with its records.
     #[env::boxed]
     pub async fn delete_topic(&self, topic: &TopicImage) -> Result<()> {
-        refuse_internal(&topic.name)?;
+        reject_internal_topic(&topic.name)?;
         let deletion = DeleteTopic { name: topic.name.to_string(), id: topic.id };
-        self.execute(deletion, Mode::Apply).await
+        self.execute(deletion, ExecutionMode::Apply).await
     }
 
     /// Adds partitions until there are `partition_count`.
     #[env::boxed]
-    #[deprecated = "RN:pub:5080970:grow_topic:add_partitions"]
-    pub async fn grow_topic(&self, topic: &TopicImage, partition_count: i32) -> Result<()> {
-        refuse_internal(&topic.name)?;
+    pub async fn add_partitions(&self, topic: &TopicImage, partition_count: i32) -> Result<()> {
+        reject_internal_topic(&topic.name)?;
         let request =
             GrowTopic { name: topic.name.to_string(), total: partition_count, assignments: None };
-        self.execute(request, Mode::Apply).await
+        self.execute(request, ExecutionMode::Apply).await
     }
 
     /// Deletes the records of each partition below its new start offset. An error names the partitions that were already trimmed.
     #[env::boxed]
-    #[deprecated = "RN:pub:4274630:trim:delete_records"]
-    pub async fn trim(&self, topic: &TopicImage, start_offsets: &[(i32, i64)]) -> Result<()> {
-        self.require_change(Action::Delete, &topic.name)?;
+    pub async fn delete_records(
+        &self,
+        topic: &TopicImage,
+        start_offsets: &[(i32, i64)],
+    ) -> Result<()> {
+        self.require_topic_change(Action::Delete, &topic.name)?;
         let mut trimmed = Vec::new();
         let mut outcome = Ok(());
         for &(partition, start_offset) in start_offsets {
-            match insist(|| self.delete_partition_records(topic, partition, start_offset)).await {
+            match retry_while_unavailable(|| {
+                self.delete_partition_records(topic, partition, start_offset)
+            })
+            .await
+            {
                 Ok(()) => trimmed.push(partition.to_string()),
                 // Stop here, because the other partitions would take as long to fail.
                 Err(error) if !error.is(Kind::Conflict) => {
@@ -97,7 +102,7 @@ impl Agent {
             error.message += &format!(" These partitions are trimmed: {}.", trimmed.join(", "));
         }
 
-        self.gateway.surveyor().invalidate();
+        self.gateway.stats_collector().invalidate();
         self.audit("DeleteRecords", &topic.name, outcome)
     }
 
@@ -114,16 +119,17 @@ impl Agent {
             timeout_ms: REPLICATION_TIMEOUT.as_millis().try_into().unwrap_or(i32::MAX),
         };
         let kafka_clients = &self.gateway.kafka_clients;
-        let response =
-            kafka_clients.ask(kafka_clients.leader(topic.id, partition)?, &request).await?;
+        let response = kafka_clients
+            .send_request(kafka_clients.leader(topic.id, partition)?, &request)
+            .await?;
         let result = response
             .topics
             .first()
             .and_then(|topic_result| topic_result.partitions.first())
-            .ok_or_else(incomplete)?;
+            .ok_or_else(incomplete_response)?;
 
         match ErrorCode::from_wire(result.error_code) {
-            ErrorCode::PolicyViolation => Err(Kind::Conflict.because(format_args!(
+            ErrorCode::PolicyViolation => Err(Kind::Conflict.error(format_args!(
                 "Partition {partition} keeps its records: one of them still waits for its delivery."
             ))),
             _ => check_error_code(result.error_code, None),

@@ -1,10 +1,10 @@
 //! Deletes users, and tells whether a password is new.
 
-use broker::access::{Action, Change, Credential, Hash, Invalid, Policy, UserId};
+use broker::access::{Action, Credential, Policy, PolicyChange, PolicyError, ScramHash, UserId};
 use serde::{Deserialize, Serialize};
 
 use crate::agent::Agent;
-use crate::error::{Error, Kind, Result, no_such};
+use crate::error::{Error, Kind, Result, not_found};
 
 /// A request of `walser user` that Kafka's protocol lacks.
 #[derive(Debug, Serialize, Deserialize)]
@@ -17,14 +17,14 @@ pub enum UserRequest {
     /// [`Agent::password_salt`]
     Salt(String),
     /// [`Agent::has_credential`]
-    HasCredential(String, Hash, Credential),
+    HasCredential(String, ScramHash, Credential),
 }
 
 /// What a client needs to derive a user's stored credential from a password.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PasswordSalt {
     /// The mechanism.
-    pub hash: Hash,
+    pub hash: ScramHash,
     /// The salt.
     pub salt: Vec<u8>,
     /// The iterations.
@@ -35,7 +35,7 @@ impl Agent {
     /// Deletes a user with its logins, tokens, ACLs and quotas. It needs no stored password.
     #[env::boxed]
     pub async fn delete_user(&self, name: &str) -> Result<()> {
-        self.require_for_cluster(Action::Alter)?;
+        self.require_cluster_permission(Action::Alter)?;
         let accounts = self.gateway.accounts();
         self.require_user_exists(&*accounts.newest_policy().await?, name)?;
 
@@ -48,7 +48,7 @@ impl Agent {
     /// allowed to see the users.
     #[env::boxed]
     pub async fn check_user_deletion(&self, name: &str) -> Result<()> {
-        self.require_for_cluster(Action::Describe)?;
+        self.require_cluster_permission(Action::Describe)?;
         let policy_before = self.gateway.accounts().newest_policy().await?;
         self.require_user_exists(&policy_before, name)?;
 
@@ -65,11 +65,11 @@ impl Agent {
 
     /// The salts of a user's SCRAM credentials. SCRAM shows them to every client.
     pub fn password_salt(&self, name: &str) -> Result<Vec<PasswordSalt>> {
-        self.require_for_cluster(Action::Alter)?;
+        self.require_cluster_permission(Action::Alter)?;
         let policy = self.gateway.guard().policy();
         let credentials = policy.users().get(name).into_iter().flatten();
         let salts =
-            credentials.filter(|(hash, _)| **hash != Hash::Imported).map(|(hash, stored)| {
+            credentials.filter(|(hash, _)| **hash != ScramHash::Imported).map(|(hash, stored)| {
                 PasswordSalt {
                     hash: *hash,
                     salt: stored.salt.clone(),
@@ -81,17 +81,22 @@ impl Agent {
 
     /// Whether a user has this credential. So a client learns whether a password is the current one
     /// without sending it.
-    pub fn has_credential(&self, name: &str, hash: Hash, credential: &Credential) -> Result<bool> {
-        self.require_for_cluster(Action::Alter)?;
+    pub fn has_credential(
+        &self,
+        name: &str,
+        hash: ScramHash,
+        credential: &Credential,
+    ) -> Result<bool> {
+        self.require_cluster_permission(Action::Alter)?;
         let policy = self.gateway.guard().policy();
         Ok(policy.users().get(name).and_then(|credentials| credentials.get(&hash))
             == Some(credential))
     }
 
-    fn user_deletion_change(&self, name: &str) -> Change {
+    fn user_deletion_change(&self, name: &str) -> PolicyChange {
         let env = self.gateway.env();
         let successor = UserId(env.random.next_u64());
-        Change::DeleteUser { user: name.to_owned(), at_ms: env.clock.wall_ms(), successor }
+        PolicyChange::DeleteUser { user: name.to_owned(), at_ms: env.clock.wall_ms(), successor }
     }
 
     /// Fails if there can be no user with this name. Where a certificate or a bearer token is a
@@ -100,13 +105,17 @@ impl Agent {
         let may_log_in = self.gateway.guard().administrators().is_some_and(|settings| {
             settings.trusts_issuers || settings.listed_users.iter().any(|user| user == name)
         });
-        if may_log_in || policy.mentions(name) { Ok(()) } else { Err(no_such("user", name)) }
+        if may_log_in || policy.references_user(name) {
+            Ok(())
+        } else {
+            Err(not_found("user", name))
+        }
     }
 }
 
-fn deletion_error(name: &str, invalid: Invalid) -> Error {
+fn deletion_error(name: &str, invalid: PolicyError) -> Error {
     match invalid {
-        Invalid::NotFound => no_such("user", name),
-        other => Kind::Invalid.because(other),
+        PolicyError::NotFound => not_found("user", name),
+        other => Kind::Invalid.error(other),
     }
 }

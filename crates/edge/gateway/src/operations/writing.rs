@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind};
-use broker::{AlterRequest, ConfigResource, RequestedChange, RequestedEdit, TopicImage};
+use broker::{AlterConfigRequest, ConfigResource, RequestedChange, RequestedEdit, TopicImage};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use wire::{ApiKey, ErrorCode};
@@ -43,17 +43,18 @@ impl Agent {
 
     /// The number of records in each batch that earlier attempts with `key` have stored in a partition.
     #[env::boxed]
-    #[deprecated = "RN:pub:7222415:stored_batches:stored_batch_lengths"]
-    pub async fn stored_batches(
+    pub async fn stored_batch_lengths(
         &self,
         topic: &TopicImage,
         partition: i32,
         key: &IdempotencyKey,
     ) -> Result<Vec<usize>> {
-        self.require_change(Action::Write, &topic.name)?;
+        self.require_topic_change(Action::Write, &topic.name)?;
         let request = FindBatches { partition: (topic.name.clone(), partition), key: key.clone() };
         let router = &self.gateway.router;
-        router.at_leader(&request.partition, &request, router.within(REPLICATION_TIMEOUT)).await
+        router
+            .call_leader(&request.partition, &request, router.deadlines_after(REPLICATION_TIMEOUT))
+            .await
     }
 
     /// Appends a batch as the caller, and returns its first offset. A RocketMQ half (transactional) message must be alone in its batch.
@@ -66,31 +67,35 @@ impl Agent {
         deferral: Deferral,
         timeout: Duration,
     ) -> Result<i64> {
-        self.require_change(Action::Write, &topic.name)?;
+        self.require_topic_change(Action::Write, &topic.name)?;
         let gateway = &self.gateway;
-        let deadlines = self.gateway.router.within(timeout);
-        self.throttle(QuotaKind::Produce, timeout).await?;
-        self.charge(QuotaKind::Produce, batch.len());
+        let deadlines = self.gateway.router.deadlines_after(timeout);
+        self.wait_for_quota(QuotaKind::Produce, timeout).await?;
+        self.charge_quota(QuotaKind::Produce, batch.len());
 
         if deferral != Deferral::None && !gateway.wait_for_config(topic.id).await?.delivery_delay {
             Box::pin(self.enable_delivery_delay(topic)).await?;
         }
 
-        let owner = self.sender().filter(|_| deferral != Deferral::None).map(messages::owner_of);
-        let batch = self.without_false_claims(batch, owner.as_deref())?;
+        let owner = self
+            .authenticated_caller()
+            .filter(|_| deferral != Deferral::None)
+            .map(messages::owner_hash);
+        let batch = self.without_forged_headers(batch, owner.as_deref())?;
 
         let Deferral::Half { check_after_ms } = deferral else {
             let is_delayed = deferral == Deferral::Delayed;
-            let batch = if is_delayed { self.with_author(batch)? } else { batch };
-            let producer = &gateway.remote().producer;
+            let batch = if is_delayed { self.with_author_headers(batch)? } else { batch };
+            let producer = &gateway.internal_client().producer;
             let response =
                 producer.append((topic, partition), batch, is_delayed, deadlines).await?;
             return Ok(response.offset);
         };
 
         // A half (transactional) message that is never committed or rolled back goes to this dead-letter topic.
-        let dead_letter_topic =
-            gateway.config().dead_letter_topic_of(&[messages::UNRESOLVED, &topic.name].concat());
+        let dead_letter_topic = gateway
+            .config()
+            .dead_letter_topic_of(&[messages::UNRESOLVED_GROUP_PREFIX, &topic.name].concat());
         self.require_not_denied(Action::Write, &dead_letter_topic)?;
 
         let topic_partition = (topic.name.clone(), partition);
@@ -101,7 +106,7 @@ impl Agent {
         };
         let retry_request =
             Request::PrepareAgain { place: topic_partition.clone(), batch, check_after_ms };
-        let prepared = Box::pin(gateway.router.at_leader_then(
+        let prepared = Box::pin(gateway.router.call_leader_with_retry_request(
             &topic_partition,
             &first_request,
             &retry_request,
@@ -121,11 +126,11 @@ impl Agent {
         partitions: Vec<(i32, Vec<Bytes>)>,
         key: Option<&IdempotencyKey>,
     ) -> Result<Vec<Vec<Result<Response>>>> {
-        self.require_change(Action::Write, &topic.name)?;
+        self.require_topic_change(Action::Write, &topic.name)?;
         let bytes = partitions.iter().flat_map(|(_, batches)| batches).map(Bytes::len).sum();
-        self.pay(QuotaKind::Produce, bytes).await;
+        self.charge_quota_and_wait(QuotaKind::Produce, bytes).await;
 
-        let node = self.gateway.remote().node();
+        let node = self.gateway.internal_client().node();
         let append_in_order = |partition: i32, batches: Vec<Bytes>| async move {
             let mut outcomes: Vec<Result<Response>> = Vec::new();
             let mut recovery_checks = Vec::new();
@@ -138,7 +143,7 @@ impl Agent {
                         .await
                 };
                 outcomes.push(outcome);
-                recovery_checks.push(RecoveryCheck::now(node, topic.id, partition));
+                recovery_checks.push(RecoveryCheck::capture(node, topic.id, partition));
             }
             (outcomes, recovery_checks)
         };
@@ -152,7 +157,7 @@ impl Agent {
         let mut confirmed = Vec::with_capacity(partition_results.len());
         for (mut outcomes, recovery_checks) in partition_results {
             for (outcome, recovery_check) in outcomes.iter_mut().zip(recovery_checks) {
-                if let Err(error) = recovery_check.confirm(node) {
+                if let Err(error) = recovery_check.require_no_recovery_since(node) {
                     *outcome = Err(error);
                 }
             }
@@ -171,27 +176,34 @@ impl Agent {
         batch: Bytes,
         key: Option<(&IdempotencyKey, usize)>,
     ) -> Result<Response> {
-        let mut batch = self.without_false_claims(batch, None)?;
+        let mut batch = self.without_forged_headers(batch, None)?;
         if self.gateway.topic_config(topic.id).is_some_and(|config| config.delivery_delay) {
-            batch = self.with_author(batch)?;
+            batch = self.with_author_headers(batch)?;
         }
 
         let router = &self.gateway.router;
         let retries_until = router.now() + RETRY_TIMEOUT;
         let deadlines = RequestDeadlines {
-            until: retries_until.max(router.now() + REPLICATION_TIMEOUT),
-            retries_until,
+            attempt_deadline: retries_until.max(router.now() + REPLICATION_TIMEOUT),
+            retry_deadline: retries_until,
         };
 
         let topic_partition = (topic, partition);
         match key {
             Some((key, batch_index)) => {
-                self.append_keyed(topic_partition, batch, key, batch_index, deadlines).await
+                self.append_with_idempotency_key(
+                    topic_partition,
+                    batch,
+                    key,
+                    batch_index,
+                    deadlines,
+                )
+                .await
             }
             None => {
                 let is_delayed = false;
                 self.gateway
-                    .remote()
+                    .internal_client()
                     .producer
                     .append(topic_partition, batch, is_delayed, deadlines)
                     .await
@@ -203,8 +215,7 @@ impl Agent {
     ///
     /// This checks no permission, so only the background tasks of protocols may call it.
     #[env::boxed]
-    #[deprecated = "RN:pub:8597828:append_keyed:append_with_idempotency_key"]
-    pub async fn append_keyed(
+    pub async fn append_with_idempotency_key(
         &self,
         target: (&TopicImage, i32),
         batch: Bytes,
@@ -222,13 +233,13 @@ impl Agent {
             is_delayed: false,
         };
 
-        router.at_leader(&topic_partition, &request, deadlines).await.map_err(|error| {
-            match error.kind {
-                Kind::OutOfSequence => {
-                    Kind::Conflict.because("The idempotency key was used for another request.")
-                }
-                _ => error,
+        router.call_leader(&topic_partition, &request, deadlines).await.map_err(|error| match error
+            .kind
+        {
+            Kind::OutOfSequence => {
+                Kind::Conflict.error("The idempotency key was used for another request.")
             }
+            _ => error,
         })
     }
 
@@ -239,26 +250,29 @@ impl Agent {
                 "delayed and transactional messages need delivery.delay=true on the topic: {reason}"
             )
         };
-        self.require_change(Action::AlterConfigs, &topic.name)
-            .map_err(|error| error.kind.because(error_message(&error.message)))?;
+        self.require_topic_change(Action::AlterConfigs, &topic.name)
+            .map_err(|error| error.kind.error(error_message(&error.message)))?;
 
         let config = self.gateway.wait_for_config(topic.id).await?;
-        Kind::Conflict.unless(!config.log.cleanup.compact, error_message("it is compacted"))?;
+        Kind::Conflict.ensure(!config.log.cleanup.compact, error_message("it is compacted"))?;
 
         let edit = ("delivery.delay".to_owned(), RequestedEdit::Set("true".to_owned()));
         let resource = ConfigResource::Topic(topic.name.to_string());
-        let request = AlterRequest { resource, change: RequestedChange::Incremental(vec![edit]) };
+        let request =
+            AlterConfigRequest { resource, change: RequestedChange::Incremental(vec![edit]) };
 
-        self.execute(request, broker::admin::Mode::Apply).await.map_err(|error| match error.kind {
-            Kind::Unavailable => error,
-            _ => Kind::Conflict.because(error_message(&error.message)),
-        })
+        self.execute(request, broker::admin::ExecutionMode::Apply).await.map_err(
+            |error| match error.kind {
+                Kind::Unavailable => error,
+                _ => Kind::Conflict.error(error_message(&error.message)),
+            },
+        )
     }
 }
 
 /// Runs an append, and counts it in the metrics as a Produce request.
 async fn with_produce_metrics(append: impl Future<Output = Result<Response>>) -> Result<Response> {
-    let _stopwatch = monitor::requests::begin(ApiKey::Produce);
+    let _stopwatch = monitor::requests::count_request(ApiKey::Produce);
     append.await.inspect_err(|error| {
         let code = match error.kind {
             Kind::BadTime => ErrorCode::InvalidTimestamp,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use broker::access::{Action, Resource};
 use gateway::Agent;
-use monitor::{Group, Survey};
+use monitor::{GroupStats, Survey};
 
 use super::findings::{Finding, Findings};
 use super::mirrors;
@@ -79,21 +79,21 @@ pub(super) fn run_checks(input: CheckInput<'_>) -> (Findings, Vec<&'static str>)
 fn check_nodes(CheckInput { agent, cluster_stats, .. }: CheckInput<'_>, findings: &mut Findings) {
     let gateway = agent.gateway();
     let image = gateway.image();
-    findings.all.extend(gateway.condition().problems.into_iter().map(Finding::from));
+    findings.all.extend(gateway.cluster_health().problems.into_iter().map(Finding::from));
 
     for node in image.brokers() {
         // A node with a hung disk still runs, and has a finding of its own.
-        if gateway.remote().node().quorum.reports_hung_disk(node.id) {
+        if gateway.internal_client().node().quorum.reports_hung_disk(node.id) {
             continue;
         }
         if node.fenced {
             findings.add(NODE_DOWN, format!("Node {} is down.", node.id));
-        } else if image.service(node.id) == broker::Service::Drained {
+        } else if image.service_state(node.id) == broker::ServiceState::Drained {
             findings.add(
                 NODE_DRAINED,
                 format!("Node {} is drained, so it leads only where no other node can.", node.id),
             );
-        } else if cluster_stats.missing.contains(&node.id.0) {
+        } else if cluster_stats.missing_nodes.contains(&node.id.0) {
             findings.add(
                 NODE_UNRESPONSIVE,
                 format!("Node {} has not reported all its figures.", node.id),
@@ -121,17 +121,17 @@ fn check_partitions(
     for (problem, count, description) in [
         (
             UNDER_MIN_ISR,
-            cluster_stats.counts.under_min_in_sync,
+            cluster_stats.partition_counts.under_min_in_sync,
             "that refuse records for lack of replicas",
         ),
         (
             UNDER_REPLICATED,
-            cluster_stats.counts.under_replicated,
+            cluster_stats.partition_counts.under_replicated,
             "with a replica that is not in sync",
         ),
         (
             LEADER_NOT_PREFERRED,
-            cluster_stats.counts.not_preferred,
+            cluster_stats.partition_counts.not_preferred,
             "that their preferred replica does not lead",
         ),
     ] {
@@ -147,7 +147,7 @@ fn check_partitions(
         if !stuck_partitions.is_empty() {
             let first_visible = stuck_partitions
                 .iter()
-                .find(|(topic, _)| agent.may(Action::Describe, Resource::topic(topic)));
+                .find(|(topic, _)| agent.is_allowed(Action::Describe, Resource::topic(topic)));
             let example = first_visible
                 .map(|(topic, index)| format!(", such as {topic}-{index}"))
                 .unwrap_or_default();
@@ -181,16 +181,16 @@ fn check_groups(
     findings: &mut Findings,
 ) {
     let is_lag_growing = |name| {
-        let lags = agent.gateway().surveyor().history.lock().lag(name);
+        let lags = agent.gateway().stats_collector().history.lock().lag(name);
         lags.last_chunk::<GROWING_LAG_SAMPLES>()
             .is_some_and(|samples| samples.is_sorted_by(|(_, earlier), (_, later)| earlier < later))
     };
-    for group @ Group { name, lag, .. } in &cluster_stats.groups {
-        let is_visible = agent.may(Action::Describe, Resource::group(name))
+    for group @ GroupStats { name, lag, .. } in &cluster_stats.groups {
+        let is_visible = agent.is_allowed(Action::Describe, Resource::group(name))
             && group
                 .topics
                 .iter()
-                .all(|(topic, _)| agent.may(Action::Describe, Resource::topic(topic)));
+                .all(|(topic, _)| agent.is_allowed(Action::Describe, Resource::topic(topic)));
         if !is_visible {
             continue;
         }
@@ -221,7 +221,7 @@ fn check_groups(
     }
 
     for (name, mismatch) in reports.iter().flat_map(|report| &report.mismatched_groups) {
-        if agent.may(Action::Describe, Resource::group(name)) {
+        if agent.is_allowed(Action::Describe, Resource::group(name)) {
             findings.add(
                 GROUP_SUBSCRIPTION_MISMATCH,
                 format!("The group '{name}' is mixed: {mismatch}."),
@@ -236,8 +236,8 @@ fn check_dead_letters(
     findings: &mut Findings,
 ) {
     for topic in cluster_stats.image.topics() {
-        if let Some(count @ 1..) = cluster_stats.topic(topic.id).open_letters
-            && agent.may(Action::Describe, Resource::topic(&topic.name))
+        if let Some(count @ 1..) = cluster_stats.topic(topic.id).open_dead_letters
+            && agent.is_allowed(Action::Describe, Resource::topic(&topic.name))
         {
             findings.add(DEAD_LETTERS, format!("Open dead letters in '{}': {count}.", topic.name));
         }
@@ -245,14 +245,17 @@ fn check_dead_letters(
 }
 
 /// Finds a topic in which records were deleted before the group read them: a committed offset is below the log start offset.
-fn find_topic_with_missed_records<'a>(group: &'a Group, cluster_stats: &Survey) -> Option<&'a str> {
+fn find_topic_with_missed_records<'a>(
+    group: &'a GroupStats,
+    cluster_stats: &Survey,
+) -> Option<&'a str> {
     group.topics.iter().find_map(|(topic, positions)| {
         let topic_stats = cluster_stats.topic(cluster_stats.image.topic(topic)?.id);
         positions
             .iter()
             .any(|position| {
                 topic_stats
-                    .extent(position.partition)
+                    .partition_offsets(position.partition)
                     .is_some_and(|log_range| position.offset < log_range.start)
             })
             .then_some(&**topic)
@@ -267,15 +270,15 @@ fn check_security(
     let guard = agent.gateway().guard();
     let config = agent.gateway().config();
     let anonymous = guard.anonymous(std::net::Ipv4Addr::UNSPECIFIED.into());
-    let is_unprotected =
-        guard.permits(&anonymous, Action::Alter, Resource::CLUSTER) && !config.security.has_login();
+    let is_unprotected = guard.permits(&anonymous, Action::Alter, Resource::CLUSTER)
+        && !config.security.has_authentication();
     if is_unprotected {
         for listener in config.public_addresses().iter() {
             let summary = format!("Anyone who reaches {listener} can read and delete everything.");
             findings.add(UNPROTECTED, summary);
         }
     }
-    if guard.policy().is_secured() && !config.security.has_login() {
+    if guard.policy().is_secured() && !config.security.has_authentication() {
         findings.add(
             UNPROTECTED,
             "This cluster was secured, and this node runs without authentication.".to_owned(),

@@ -56,9 +56,9 @@ impl std::fmt::Display for Finding {
     }
 }
 
-impl From<broker::Problem> for Finding {
-    fn from(problem: broker::Problem) -> Finding {
-        let broker::Problem { id, is_critical, summary, fix, command } = problem;
+impl From<broker::HealthProblem> for Finding {
+    fn from(problem: broker::HealthProblem) -> Finding {
+        let broker::HealthProblem { id, is_critical, summary, fix, command } = problem;
         Finding {
             id,
             severity: if is_critical { Critical } else { Warning },

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use broker::security::limits::{DAY_MS, EXPIRY_NOTICE_MS};
 use env::clock::timeout;
-use gateway::{Agent, Remote};
+use gateway::{Agent, InternalClient};
 
 use super::findings::{Finding, Findings};
 use super::outdated;
@@ -25,11 +25,11 @@ pub(crate) async fn build_node_report(inspector: &Inspector) -> NodeReport {
         timeout(SCRAPE_WAIT / 2, GroupInspection::with_mismatched_subscriptions(inspector))
             .await
             .unwrap_or_default();
-    let client = &inspector.remote;
+    let client = &inspector.internal_client;
     let stuck_partitions = client.replicas.replicator.stuck_partitions();
     let protocols = inspector.protocols.read();
     let mut findings = check_stalled_work(client);
-    findings.extend(inspector.cluster.own_problems().into_iter().map(Finding::from));
+    findings.extend(inspector.cluster.local_problems().into_iter().map(Finding::from));
     NodeReport {
         node: client.node().id,
         findings,
@@ -40,8 +40,11 @@ pub(crate) async fn build_node_report(inspector: &Inspector) -> NodeReport {
             .collect(),
         mismatched_groups: mixed_groups,
         outdated_clients: outdated::describe_outdated_clients(),
-        stalled_mirrors: protocols.iter().flat_map(|protocol| protocol.stalled()).collect(),
-        incomplete_mirrors: protocols.iter().flat_map(|protocol| protocol.incomplete()).collect(),
+        stalled_mirrors: protocols.iter().flat_map(|protocol| protocol.stalled_mirrors()).collect(),
+        incomplete_mirrors: protocols
+            .iter()
+            .flat_map(|protocol| protocol.incomplete_mirrors())
+            .collect(),
     }
 }
 
@@ -57,7 +60,7 @@ pub(super) async fn collect_node_reports(agent: &Agent) -> Vec<NodeReport> {
 }
 
 /// Reports this node's TLS certificates that expire soon, and the renewed ones that it has rejected.
-fn check_certificates(client: &Remote) -> Vec<Finding> {
+fn check_certificates(client: &InternalClient) -> Vec<Finding> {
     let node = client.node().id;
     let mut findings = Findings::default();
     for certificate in client.guard.certificates() {
@@ -71,7 +74,7 @@ fn check_certificates(client: &Remote) -> Vec<Finding> {
         let summary = format!("The certificate {} of node {node} {expiry}.", certificate.subject);
         findings.add(CERTIFICATE_EXPIRES, summary);
     }
-    for rejected in client.guard.refused_certificates() {
+    for rejected in client.guard.rejected_certificates() {
         let summary = format!(
             "Node {node} keeps the old certificate of its listener {}: {}.",
             rejected.listener, rejected.reason
@@ -83,16 +86,16 @@ fn check_certificates(client: &Remote) -> Vec<Finding> {
 }
 
 /// Reports the work on this node that makes no progress: connections that wait for memory, logs that cannot be opened, failing compactions, and dead letters that cannot be written.
-fn check_stalled_work(client: &Remote) -> Vec<Finding> {
+fn check_stalled_work(client: &InternalClient) -> Vec<Finding> {
     let node = client.node().id;
     let mut findings = Findings::default();
 
-    let pressure = client.replicas.budget.pressure();
-    if pressure.standstill >= MEMORY_STALL_MIN {
+    let pressure = client.replicas.budget.wait_stats();
+    if pressure.time_without_progress >= MEMORY_STALL_MIN {
         let summary = format!(
             "Connections of node {node} that wait for memory: {}. Their line has not moved for {} s.",
             pressure.waiters,
-            pressure.standstill.as_secs()
+            pressure.time_without_progress.as_secs()
         );
         findings.add(MEMORY_STALLED, summary);
     }

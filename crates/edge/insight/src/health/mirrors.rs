@@ -1,7 +1,7 @@
 //! The findings about mirrors. They name no topic or group, because `walser mirror status` checks who may see those.
 
 use broker::Image;
-use broker::mirrors::{Phase, Stage};
+use broker::mirrors::{MirrorPhase, MirrorStage};
 
 use super::findings::Findings;
 use super::problems::{
@@ -17,13 +17,15 @@ pub(super) fn check_mirrors(image: &Image, reports: &[NodeReport], findings: &mu
         let is_incomplete =
             reports.iter().flat_map(|report| &report.incomplete_mirrors).any(|other| other == name);
         match mirror.stage {
-            Stage::Paused if mirror.is_restore() => {
+            MirrorStage::Paused if mirror.is_restore() => {
                 findings.add(RESTORE_UNFINISHED, format!("The restore '{name}' has not finished."));
             }
-            Stage::Paused => findings.add(MIRROR_PAUSED, format!("The mirror '{name}' is paused.")),
+            MirrorStage::Paused => {
+                findings.add(MIRROR_PAUSED, format!("The mirror '{name}' is paused."))
+            }
             _ if is_stalled => findings
                 .add(MIRROR_STALLED, format!("The mirror '{name}' cannot copy from its source.")),
-            Stage::Copying | Stage::Promoting if is_incomplete => findings.add(
+            MirrorStage::Copying | MirrorStage::Promoting if is_incomplete => findings.add(
                 MIRROR_INCOMPLETE,
                 format!(
                     "The mirror '{name}' does not copy all of its topics, groups, ACLs or schemas."
@@ -33,8 +35,8 @@ pub(super) fn check_mirrors(image: &Image, reports: &[NodeReport], findings: &mu
         }
 
         let stopped_partitions = image
-            .mirrored(name)
-            .filter(|(_, partition)| matches!(partition.phase, Phase::Stopped(_)));
+            .mirrored_partitions(name)
+            .filter(|(_, partition)| matches!(partition.phase, MirrorPhase::Stopped(_)));
         if let count @ 1.. = stopped_partitions.count() {
             let summary = format!("Partitions of the mirror '{name}' that have stopped: {count}.");
             findings.add(MIRROR_STOPPED, summary);

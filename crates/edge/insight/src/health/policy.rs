@@ -1,6 +1,6 @@
 //! Names the stored ACLs and quotas that do not do what they seem to do.
 
-use broker::access::{Action, Defect, Resource};
+use broker::access::{Action, PolicyMistake, Resource};
 use gateway::Agent;
 
 use super::findings::Severity::{Info, Warning};
@@ -26,24 +26,24 @@ const INEFFECTIVE_QUOTA: ProblemKind = ProblemKind {
 pub(super) fn check_acls_and_quotas(agent: &Agent, findings: &mut Findings) {
     let policy = agent.gateway().guard().policy();
     let config = agent.gateway().config();
-    let is_mistake = |defect: &Defect| match defect {
+    let is_mistake = |defect: &PolicyMistake| match defect {
         // A user name that looks like a principal is fine if such a user exists.
-        Defect::PrincipalAsName(user) => !policy.users().contains_key(user),
+        PolicyMistake::PrincipalAsName(user) => !policy.users().contains_key(user),
         _ => true,
     };
 
     for acl in policy.acls().iter() {
-        if let Some(defect) = acl.defect(&config.security.super_users).filter(is_mistake) {
+        if let Some(defect) = acl.find_mistake(&config.security.super_users).filter(is_mistake) {
             let problem = if acl.allows { INEFFECTIVE_GRANT } else { INEFFECTIVE_DENIAL };
             findings.add(problem, format!("The ACL '{acl}' does not work: {defect}."));
         }
     }
 
-    if !agent.may(Action::DescribeConfigs, Resource::CLUSTER) {
+    if !agent.is_allowed(Action::DescribeConfigs, Resource::CLUSTER) {
         return;
     }
     for entity in policy.quotas().keys() {
-        if let Some(defect) = entity.defect().filter(is_mistake) {
+        if let Some(defect) = entity.find_mistake().filter(is_mistake) {
             findings
                 .add(INEFFECTIVE_QUOTA, format!("The quota of {entity} does not work: {defect}."));
         }

@@ -136,7 +136,7 @@ pub(super) const RESTORE_UNFINISHED: ProblemKind = ProblemKind {
 pub(super) const CLIENT_OUTDATED: ProblemKind = ProblemKind {
     id: "client_outdated",
     severity: Warning,
-    fix: broker::refusals::OUTDATED_CURE,
+    fix: broker::refusals::OUTDATED_CLIENT_ADVICE,
     command: Some("walser message drops"),
 };
 pub(super) const UNPROTECTED: ProblemKind = ProblemKind {

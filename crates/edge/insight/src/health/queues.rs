@@ -7,7 +7,7 @@ use monitor::Survey;
 use crate::backlog::merge_partial_backlogs;
 use crate::limits::SCRAPE_WAIT;
 use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes_with_timeout};
-use crate::protocol::{Backlog, Reader};
+use crate::protocol::{Backlog, ReaderBacklog};
 
 /// The queues without consumers that the caller may describe.
 pub(super) struct IdleQueues {
@@ -25,7 +25,7 @@ pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
         return IdleQueues { summaries: Vec::new(), is_complete: true };
     }
 
-    let cluster_stats = agent.gateway().surveyor().survey().await;
+    let cluster_stats = agent.gateway().stats_collector().cluster_stats().await;
     let responses = call_all_nodes_with_timeout(agent, &NodeRequest::Backlogs, SCRAPE_WAIT).await;
     let mut partial_backlogs = Vec::new();
     for (_, reply) in responses.by_node {
@@ -35,7 +35,7 @@ pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
         }
     }
 
-    let is_idle = |reader: &Reader| {
+    let is_idle = |reader: &ReaderBacklog| {
         let backlog = &reader.backlog;
         let topic = backlog.topic.as_deref();
         let queue = topic.and_then(|name| image.topology().queue_of(image.topic(name)?.id));
@@ -62,9 +62,9 @@ pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
 /// their TTL needs no consumer.
 fn expects_consumers(queue: &Queue, cluster_stats: &Survey) -> bool {
     let has_dead_letters =
-        cluster_stats.topic(queue.topic).open_letters.is_some_and(|count| count > 0);
+        cluster_stats.topic(queue.topic).open_dead_letters.is_some_and(|count| count > 0);
     let is_delay_queue =
-        queue.rules.message_ttl_ms.is_some() && queue.rules.dead_letter_exchange.is_some();
+        queue.arguments.message_ttl_ms.is_some() && queue.arguments.dead_letter_exchange.is_some();
     !has_dead_letters && !is_delay_queue
 }
 

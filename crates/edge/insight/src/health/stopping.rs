@@ -1,8 +1,8 @@
 //! What a rolling restart asks: whether a node can stop without blocking writes, and whether all replicas are in sync again.
 
 use broker::access::{Action, Resource};
-use broker::{NodeId, Placing, Service};
-use gateway::{Agent, Gateway, Result, no_such};
+use broker::{NodeId, PlacementMode, ServiceState};
+use gateway::{Agent, Gateway, Result, not_found};
 
 use crate::nodes::{NodeRequest, call_all_nodes};
 
@@ -34,17 +34,21 @@ pub async fn can_restart(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<S
 ///
 /// Returns the node's id and the reasons against stopping it, which are empty if the stop is reserved.
 pub async fn reserve_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
-    agent.require_for_cluster(Action::Alter)?;
-    let this_node = agent.gateway().remote().node();
+    agent.require_cluster_permission(Action::Alter)?;
+    let this_node = agent.gateway().internal_client().node();
     let now_ms = this_node.env.clock.wall_ms();
     let node = node.map_or(this_node.id, NodeId);
     // Read before the check, which counts on none of these nodes. The controller rejects the reservation if another node has reserved a stop since.
-    let other_stopping_nodes = this_node.image().stopping_beside(node, now_ms);
+    let other_stopping_nodes = this_node.image().other_stopping_nodes(node, now_ms);
 
     let (id, mut reasons) = can_restart(agent, Some(node.0)).await?;
     if reasons.is_empty() {
         let reservation = this_node
-            .note(broker::Operation::ReserveStop { node, now_ms, beside: other_stopping_nodes })
+            .submit_update(broker::Operation::ReserveStop {
+                node,
+                now_ms,
+                known_stopping: other_stopping_nodes,
+            })
             .await?;
         reasons.extend(reservation.err().map(|rejection| rejection.to_string()));
     }
@@ -52,12 +56,12 @@ pub async fn reserve_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<
 }
 
 /// Whether another live node still has replicas that are catching up with their leaders.
-#[deprecated = "RN:pub:6890756:others_catch_up:is_other_node_catching_up"]
-pub fn others_catch_up(agent: &Agent) -> Result<bool> {
-    agent.require_for_cluster(Action::Describe)?;
+pub fn is_other_node_catching_up(agent: &Agent) -> Result<bool> {
+    agent.require_cluster_permission(Action::Describe)?;
     let gateway = agent.gateway();
     let image = gateway.image();
-    let mut others = image.brokers().map(|broker| broker.id).filter(|node| *node != gateway.node());
+    let mut others =
+        image.brokers().map(|broker| broker.id).filter(|node| *node != gateway.node_id());
     Ok(others.any(|node| image.is_alive(node) && !is_in_sync(gateway, node)))
 }
 
@@ -65,9 +69,8 @@ pub fn others_catch_up(agent: &Agent) -> Result<bool> {
 ///
 /// A replica also counts as missing if its node does not respond, or if the controller has yet to add it.
 #[env::boxed]
-#[deprecated = "RN:pub:4933438:under_replicated:count_under_replicated"]
-pub async fn under_replicated(agent: &Agent) -> Result<usize> {
-    agent.require_for_cluster(Action::Describe)?;
+pub async fn count_under_replicated(agent: &Agent) -> Result<usize> {
+    agent.require_cluster_permission(Action::Describe)?;
     let unresponsive_nodes = find_unresponsive_nodes(agent).await;
     let image = agent.gateway().image();
 
@@ -91,7 +94,7 @@ pub async fn under_replicated(agent: &Agent) -> Result<usize> {
 async fn find_unresponsive_nodes(agent: &Agent) -> Vec<i32> {
     let gateway = agent.gateway();
     // This node may not have heard yet of a replica that fell out of sync.
-    Box::pin(gateway.remote().node().catch_up()).await;
+    Box::pin(gateway.internal_client().node().wait_until_applied()).await;
 
     // The controller notices a crash only after some seconds, so an empty request serves as a ping.
     call_all_nodes(agent, &NodeRequest::Lags(Vec::new())).await.missing_nodes
@@ -103,7 +106,7 @@ async fn find_unresponsive_nodes(agent: &Agent) -> Vec<i32> {
 #[must_use]
 pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
     let image = gateway.image();
-    if image.is_kept_out_of_sync(node) {
+    if image.is_excluded_from_isr(node) {
         return true;
     }
 
@@ -127,17 +130,21 @@ pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
 /// With `ReasonScope::Temporary`, it leaves out topics with an explicit replication factor, which will never have a replica to spare.
 fn count_incoming_partitions_at_risk(gateway: &Gateway, node: NodeId, scope: ReasonScope) -> usize {
     let image = gateway.image();
-    if !image.is_alive(node) || image.service(node) == Service::Leaving {
+    if !image.is_alive(node) || image.service_state(node) == ServiceState::Leaving {
         // Nothing moves to such a node.
         return 0;
     }
 
-    let balancing = image.balancing();
-    let is_balancer_running = balancing.round.is_some() && !balancing.is_paused;
+    let balancing = image.balancer_state();
+    let is_balancer_running = balancing.rebalance.is_some() && !balancing.is_paused;
     let mut count = 0;
-    for topic in image.topics().filter(|topic| scope == ReasonScope::All || !topic.fixed_factor) {
+    for topic in image
+        .topics()
+        .filter(|topic| scope == ReasonScope::All || !topic.has_fixed_replication_factor)
+    {
         let config = gateway.topic_config(topic.id);
-        let balancer_may_move = is_balancer_running && topic.placing != Placing::Pinned;
+        let balancer_may_move =
+            is_balancer_running && topic.placement_mode != PlacementMode::Manual;
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
             let reassignment = topic.reassignments.get(&partition_index);
             let replication_factor = reassignment
@@ -146,7 +153,7 @@ fn count_incoming_partitions_at_risk(gateway: &Gateway, node: NodeId, scope: Rea
                 config.as_ref().map_or(1, |config| config.min_in_sync(replication_factor)).max(1);
             let may_arrive = match reassignment {
                 Some(reassignment) => balancer_may_move || reassignment.target.contains(&node),
-                None => balancer_may_move && partition.is_whole(),
+                None => balancer_may_move && partition.is_fully_in_sync(),
             };
             if may_arrive && replication_factor <= min_isr && !partition.isr.contains(&node) {
                 count += 1;
@@ -165,14 +172,14 @@ async fn reasons_against_stop(
     node: Option<i32>,
     scope: ReasonScope,
 ) -> Result<(i32, Vec<String>)> {
-    agent.require_for_cluster(Action::Describe)?;
+    agent.require_cluster_permission(Action::Describe)?;
     let gateway = agent.gateway();
     let unresponsive_nodes = find_unresponsive_nodes(agent).await;
-    let node = node.map_or(gateway.node(), NodeId);
+    let node = node.map_or(gateway.node_id(), NodeId);
     let image = gateway.image();
-    image.broker(node).ok_or_else(|| no_such("node", node))?;
+    image.broker(node).ok_or_else(|| not_found("node", node))?;
 
-    let other_stopping_nodes = image.stopping_beside(node, gateway.env().clock.wall_ms());
+    let other_stopping_nodes = image.other_stopping_nodes(node, gateway.env().clock.wall_ms());
     let stays_up = |other: NodeId| {
         other != node
             && image.is_alive(other)
@@ -199,7 +206,7 @@ async fn reasons_against_stop(
         {
             let min_isr = config
                 .as_ref()
-                .map_or(1, |config| config.min_in_sync(topic.factor(partition_index)))
+                .map_or(1, |config| config.min_in_sync(topic.replication_factor(partition_index)))
                 .max(1);
             let mut remaining_isr =
                 partition.isr.iter().filter(|replica| stays_up(**replica)).count();
@@ -217,7 +224,7 @@ async fn reasons_against_stop(
                 continue;
             }
             if reasons.len() < NAMED_PARTITIONS_MAX
-                && agent.may(Action::Describe, Resource::topic(&topic.name))
+                && agent.is_allowed(Action::Describe, Resource::topic(&topic.name))
             {
                 reasons.push(format!("Partition {partition_index} of '{}' would have {remaining_isr} replicas in sync, and needs {min_isr}.", topic.name));
             } else {
@@ -247,7 +254,7 @@ async fn reasons_against_stop(
 
     // The controller keeps a slow (demoted) node out of the ISRs, so waiting for it would be in vain.
     let demoted =
-        image.brokers().find(|broker| stays_up(broker.id) && image.is_kept_out_of_sync(broker.id));
+        image.brokers().find(|broker| stays_up(broker.id) && image.is_excluded_from_isr(broker.id));
     if let Some(demoted) = demoted
         && !reasons.is_empty()
     {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use broker::access::{Action, Resource, ResourceKind};
-use broker::security::Decision;
+use broker::security::AccessDecision;
 use serde::{Deserialize, Serialize};
 
 /// A request that somebody could make.
@@ -26,8 +26,7 @@ pub struct PermissionQuery {
 impl PermissionQuery {
     /// The principal and the address, as authorization checks take them.
     #[must_use]
-    #[deprecated = "RN:pub:9053679:who:principal_and_address"]
-    pub fn who(&self) -> (&str, IpAddr) {
+    pub fn principal_and_address(&self) -> (&str, IpAddr) {
         (&self.principal, self.address)
     }
 
@@ -39,8 +38,7 @@ impl PermissionQuery {
 
     /// The rest of the name, if the resource is a topic whose name has this prefix.
     #[must_use]
-    #[deprecated = "RN:pub:8472685:topic_after:strip_topic_prefix"]
-    pub fn topic_after(&self, prefix: &str) -> Option<&str> {
+    pub fn strip_topic_prefix(&self, prefix: &str) -> Option<&str> {
         self.name.strip_prefix(prefix).filter(|_| self.kind == ResourceKind::Topic)
     }
 }
@@ -48,24 +46,22 @@ impl PermissionQuery {
 /// The answer to a permission check.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "Decision"))]
-#[deprecated = "RN:pub:1476756:Verdict:PermissionDecision"]
-pub struct Verdict {
+pub struct PermissionDecision {
     /// Whether the request is allowed.
     pub allowed: bool,
     /// The ACL that decides, or another reason.
     pub reason: String,
 }
 
-impl Verdict {
+impl PermissionDecision {
     /// A denial that no ACL can lift.
-    #[deprecated = "RN:pub:3658413:refused:denied"]
-    pub fn refused(reason: impl Into<String>) -> Verdict {
-        Verdict { allowed: false, reason: reason.into() }
+    pub fn denied(reason: impl Into<String>) -> PermissionDecision {
+        PermissionDecision { allowed: false, reason: reason.into() }
     }
 }
 
-impl From<Decision> for Verdict {
-    fn from(decision: Decision) -> Verdict {
-        Verdict { allowed: decision.is_allowed(), reason: decision.to_string() }
+impl From<AccessDecision> for PermissionDecision {
+    fn from(decision: AccessDecision) -> PermissionDecision {
+        PermissionDecision { allowed: decision.is_allowed(), reason: decision.to_string() }
     }
 }

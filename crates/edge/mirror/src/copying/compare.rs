@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use broker::Partition;
 use client::{Admin, ClientError, Isolation, OffsetSpec, TopicPartition};
-use metadata::mirrors::Step;
+use metadata::mirrors::MirrorStep;
 use records::{BatchHeader, Offset};
 use wire::ErrorCode;
 
@@ -22,7 +22,7 @@ pub(super) enum FetchBlocker {
     /// The copy does not match the source's log.
     Mismatch(String),
     /// The metadata has to change first.
-    NeedsStep(Step),
+    NeedsStep(MirrorStep),
 }
 
 impl From<ClientError> for FetchBlocker {
@@ -49,9 +49,9 @@ impl LocalLog {
     /// Reads the bounds of the worker's local log and the header of its last batch, on a thread that may block. An empty log that is closed for being idle is not opened.
     pub(super) async fn read(worker: &PartitionWorker) -> Result<LocalLog, String> {
         let read = |partition: Arc<Partition>| {
-            if let Some((start, end)) = partition.at_rest()
+            if let Some((start, end)) = partition.closed_log_offsets()
                 && start == end
-                && partition.own_end() == end
+                && partition.stored_end() == end
             {
                 return Ok(LocalLog { start, end, last_batch: None, last_stable: end });
             }
@@ -69,7 +69,7 @@ impl LocalLog {
                 start: partition.log_start(),
                 end,
                 last_batch,
-                last_stable: log.last_stable(end),
+                last_stable: log.last_stable_offset(end),
             })
         };
         let partition = worker.partition.clone();
@@ -110,8 +110,9 @@ pub(super) async fn verify_against_source(
     let topic = cluster.topic(&id.topic).await;
     clients.source.ensure_cluster_id(cluster_id).map_err(FetchBlocker::Temporary)?;
     let topic = topic?;
-    let source_partition =
-        topic.partition(id.index).filter(|_| mirrored_topic.is_of(topic.id.unwrap_or_default()));
+    let source_partition = topic
+        .partition(id.index)
+        .filter(|_| mirrored_topic.is_copy_of(topic.id.unwrap_or_default()));
     let source_partition = source_partition.ok_or(FetchBlocker::Mismatch(
         "the source has deleted the topic, and created another with its name".to_owned(),
     ))?;
@@ -124,18 +125,18 @@ pub(super) async fn verify_against_source(
 
     // Copied batches keep the source's leader epochs, so the local epoch has to be raised above them first.
     if epoch >= worker.leader_epoch && !is_disabled_for_test("epochs") {
-        return Err(FetchBlocker::NeedsStep(Step::Pass(epoch.0)));
+        return Err(FetchBlocker::NeedsStep(MirrorStep::ExceedEpoch(epoch.0)));
     }
 
     // Connect before the comparison, so that a restart of the source after the comparison ends this connection.
-    let connection = clients.fetch_client.node(node).await?;
+    let connection = clients.fetch_client.connect_to_node(node).await?;
     let removed_max_timestamp = max_timestamp_of_removed(worker, end)
         .filter(|_| last_batch.is_none() && end.0 > state.start);
     // Fetch the last copied offset if there is something to compare it with.
     let probe_offset =
         if last_batch.is_some() || removed_max_timestamp.is_some() { end - 1 } else { end };
     let probe = source_clients::send_fetch(
-        &cluster.node(node).await?,
+        &cluster.connect_to_node(node).await?,
         &[(worker, epoch, probe_offset)],
         1,
         Duration::ZERO,
@@ -177,7 +178,7 @@ pub(super) async fn verify_against_source(
                 && !is_disabled_for_test("comparison")
             {
                 let source_is_shorter = match cluster
-                    .end_of_epoch(&id.topic, id.index, local_batch.leader_epoch)
+                    .end_offset_for_epoch(&id.topic, id.index, local_batch.leader_epoch)
                     .await?
                 {
                     Some(epoch_end) => epoch_end < end,
@@ -203,7 +204,7 @@ pub(super) async fn verify_against_source(
     }
 
     let has_open_transaction = last_stable < end;
-    let tiered_range = worker.partition.remote().filter(|tiered| tiered.start < tiered.end);
+    let tiered_range = worker.partition.remote_log().filter(|tiered| tiered.start < tiered.end);
     let copied_ms = last_batch
         .map(|header| header.max_timestamp.0)
         .or(tiered_range.as_ref().map(|tiered| tiered.max_timestamp));
@@ -223,7 +224,7 @@ pub(super) async fn verify_against_source(
         || (has_expired && !is_gap_safe && tiered_range.is_none());
 
     match next_offset > end {
-        true if restarts_log => Err(FetchBlocker::NeedsStep(Step::Start(next_offset.0))),
+        true if restarts_log => Err(FetchBlocker::NeedsStep(MirrorStep::Start(next_offset.0))),
         // The producer's next marker would wrongly decide the open transaction.
         true if has_open_transaction => Err(FetchBlocker::Mismatch(format!(
             "the source has deleted the offsets {end} to {}, and so the outcome of a copied transaction; copy the topic anew",
@@ -252,8 +253,10 @@ pub(super) async fn verify_against_source(
 
 /// An upper bound for the timestamps of the copied records before `end`, for when none is left on the local disk: from tiered storage, or else from the topic's retention. `None` if there is no such bound.
 fn max_timestamp_of_removed(worker: &PartitionWorker, end: Offset) -> Option<i64> {
-    if let Some(remote_log) =
-        worker.partition.remote().filter(|tiered| tiered.start < tiered.end && tiered.end == end.0)
+    if let Some(remote_log) = worker
+        .partition
+        .remote_log()
+        .filter(|tiered| tiered.start < tiered.end && tiered.end == end.0)
     {
         return Some(remote_log.max_timestamp);
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Connection;
-use metadata::mirrors::Step;
+use metadata::mirrors::MirrorStep;
 use records::{BatchHeader, Offset, batches};
 use wire::ErrorCode;
 
@@ -34,7 +34,7 @@ pub(super) async fn prepare_append_after_gap(
     worker: &mut PartitionWorker,
 ) -> Result<Result<(), String>, String> {
     // The check reads no records from a bucket.
-    let can_check = worker.partition.remote().is_none_or(|tiered| tiered.start >= tiered.end);
+    let can_check = worker.partition.remote_log().is_none_or(|tiered| tiered.start >= tiered.end);
     let route = if can_check { worker.cursor.as_ref() } else { None };
     let Some(connection) = route.map(|route| route.connection.clone()) else {
         return Ok(Err(MISSED_DELETIONS_REASON.to_owned()));
@@ -68,20 +68,24 @@ pub(super) async fn advance_deletion_check(
     worker: &mut PartitionWorker,
     clients: &SourceClients,
     rate: Option<u64>,
-) -> Result<Option<Step>, String> {
+) -> Result<Option<MirrorStep>, String> {
     worker.deletion_check.runs_next = false;
     let Some(route) = &worker.cursor else { return Ok(None) };
     let end = route.log_end;
     let copied_below = route.fetch_offset;
     let leader = Some((route.source_node, route.source_epoch));
-    let connection =
-        clients.source.cluster.node(route.source_node).await.map_err(|error| error.to_string())?;
+    let connection = clients
+        .source
+        .cluster
+        .connect_to_node(route.source_node)
+        .await
+        .map_err(|error| error.to_string())?;
 
     // Expired records would count as deleted ones.
     let has_expired_records =
         worker.flags().is_initial_copy && worker.source_start > worker.partition.log_start();
     // The expired records have to be trimmed first, which is not allowed right now.
-    if has_expired_records && worker.mirrors.internal_client.replicas.holds_trims() {
+    if has_expired_records && worker.mirrors.internal_client.replicas.are_deletions_blocked() {
         return Ok(None);
     }
     if has_expired_records {
@@ -113,8 +117,8 @@ pub(super) async fn advance_deletion_check(
         Err(MayLackDeletion) => Some(Err(MayLackDeletion)),
     };
     Ok(verdict.map(|verdict| match verdict {
-        Ok(()) => Step::Synced(worker.synced_ms()),
-        Err(MayLackDeletion) => Step::Stop(MISSED_DELETIONS_REASON.to_owned()),
+        Ok(()) => MirrorStep::Synced(worker.synced_ms()),
+        Err(MayLackDeletion) => MirrorStep::Stop(MISSED_DELETIONS_REASON.to_owned()),
     }))
 }
 
@@ -140,7 +144,7 @@ async fn trim_expired(worker: &PartitionWorker) -> Result<(), String> {
         .internal_client
         .replicas
         .cold_reads
-        .run(move || partition.trim_mirrored(trim_offset));
+        .run(move || partition.delete_mirrored_records(trim_offset));
     trimming.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 

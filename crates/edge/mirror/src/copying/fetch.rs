@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use broker::read::has_hidden;
-use broker::{AppendError, AppendRefusal};
+use broker::read::has_hidden_records;
+use broker::{AppendError, PartitionAppendError};
 use bytes::Bytes;
 use env::clock::sleep;
-use metadata::mirrors::{Stage, Step};
+use metadata::mirrors::{MirrorStage, MirrorStep};
 use records::{BatchError, BatchHeader, LeaderEpoch, Offset, batches};
 use wire::ErrorCode;
 use wire::messages::fetch::PartitionData;
@@ -53,7 +53,7 @@ impl NewBatches {
 
             new_batches.has_gap |=
                 header.base_offset > next_offset || header.record_count <= header.last_offset_delta;
-            new_batches.has_delayed_records |= has_hidden(&header);
+            new_batches.has_delayed_records |= has_hidden_records(&header);
             new_batches.last = Some(header);
             next_offset = header.next_offset();
             new_batches.highest_epoch = new_batches.highest_epoch.max(Some(header.leader_epoch));
@@ -105,7 +105,7 @@ pub(super) async fn fetch_and_append(
     let image = mirrors.node().image();
     let mut bytes = 0;
     let mirror = image.mirror(mirror_name);
-    if mirror.is_some_and(|mirror| mirror.stage == Stage::Paused) {
+    if mirror.is_some_and(|mirror| mirror.stage == MirrorStage::Paused) {
         return (workers, 0);
     }
 
@@ -187,11 +187,14 @@ async fn handle_partition_response(
 async fn trim_repartition_topic(worker: &mut PartitionWorker, start: Offset) -> Result<(), String> {
     let partition = worker.partition.clone();
     let now = worker.now();
-    if start <= partition.log_start() || !worker.is_repartition() || partition.remote().is_some() {
+    if start <= partition.log_start()
+        || !worker.is_repartition()
+        || partition.remote_log().is_some()
+    {
         return Ok(());
     }
     worker.pending_trim.get_or_insert((start, now + TRIM_DELAY));
-    let are_trims_blocked = worker.mirrors.internal_client.replicas.holds_trims();
+    let are_trims_blocked = worker.mirrors.internal_client.replicas.are_deletions_blocked();
     let due = worker.pending_trim.take_if(|(_, due_at)| now >= *due_at && !are_trims_blocked);
     let Some((trim_offset, _)) = due else { return Ok(()) };
     let trimming = worker
@@ -199,7 +202,7 @@ async fn trim_repartition_topic(worker: &mut PartitionWorker, start: Offset) -> 
         .internal_client
         .replicas
         .cold_reads
-        .run(move || partition.trim_mirrored(trim_offset));
+        .run(move || partition.delete_mirrored_records(trim_offset));
     trimming.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
@@ -249,7 +252,10 @@ async fn append_batches(
         .filter(|highest| *highest >= epoch && !is_disabled_for_test("epochs"))
     {
         mirrors
-            .submit_steps(vec![(worker.partition_at_epoch(), Step::Pass(source_epoch.0))])
+            .submit_steps(vec![(
+                worker.partition_at_epoch(),
+                MirrorStep::ExceedEpoch(source_epoch.0),
+            )])
             .await
             .map_err(|error| error.message)?;
         return Err("the source has a new leader epoch".to_owned());
@@ -260,7 +266,7 @@ async fn append_batches(
         mirrors
             .internal_client
             .replicas
-            .allow_delays(&partition.id().topic)
+            .enable_delivery_delay(&partition.id().topic)
             .await
             .map_err(|error| error.to_string())?;
         if !partition.delays_delivery() {
@@ -280,7 +286,7 @@ async fn append_batches(
         .run(move || partition.append_mirrored(&batches, epoch));
     let info = match appending.await.map_err(|error| error.to_string())? {
         Ok(appended) => appended.info,
-        Err(AppendRefusal::Log(error))
+        Err(PartitionAppendError::Log(error))
             if !matches!(error, AppendError::Storage(_)) && worker.is_current() =>
         {
             return Ok(Err(format!("the source's batches cannot be copied: {error}")));
@@ -289,7 +295,7 @@ async fn append_batches(
     };
 
     let now = worker.now();
-    worker.partition.count_in(&info);
+    worker.partition.count_produced(&info);
     worker.source_idle_since = None;
     worker.last_append_at = now;
     worker.progress.last_batch_ms =
@@ -301,7 +307,7 @@ async fn append_batches(
         route.fetch_offset = info.log_end;
     }
 
-    let budget = worker.partition.storage().dir.budget();
+    let budget = worker.partition.storage().dir.disk_budget();
     // Only catching up counts as background work.
     Ok(Ok(if info.log_end < source_end {
         budget.pause_after(info.bytes, now.saturating_sub(started_at), now)

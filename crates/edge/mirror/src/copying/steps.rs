@@ -1,8 +1,8 @@
 //! All that a partition worker does beside fetching: the comparison with the source, state changes in the metadata, and the end of a promotion.
 
-use broker::append::acknowledged;
+use broker::append::wait_for_acks;
 use env::clock::timeout;
-use metadata::mirrors::{Phase, Step};
+use metadata::mirrors::{MirrorPhase, MirrorStep};
 
 use super::compare::{self, FetchBlocker, LocalLog};
 use super::deletions;
@@ -48,7 +48,7 @@ pub(super) async fn run_slow_action(
             });
             if result.is_err() {
                 // The cached metadata may be the cause, so load it again next time.
-                clients.source.cluster.forget_topic(&worker.partition.id().topic);
+                clients.source.cluster.invalidate_topic(&worker.partition.id().topic);
             }
 
             match result {
@@ -65,12 +65,12 @@ pub(super) async fn run_slow_action(
 /// Submits the state changes (steps) of many mirrored partitions to the controller in one operation, and returns their workers.
 pub(super) async fn submit_worker_steps(
     mirrors: &MirrorService,
-    batch: Vec<(PartitionWorker, Step)>,
+    batch: Vec<(PartitionWorker, MirrorStep)>,
 ) -> Vec<PartitionWorker> {
     let mut workers = Vec::new();
     let mut steps = Vec::new();
     for (worker, step) in batch {
-        if let Step::Stop(reason) = &step {
+        if let MirrorStep::Stop(reason) = &step {
             let id = worker.partition.id();
             tracing::warn!(topic = %id.topic, partition = id.index, reason, "the mirror stops this partition, and keeps its records");
         }
@@ -91,37 +91,46 @@ pub(super) async fn submit_worker_steps(
 }
 
 /// Prepares a partition to take writes at the end of a promotion. One that is not sealed yet, so still copying, is sealed where its log ends. A sealed one has its open transactions aborted. Returns the state change for the controller once the in-sync replicas have the whole log.
-async fn prepare_opening(worker: &PartitionWorker) -> Result<Step, String> {
+async fn prepare_opening(worker: &PartitionWorker) -> Result<MirrorStep, String> {
     let partition = worker.partition.clone();
     let epoch = worker.leader_epoch;
     let (end, step) = match worker.metadata.as_ref().map(|(_, state)| &state.phase) {
         // The log has lost records since it was sealed.
-        Some(Phase::Sealed(seal)) if LocalLog::read(worker).await?.end.0 < seal.end => {
-            return Ok(Step::Unseal);
+        Some(MirrorPhase::Sealed(seal)) if LocalLog::read(worker).await?.end.0 < seal.end => {
+            return Ok(MirrorStep::Unseal);
         }
-        Some(Phase::Sealed(_)) if is_disabled_for_test("transactions") => return Ok(Step::Open),
-        Some(Phase::Sealed(_)) => {
+        Some(MirrorPhase::Sealed(_)) if is_disabled_for_test("transactions") => {
+            return Ok(MirrorStep::Open);
+        }
+        Some(MirrorPhase::Sealed(_)) => {
             let aborting = worker
                 .mirrors
                 .internal_client
                 .replicas
                 .cold_reads
-                .run(move || partition.abort_mirrored(epoch));
+                .run(move || partition.abort_mirrored_transactions(epoch));
             (
                 aborting
                     .await
                     .map_err(|error| error.to_string())?
                     .map_err(|error| error.to_string())?,
-                Step::Open,
+                MirrorStep::Open,
             )
         }
         _ => {
             let end = LocalLog::read(worker).await?.end;
-            (end, Step::Seal(end.0, worker.progress.source_end.unwrap_or(0).max(end.0), epoch.0))
+            (
+                end,
+                MirrorStep::Seal(
+                    end.0,
+                    worker.progress.source_end.unwrap_or(0).max(end.0),
+                    epoch.0,
+                ),
+            )
         }
     };
 
-    match timeout(SOURCE_WAIT, acknowledged(&worker.partition, end, epoch)).await {
+    match timeout(SOURCE_WAIT, wait_for_acks(&worker.partition, end, epoch)).await {
         Some(outcome) => outcome.map(|()| step).map_err(|error| error.to_string()),
         None => Err("too few replicas are in sync".to_owned()),
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use broker::{Image, Partition, TopicId};
 use client::Connection;
 use metadata::PartitionAtEpoch;
-use metadata::mirrors::{MirroredPartition, MirroredTopic, Phase, Stage, Step};
+use metadata::mirrors::{MirrorPhase, MirrorStage, MirrorStep, MirroredPartition, MirroredTopic};
 use records::{LeaderEpoch, Offset};
 
 use super::deletions::state::DeletionCheck;
@@ -55,7 +55,7 @@ pub(super) enum NextAction {
     /// A fetch from this node of the source.
     Fetch(i32),
     /// A change of the partition's mirror state, which goes to the controller.
-    SubmitStep(Step),
+    SubmitStep(MirrorStep),
     /// The end of a promotion.
     OpenForWrites,
 }
@@ -82,7 +82,7 @@ pub(super) struct PartitionWorker {
     /// The end of the empty log for which this worker has sent [`Step::Synced`].
     checkpointed_empty_end: Option<Offset>,
     /// A state change that the worker has yet to submit to the controller.
-    pub(super) pending_step: Option<Step>,
+    pub(super) pending_step: Option<MirrorStep>,
     /// Why the partition has to stop.
     stop_reason: Option<String>,
     /// When the worker last got records. Those that have waited longest come first in a fetch.
@@ -139,7 +139,7 @@ impl PartitionWorker {
     pub(super) fn is_current(&self) -> bool {
         self.partition.leader_epoch() == self.leader_epoch
             && self.partition.is_mirror()
-            && !self.partition.is_retired()
+            && !self.partition.is_stopped()
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -217,7 +217,7 @@ impl PartitionWorker {
 
     /// Whether the copy may leave out what the source has deleted.
     pub(super) fn can_skip_gaps(&self) -> bool {
-        self.metadata.as_ref().is_some_and(|(_, state)| state.phase == Phase::Skipping)
+        self.metadata.as_ref().is_some_and(|(_, state)| state.phase == MirrorPhase::Skipping)
             || self.is_repartition()
     }
 
@@ -281,7 +281,7 @@ impl PartitionWorker {
         // The stored sync time is void if the log may have lost records since.
         let checkpoint = current_partition.and_then(|current_partition| {
             current_partition.mirror.as_ref().filter(|state| {
-                !current_partition.safety.may_be_cut_after(LeaderEpoch(state.synced_epoch))
+                !current_partition.safety.may_be_truncated_after(LeaderEpoch(state.synced_epoch))
             })
         });
         self.checkpoint_ms = checkpoint.map_or(0, |state| state.synced_ms);
@@ -298,7 +298,7 @@ impl PartitionWorker {
         if let Some(bounds) = self.pending_bounds.filter(has_all) {
             self.pending_bounds = None;
             self.progress.synced_ms = Some(bounds.time_ms);
-            self.partition.set_source_start(bounds.start);
+            self.partition.set_mirror_source_start(bounds.start);
             self.publish_progress();
         }
     }
@@ -306,7 +306,7 @@ impl PartitionWorker {
     /// Decides what the worker of a mirrored partition does next, from the partition's phase, the mirror's `stage` and the progress of the copy. A step is a change of the partition's state that goes to the controller.
     ///
     /// A promotion first seals each partition, which ends its copying, and then opens it for writes.
-    pub(super) fn next_action(&mut self, stage: Stage, now: Duration) -> NextAction {
+    pub(super) fn next_action(&mut self, stage: MirrorStage, now: Duration) -> NextAction {
         if now < self.paused_until {
             return NextAction::Wait;
         }
@@ -317,22 +317,23 @@ impl PartitionWorker {
 
         let high_watermark = self.partition.high_watermark();
         match (&state.phase, stage) {
-            (Phase::Open(_), _) => return NextAction::Wait,
-            (Phase::Cutting(_), _) => {
-                let high_watermark = self.partition.own_end();
+            (MirrorPhase::Open(_), _) => return NextAction::Wait,
+            (MirrorPhase::Cutting(_), _) => {
+                let high_watermark = self.partition.stored_end();
                 if self.partition.log_start() == high_watermark {
                     self.last_empty_ms = self.mirrors.internal_client.now_ms();
                 }
-                return NextAction::SubmitStep(Step::Cut(high_watermark.0));
+                return NextAction::SubmitStep(MirrorStep::Truncated(high_watermark.0));
             }
             // The log has lost records since it was sealed, so it has to copy again.
-            (Phase::Sealed(seal), _)
-                if self.partition.knows_high_watermark() && high_watermark.0 < seal.end =>
+            (MirrorPhase::Sealed(seal), _)
+                if self.partition.is_high_watermark_current() && high_watermark.0 < seal.end =>
             {
-                return NextAction::SubmitStep(Step::Unseal);
+                return NextAction::SubmitStep(MirrorStep::Unseal);
             }
-            (_, Stage::Opening) => return NextAction::OpenForWrites,
-            (Phase::Sealed(_) | Phase::Stopped(_), _) | (_, Stage::Paused | Stage::Promoted) => {
+            (_, MirrorStage::Opening) => return NextAction::OpenForWrites,
+            (MirrorPhase::Sealed(_) | MirrorPhase::Stopped(_), _)
+            | (_, MirrorStage::Paused | MirrorStage::Promoted) => {
                 self.mismatch_since = None;
                 self.stop_reason = None;
                 if self.cursor.take().is_some() {
@@ -340,11 +341,14 @@ impl PartitionWorker {
                 }
                 return NextAction::Wait;
             }
-            (Phase::Copying | Phase::Skipping, Stage::Copying | Stage::Promoting) => {}
+            (
+                MirrorPhase::Copying | MirrorPhase::Skipping,
+                MirrorStage::Copying | MirrorStage::Promoting,
+            ) => {}
         }
 
         if let Some(reason) = &self.stop_reason {
-            return NextAction::SubmitStep(Step::Stop(reason.clone()));
+            return NextAction::SubmitStep(MirrorStep::Stop(reason.clone()));
         }
         let Some(route) = self.cursor.as_ref().filter(|cursor| !cursor.connection.is_lost()) else {
             return NextAction::VerifyAgainstSource;
@@ -359,11 +363,13 @@ impl PartitionWorker {
         let has_all =
             self.progress.source_end.is_some_and(|source_end| route.fetch_offset.0 >= source_end);
         let has_skipped =
-            state.phase == Phase::Skipping && has_all && self.pending_bounds.is_none();
+            state.phase == MirrorPhase::Skipping && has_all && self.pending_bounds.is_none();
         let has_caught_up = self.progress.synced_ms.is_some();
-        let flags = if state.phase == Phase::Copying { self.flags() } else { CopyFlags::default() };
-        let is_new =
-            state.phase == Phase::Copying && state.synced_ms == 0 && route.log_end.0 <= state.start;
+        let flags =
+            if state.phase == MirrorPhase::Copying { self.flags() } else { CopyFlags::default() };
+        let is_new = state.phase == MirrorPhase::Copying
+            && state.synced_ms == 0
+            && route.log_end.0 <= state.start;
 
         // The first sync time that is stored ends the initial copy. From then on, the partition skips nothing by itself.
         let is_checkpoint_due = if flags.is_initial_copy || is_new {
@@ -391,18 +397,18 @@ impl PartitionWorker {
                 NextAction::CheckDeletions
             }
             _ if flags.needs_deletion_check => NextAction::Fetch(route.source_node),
-            _ if is_emptied && state.phase == Phase::Copying => {
+            _ if is_emptied && state.phase == MirrorPhase::Copying => {
                 self.checkpointed_empty_end = Some(high_watermark);
-                NextAction::SubmitStep(Step::Synced(synced_ms))
+                NextAction::SubmitStep(MirrorStep::Synced(synced_ms))
             }
-            _ if has_skipped || (state.phase == Phase::Copying && is_checkpoint_due) => {
-                NextAction::SubmitStep(Step::Synced(synced_ms))
+            _ if has_skipped || (state.phase == MirrorPhase::Copying && is_checkpoint_due) => {
+                NextAction::SubmitStep(MirrorStep::Synced(synced_ms))
             }
-            _ if stage == Stage::Promoting
+            _ if stage == MirrorStage::Promoting
                 && high_watermark == route.log_end
                 && self.source_idle_since.is_some_and(|since| now >= since + STILL) =>
             {
-                NextAction::SubmitStep(Step::Seal(
+                NextAction::SubmitStep(MirrorStep::Seal(
                     high_watermark.0,
                     route.fetch_offset.0,
                     route.source_epoch.0,

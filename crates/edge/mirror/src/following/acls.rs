@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use broker::access::{Acl, Change, Policy, ResourceKind};
+use broker::access::{Acl, Policy, PolicyChange, ResourceKind};
 use metadata::mirrors::MirrorChange;
 
 use super::revocations;
@@ -26,7 +26,7 @@ fn plan_acls(
     policy: &Policy,
 ) -> (BTreeSet<Acl>, Vec<Acl>) {
     let is_usable = |acl: &Acl| {
-        policy.acls().contains(acl) || policy.check(&Change::AddAcl(acl.clone())).is_ok()
+        policy.acls().contains(acl) || policy.check(&PolicyChange::AddAcl(acl.clone())).is_ok()
     };
     let (mut desired, rejected): (BTreeSet<_>, BTreeSet<_>) =
         source_acls.into_iter().partition(is_usable);
@@ -48,9 +48,14 @@ pub(super) async fn sync_acls(
     }
     let copying = async {
         let source_acls = BTreeSet::from_iter(
-            sync.source_admin().acls().await.err_to_string()?.into_iter().filter(is_mirrored_kind),
+            sync.source_admin()
+                .list_acls()
+                .await
+                .err_to_string()?
+                .into_iter()
+                .filter(is_mirrored_kind),
         );
-        let connection = sync.source.cluster.any().await.err_to_string()?;
+        let connection = sync.source.cluster.connect_to_any().await.err_to_string()?;
         copy_sources::sync_copy_sources(sync.mirrors, sync.mirror, &connection).await?;
         let not_revoked = revocations::sync_revoked_keys(sync.mirrors, &connection).await?;
         if kind == SyncKind::Final
@@ -78,12 +83,12 @@ pub(super) async fn sync_acls(
             .map(|acl| format!("add the rule: {acl}"));
         let changes = Vec::from_iter(removed.chain(added));
         if !changes.is_empty() {
-            sync.submit_change(MirrorChange::Rules(desired)).await?;
+            sync.submit_change(MirrorChange::SetAcls(desired)).await?;
         }
 
         for change in changes {
-            guard.changed(
-                &guard.own_node(),
+            guard.audit_change(
+                &guard.local_node_caller(),
                 "ChangePolicy",
                 &change,
                 &format!("done by the mirror {}", sync.mirror_name),

@@ -102,7 +102,9 @@ async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientEr
     let mut partitions = Vec::new();
     for topic in image.topics_of_mirror(sync.mirror_name) {
         partitions.extend(
-            topic.mirrored().map(|(id, _)| TopicPartition::new(topic.name.clone(), id.partition)),
+            topic
+                .mirrored_partitions()
+                .map(|(id, _)| TopicPartition::new(topic.name.clone(), id.partition)),
         );
     }
 
@@ -119,7 +121,7 @@ async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientEr
     }
 
     // Describing ACLs needs the same permission as listing all groups, so its error shows whether the list was complete.
-    let error_code = sync.source_admin().acls().await.err().and_then(|error| error.code());
+    let error_code = sync.source_admin().list_acls().await.err().and_then(|error| error.code());
     if error_code == Some(ErrorCode::ClusterAuthorizationFailed) {
         let text = "the source lists only the groups that the mirror's user may describe; \
                     grant that user describe on the cluster to see all";
@@ -183,7 +185,7 @@ async fn check_groups(
         )
         .await,
     };
-    let source_groups = sync.source_admin().list_groups_of(true).await?;
+    let source_groups = sync.source_admin().list_groups_on_brokers(true).await?;
     let mut local_only_groups = Admin::new(&sync.local_cluster).list_groups().await?;
     let source_ids = BTreeSet::from_iter(source_groups.iter().map(|group| &group.id));
     local_only_groups.retain(|group| {
@@ -242,10 +244,11 @@ impl GroupChecker<'_> {
         admin: Admin,
         group: &GroupListing,
     ) -> Result<Offsets, ClientError> {
-        let committed = groups::offsets_of(&admin, &group.id, group.is_share()).await?;
-        let copied =
-            committed.into_iter().filter(|committed| self.topics.contains(&committed.place.topic));
-        Ok(copied.map(|committed| (committed.place, committed.offset)).collect())
+        let committed = groups::fetch_group_offsets(&admin, &group.id, group.is_share()).await?;
+        let copied = committed
+            .into_iter()
+            .filter(|committed| self.topics.contains(&committed.topic_partition.topic));
+        Ok(copied.map(|committed| (committed.topic_partition, committed.offset)).collect())
     }
 
     /// Checks one group of the source before a promotion: whether it still has members there, and whether its offsets are missing or behind in this cluster.

@@ -8,7 +8,7 @@ use client::{
     TopicPartition,
 };
 use env::clock::Deadline;
-use metadata::mirrors::Phase;
+use metadata::mirrors::MirrorPhase;
 use records::Offset;
 use wire::ErrorCode;
 
@@ -62,7 +62,7 @@ pub(super) async fn sync_group_offsets(
         cache.recommit_at = Some(Deadline::after(RECOMMIT_INTERVAL));
     }
 
-    let listed = match sync.source_admin().list_groups_of(kind == SyncKind::Final).await {
+    let listed = match sync.source_admin().list_groups_on_brokers(kind == SyncKind::Final).await {
         Ok(listed) => listed,
         Err(error) => {
             return GroupsOutcome { problems: vec![error.to_string()], is_complete: false };
@@ -100,7 +100,7 @@ pub(super) async fn sync_group_offsets(
             let mirror_state =
                 topic.partition(partition.partition).and_then(|image| image.mirror.as_ref());
             verified.contains(&(topic.id, partition.partition))
-                || mirror_state.is_some_and(|state| matches!(state.phase, Phase::Sealed(_)))
+                || mirror_state.is_some_and(|state| matches!(state.phase, MirrorPhase::Sealed(_)))
         })
     };
 
@@ -109,7 +109,7 @@ pub(super) async fn sync_group_offsets(
             .iter()
             .flatten()
             .flatten()
-            .map(|committed| committed.place.clone())
+            .map(|committed| committed.topic_partition.clone())
             .filter(is_copied),
     );
     let ends = list_offsets_once(
@@ -187,10 +187,10 @@ pub(super) async fn groups_ahead_of_source(
         .map(|group| read_group_offsets(Admin::new(local_cluster), group, SyncKind::Periodic));
     let local_offsets = run_concurrently(Vec::from_iter(reading)).await;
     let warnings = cache.at_source.iter().zip(local_offsets).filter_map(|((group, source_offsets), local_offsets)| {
-        let source_offsets = HashMap::<_, _>::from_iter(source_offsets.iter().map(|committed| (&committed.place, committed.offset)));
+        let source_offsets = HashMap::<_, _>::from_iter(source_offsets.iter().map(|committed| (&committed.topic_partition, committed.offset)));
         let (place, here, there) = local_offsets.ok()?.into_iter().find_map(|local| {
-            let there = *source_offsets.get(&local.place)?;
-            (local.offset > there).then_some((local.place, local.offset, there))
+            let there = *source_offsets.get(&local.topic_partition)?;
+            (local.offset > there).then_some((local.topic_partition, local.offset, there))
         })?;
         Some(format!(
             "the group {} is at offset {here} of {place} here, and was at {there} at the source; if a trial has moved it, reset it before its members come",
@@ -210,7 +210,7 @@ async fn read_group_offsets(
         (false, SyncKind::Final) => {
             admin.stable_group_offsets(id).await.or_else(empty_if_group_missing)
         }
-        _ => offsets_of(&admin, id, *is_share).await,
+        _ => fetch_group_offsets(&admin, id, *is_share).await,
     }
 }
 
@@ -219,8 +219,7 @@ fn empty_if_group_missing(error: ClientError) -> Result<Vec<CommittedOffset>, Cl
 }
 
 /// Fetches the committed offsets of a group, or the start offsets of a share group. A missing group has none.
-#[deprecated = "RN:pub:2162484:offsets_of:fetch_group_offsets"]
-pub async fn offsets_of(
+pub async fn fetch_group_offsets(
     admin: &Admin,
     id: &str,
     is_share: bool,
@@ -230,8 +229,8 @@ pub async fn offsets_of(
     }
 
     let as_offset = |share: ShareOffset| CommittedOffset {
-        place: share.place,
-        offset: share.start,
+        topic_partition: share.topic_partition,
+        offset: share.start_offset,
         leader_epoch: None,
         metadata: None,
     };
@@ -243,8 +242,7 @@ pub async fn offsets_of(
 }
 
 /// Sets the offsets of a group without members, or the starts of a share group.
-#[deprecated = "RN:pub:1282529:set_offsets:set_group_offsets"]
-pub async fn set_offsets(
+pub async fn set_group_offsets(
     admin: &Admin,
     id: &str,
     is_share: bool,
@@ -254,7 +252,7 @@ pub async fn set_offsets(
         _ if offsets.is_empty() => Ok(()),
         true => {
             let starts = Vec::from_iter(
-                offsets.into_iter().map(|committed| (committed.place, committed.offset)),
+                offsets.into_iter().map(|committed| (committed.topic_partition, committed.offset)),
             );
             admin.set_share_offsets(id, &starts).await
         }
@@ -276,10 +274,10 @@ async fn copy_offsets(
         let end = if is_disabled_for_test("offsets") {
             committed.offset
         } else {
-            *ends.get(&committed.place)?
+            *ends.get(&committed.topic_partition)?
         };
         Some((
-            committed.place.clone(),
+            committed.topic_partition.clone(),
             CommittedOffset { offset: committed.offset.min(end), ..committed },
         ))
     });
@@ -288,16 +286,16 @@ async fn copy_offsets(
     // A failover test here may have moved the group, and its real members would then skip records.
     let local_offsets = read_group_offsets(local_admin.clone(), group, SyncKind::Periodic).await?;
     let local_offsets = HashMap::<_, _>::from_iter(
-        local_offsets.into_iter().map(|committed| (committed.place, committed.offset)),
+        local_offsets.into_iter().map(|committed| (committed.topic_partition, committed.offset)),
     );
     let is_unchanged = |committed: &CommittedOffset| {
-        last_copied.and_then(|offsets| offsets.get(&committed.place)) == Some(committed)
-            && local_offsets.get(&committed.place) == Some(&committed.offset)
+        last_copied.and_then(|offsets| offsets.get(&committed.topic_partition)) == Some(committed)
+            && local_offsets.get(&committed.topic_partition) == Some(&committed.offset)
     };
     let changed = Vec::from_iter(
         capped_offsets.values().filter(|committed| !is_unchanged(committed)).cloned(),
     );
     let GroupKey { id, is_share } = group;
-    set_offsets(&local_admin, id, *is_share, changed).await?;
+    set_group_offsets(&local_admin, id, *is_share, changed).await?;
     Ok((capped_offsets, local_offsets))
 }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use broker::Image;
 use client::{Admin, Isolation, OffsetSpec, TopicPartition};
 use metadata::PartitionAtEpoch;
-use metadata::mirrors::{Mirror, MirrorChange, Phase, Seal, Stage, Step};
+use metadata::mirrors::{Mirror, MirrorChange, MirrorPhase, MirrorStage, MirrorStep, Seal};
 use records::Offset;
 
 use super::sync_context::{
@@ -23,8 +23,8 @@ type SealedPartition = (TopicPartition, PartitionAtEpoch, Seal);
 /// The partitions of a mirror that a promotion has sealed, so that they copy nothing more. The seal has their last offsets.
 fn sealed_partitions(image: &Image, name: &str) -> Vec<SealedPartition> {
     let partitions = image.topics_of_mirror(name).flat_map(|topic| {
-        topic.mirrored().filter_map(|(id, state)| match state.phase {
-            Phase::Sealed(seal) | Phase::Open(seal) => {
+        topic.mirrored_partitions().filter_map(|(id, state)| match state.phase {
+            MirrorPhase::Sealed(seal) | MirrorPhase::Open(seal) => {
                 Some((TopicPartition::new(topic.name.clone(), id.partition), id, seal))
             }
             _ => None,
@@ -35,8 +35,8 @@ fn sealed_partitions(image: &Image, name: &str) -> Vec<SealedPartition> {
 
 pub(super) fn are_all_sealed(sync: &SyncContext<'_>) -> bool {
     sync.image()
-        .mirrored(sync.mirror_name)
-        .all(|(_, state)| matches!(state.phase, Phase::Sealed(_)))
+        .mirrored_partitions(sync.mirror_name)
+        .all(|(_, state)| matches!(state.phase, MirrorPhase::Sealed(_)))
 }
 
 /// The last sync of a promotion, once all partitions are sealed and copy nothing more. Copies the group offsets, configs, ACLs and schemas, and lets the partitions open for writes if the source has no new records. Returns the problems that prevent this.
@@ -64,7 +64,7 @@ pub(super) async fn final_sync_and_release(
                 ensure_no_unreplicated_records(sync, partition, *seal)
             })));
         tail_checks.await.into_iter().collect::<Result<(), String>>()?;
-        sync.submit_change(MirrorChange::Release(Vec::from_iter(
+        sync.submit_change(MirrorChange::OpenForWrites(Vec::from_iter(
             sealed.iter().map(|(_, id, _)| *id),
         )))
         .await
@@ -86,8 +86,9 @@ async fn unseal_outdated(
     let is_outdated = |(partition, _, seal): &&SealedPartition| {
         ends.get(partition).is_none_or(|end| end.0 != seal.source_end)
     };
-    let steps =
-        Vec::from_iter(sealed.iter().filter(is_outdated).map(|(_, id, _)| (*id, Step::Unseal)));
+    let steps = Vec::from_iter(
+        sealed.iter().filter(is_outdated).map(|(_, id, _)| (*id, MirrorStep::Unseal)),
+    );
     if steps.is_empty() {
         return Ok(false);
     }
@@ -121,7 +122,11 @@ async fn ensure_no_unreplicated_records(
     let topic = cluster.topic(&place.topic).await.err_to_string()?;
     let epoch = topic.partition(place.partition).and_then(|partition| partition.leader_epoch);
     let epoch = epoch.ok_or_else(|| format!("{place} has no leader at the source"))?;
-    match cluster.end_of_epoch(&place.topic, place.partition, epoch).await.err_to_string()? {
+    match cluster
+        .end_offset_for_epoch(&place.topic, place.partition, epoch)
+        .await
+        .err_to_string()?
+    {
         Some(end) if end.0 > seal.source_end => Err(format!(
             "the source's leader of {place} has records that its replicas have not confirmed yet"
         )),
@@ -144,11 +149,11 @@ pub(super) async fn finish_promotion(
         .await
         .err_to_string()?;
     }
-    if mirrors.node().image().mirrored(name).any(|(_, state)| state.is_read_only()) {
+    if mirrors.node().image().mirrored_partitions(name).any(|(_, state)| state.is_read_only()) {
         return Ok(());
     }
     mirrors
-        .submit_change(name, MirrorChange::Enter(Stage::Promoted))
+        .submit_change(name, MirrorChange::EnterStage(MirrorStage::Promoted))
         .await
         .map_err(|error| error.message)?;
     tracing::info!(mirror = name, "the mirror is promoted");
@@ -158,11 +163,12 @@ pub(super) async fn finish_promotion(
 /// The source's end offsets after the last `walser mirror copy-back`, which copies records back to the former source. That command has already reported the source's own records below them.
 async fn ends_after_copy_back(sync: &SyncContext<'_>) -> HashMap<TopicPartition, i64> {
     let group = format!("{COPY_BACK_GROUP}{}", sync.mirror_name);
-    let offsets = groups::offsets_of(&Admin::new(&sync.local_cluster), &group, false).await;
+    let offsets =
+        groups::fetch_group_offsets(&Admin::new(&sync.local_cluster), &group, false).await;
     let ends = offsets.into_iter().flatten().filter_map(|committed| {
         // The command stores that end as the last word of its committed offset's metadata.
         let end = committed.metadata?.rsplit_once(' ')?.1.parse().ok()?;
-        Some((committed.place, end))
+        Some((committed.topic_partition, end))
     });
     ends.collect()
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use broker::access::{Change, Policy};
+use broker::access::{Policy, PolicyChange};
 use client::Connection;
 use gateway::CertificateRequest;
 use gateway::admin::{self, AdminRequest};
@@ -34,15 +34,16 @@ pub(super) async fn sync_revoked_keys(
     }
 
     let response = connection.ask_node(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT).await;
-    let source_keys: BTreeMap<String, String> = match admin::read(&response.err_to_string()?) {
-        Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(not_revoked),
-        outcome => outcome.map_err(|error| error.message)?,
-    };
+    let source_keys: BTreeMap<String, String> =
+        match admin::decode_response(&response.err_to_string()?) {
+            Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(not_revoked),
+            outcome => outcome.map_err(|error| error.message)?,
+        };
 
     // Ask in every sync, even without a new key, so that the keys of a node are known when it goes down.
     let in_use = KeysInUse::gather(&mirrors.internal_client, &mirrors.node_keys).await;
     let guard = &mirrors.internal_client.guard;
-    let caller = guard.own_node();
+    let caller = guard.local_node_caller();
     for (id, subject) in source_keys {
         let policy = guard.policy();
         if policy.revoked_keys().contains_key(&id) {
@@ -63,8 +64,8 @@ pub(super) async fn sync_revoked_keys(
         }
 
         // The check comes first, so that a rejection does not go to the audit log in every sync.
-        let revocation = Change::RevokeKey { id: id.clone(), subject: subject.clone() };
-        let rejection = if let Some(objection) = guard.objection_to_revoking(&id) {
+        let revocation = PolicyChange::RevokeKey { id: id.clone(), subject: subject.clone() };
+        let rejection = if let Some(objection) = guard.reason_not_to_revoke(&id) {
             Some(objection.to_owned())
         } else if let Err(invalid) = policy.check(&revocation) {
             Some(invalid.to_string())
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn copies_leave_room_for_the_own_revocations() {
-        let revocation = |number: usize| Change::RevokeKey {
+        let revocation = |number: usize| PolicyChange::RevokeKey {
             id: format!("{number:032x}"),
             subject: String::new(),
         };

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use broker::Image;
-use broker::access::{Acl, COPIES, Resource, SCHEMAS, WILDCARD};
+use broker::access::{Acl, COPIES_ACL_PREFIX, Resource, SCHEMA_ACL_PREFIX, WILDCARD};
 use broker::config::MqttConfig;
 use metadata::mirror_scope::MirrorScope;
 use metadata::mirrors::{Choice, Mirror};
@@ -50,7 +50,7 @@ impl<'a> AclScope<'a> {
 
     /// Narrows the source's ACLs, so that none allows access to what this cluster does not mirror from that source.
     pub(crate) fn confine(&self, acls: &BTreeSet<Acl>) -> BTreeSet<Acl> {
-        self.topics.confine(acls, |acl| acl.allows && !self.covers_only_mirrored(acl))
+        self.topics.narrow_acls(acls, |acl| acl.allows && !self.covers_only_mirrored(acl))
     }
 
     /// Whether everything that an ACL on topics could grant access to, now or later, is mirrored from the source. ACLs for MQTT, NATS, AMQP, schemas and Walser's other services are topic ACLs with a special name prefix. Most of those pass only on a standby, which mirrors all topics.
@@ -61,23 +61,25 @@ impl<'a> AclScope<'a> {
         });
         let is_local = |topic: &str| self.topics.local.contains(topic);
 
-        if let Some(mqtt_filter) = acl.names() {
+        if let Some(mqtt_filter) = acl.mqtt_filter() {
             // A filter with wildcards also reaches the topics of narrower mappings.
             let literal_prefix = mqtt_filter.split(['+', '#', '%']).next().unwrap_or_default();
-            let narrower =
-                self.mqtt.rules().filter(|mapping| mapping.prefix.starts_with(literal_prefix));
+            let narrower = self
+                .mqtt
+                .mapping_rules()
+                .filter(|mapping| mapping.prefix.starts_with(literal_prefix));
             let mut mappings = narrower.chain([self.mqtt.rule_for(mqtt_filter)]);
             mappings.all(|mapping| self.is_topic_mirrored(&mapping.topic))
-        } else if acl.subjects().is_some() {
+        } else if acl.nats_filter().is_some() {
             let services = self.image.services();
             is_standby && !services.iter().any(|(pattern, _)| is_local(services.topic_of(pattern)))
-        } else if acl.amqp().is_some() || Resource::topic(name).exchange().is_some() {
+        } else if acl.amqp_pattern().is_some() || Resource::topic(name).amqp_exchange().is_some() {
             let is_local_queue =
                 |topic| self.image.topic_by_id(topic).is_some_and(|topic| is_local(&topic.name));
             is_standby && !self.image.topology().queues().any(|queue| is_local_queue(queue.topic))
-        } else if name.starts_with(SCHEMAS) {
+        } else if name.starts_with(SCHEMA_ACL_PREFIX) {
             is_standby || self.choices.iter().any(|choice| choice.schemas)
-        } else if let Some(topic) = name.strip_prefix(COPIES) {
+        } else if let Some(topic) = name.strip_prefix(COPIES_ACL_PREFIX) {
             self.pattern_is_mirrored(&Acl { name: topic.to_owned(), ..acl.clone() })
         } else if name.starts_with('@') {
             is_standby
@@ -106,7 +108,7 @@ impl<'a> AclScope<'a> {
 mod tests {
     use broker::access::Action;
     use broker::config::BrokerConfig;
-    use metadata::mirrors::Stage;
+    use metadata::mirrors::MirrorStage;
 
     use super::*;
 
@@ -141,7 +143,7 @@ mod tests {
                     excluded: list(excluded),
                     ..Choice::default()
                 },
-                stage: Stage::Copying,
+                stage: MirrorStage::Copying,
                 acls: BTreeSet::new(),
             };
             let mut scope = AclScope::new(&image, &config.mqtt, &mirror);

@@ -88,7 +88,7 @@ fn retains_less(key: &str, before: &str, after: &str) -> bool {
 /// Describes the source's changes to a topic's settings that wait for an operator, because they would delete records here.
 pub(crate) fn describe_waiting_changes(topic: &TopicImage) -> impl Iterator<Item = String> {
     let settings = topic.mirror.iter().flat_map(|mirrored| {
-        mirrored.settings.iter().filter(|(key, _)| mirrored.waiting.contains(*key))
+        mirrored.settings.iter().filter(|(key, _)| mirrored.pending_keys.contains(*key))
     });
     settings.map(|(key, value)| {
         format!(
@@ -112,13 +112,13 @@ async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Re
     let name = &*topic.name;
     // If the source has deleted the topic, its partitions report that themselves.
     match sync.source.cluster.topic(name).await {
-        Ok(source) if mirrored.is_of(source.id.unwrap_or_default()) => {}
+        Ok(source) if mirrored.is_copy_of(source.id.unwrap_or_default()) => {}
         _ => return Ok(()),
     }
 
     let to_problem = |error| format!("the settings of {name} are not copied: {error}");
     let (source, _) = read_source_configs(sync, name).await.map_err(to_problem)?;
-    if source == mirrored.settings && mirrored.waiting.is_empty() {
+    if source == mirrored.settings && mirrored.pending_keys.is_empty() {
         return Ok(());
     }
 
@@ -133,7 +133,7 @@ async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Re
     let mut changes = Vec::new();
     let mut waiting = BTreeSet::new();
     for (key, value) in source.iter().filter(|(key, value)| {
-        mirrored.settings.get(*key) != Some(value) || mirrored.waiting.contains(*key)
+        mirrored.settings.get(*key) != Some(value) || mirrored.pending_keys.contains(*key)
     }) {
         // A value that the topic inherits here stays inherited.
         let local_value = local_configs
@@ -141,7 +141,7 @@ async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Re
             .find(|entry| entry.name == *key)
             .and_then(|entry| entry.value.as_deref());
         if local_value.is_some_and(|current| retains_less(key, current, value)) {
-            if !mirrored.waiting.contains(key) {
+            if !mirrored.pending_keys.contains(key) {
                 tracing::warn!(
                     topic = name,
                     key,
@@ -168,8 +168,8 @@ async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Re
             .err_to_string()
             .map_err(to_problem)?;
     }
-    if (&source, &waiting) != (&mirrored.settings, &mirrored.waiting) {
-        sync.submit_change(MirrorChange::Settings(topic.id, source, waiting)).await?;
+    if (&source, &waiting) != (&mirrored.settings, &mirrored.pending_keys) {
+        sync.submit_change(MirrorChange::SetTopicSettings(topic.id, source, waiting)).await?;
     }
     Ok(())
 }

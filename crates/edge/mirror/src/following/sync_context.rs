@@ -65,8 +65,12 @@ pub(super) async fn list_offsets_once(
     isolation: Isolation,
 ) -> HashMap<TopicPartition, Offset> {
     let queries = Vec::from_iter(partitions.map(|partition| (partition, spec)));
-    let listed = Admin::new(cluster).list_offsets_now(isolation, &queries).await;
-    listed.into_iter().flatten().filter_map(|entry| Some((entry.place, entry.offset?))).collect()
+    let listed = Admin::new(cluster).try_list_offsets(isolation, &queries).await;
+    listed
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| Some((entry.topic_partition, entry.offset?)))
+        .collect()
 }
 
 /// Runs the futures, `ASKED_AT_ONCE` at a time, and returns their results in order.

@@ -38,7 +38,7 @@ pub(super) async fn sync_topics(sync: &SyncContext<'_>) -> Vec<String> {
         match mirrored {
             // Its partitions stop by themselves if the source has another topic with that name.
             Some((local_topic, state)) if state.mirror == sync.mirror_name => {
-                if state.is_of(source_topic.id.unwrap_or_default()) && source_topic.partitions.len() > local_topic.partitions.len() {
+                if state.is_copy_of(source_topic.id.unwrap_or_default()) && source_topic.partitions.len() > local_topic.partitions.len() {
                     creations.push(create_mirrored_topic(sync, source_topic));
                 }
             }
@@ -63,7 +63,7 @@ pub(super) async fn sync_topics(sync: &SyncContext<'_>) -> Vec<String> {
 
 fn has_local_stream_queue(image: &Image, topic: &str) -> bool {
     let queue = image.topic(topic).and_then(|topic| image.topology().queue_of(topic.id));
-    queue.is_some_and(|queue| queue.owns_topic && queue.rules.is_stream())
+    queue.is_some_and(|queue| queue.owns_topic && queue.arguments.is_stream())
 }
 
 /// Describes the topics among the source's `names` that a mirror selects but skips: AMQP stream queues that exist here too, and topics that it never copies but was given by name.
@@ -107,7 +107,7 @@ async fn sync_acls_before_creating(
         .acls()
         .covering(broker::access::Resource::topic(topic))
         .any(|acl| acl.allows);
-    if !security.is_enforced || !(is_allowed || security.allows_without_acl) {
+    if !security.enforces_acls || !(is_allowed || security.allows_without_acl) {
         return Ok(());
     }
 
@@ -122,13 +122,13 @@ async fn sync_acls_before_creating(
 
 /// Asks a Walser source which of its topics belong to AMQP queues. Those are not mirrored, because a copy would not know which messages are acknowledged.
 async fn source_queue_topics(sync: &SyncContext<'_>) -> Result<BTreeSet<String>, String> {
-    let node = sync.source.cluster.any().await.err_to_string()?;
+    let node = sync.source.cluster.connect_to_any().await.err_to_string()?;
     if node.versions().feature(wire::WALSER).is_none() {
         return Ok(BTreeSet::new());
     }
     let response =
         node.ask_node(MirrorRequest::QueueTopics.encode(), SOURCE_WAIT).await.err_to_string()?;
-    admin::read(&response)
+    admin::decode_response(&response)
         .map_err(|error| format!("the source does not name its queues: {}", error.message))
 }
 
@@ -163,14 +163,15 @@ async fn create_mirrored_topic(sync: &SyncContext<'_>, source_topic: &Topic) -> 
             ..CreateTopic::default()
         };
 
-        let topic = sync.mirrors.internal_client.replicas.new_topic(request).err_to_string()?;
+        let topic =
+            sync.mirrors.internal_client.replicas.resolve_new_topic(request).err_to_string()?;
         let adoption = Adoption {
             topic,
             source_id: source_topic.id.unwrap_or_default(),
             settings,
             partitions,
         };
-        sync.submit_change(MirrorChange::Adopt(Box::new(adoption))).await
+        sync.submit_change(MirrorChange::AdoptTopic(Box::new(adoption))).await
     };
     creating
         .await

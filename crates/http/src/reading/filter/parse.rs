@@ -186,7 +186,7 @@ impl<'a> Parser<'a> {
         // Built before the literal is consumed, so that the error points at its start.
         let not_a_number = self.expected("a number");
         let is_unquoted_literal =
-            is_number(word) || matches!(word, "true" | "false") || time::of_date(word).is_some();
+            is_number(word) || matches!(word, "true" | "false") || time::parse_date(word).is_some();
         let is_quoted = self.rest.trim_start().starts_with(['"', '\'']);
         if matches!(field, Field::Timestamp) && !is_unquoted_literal && !is_quoted {
             return Err(self.expected("a date such as 2026-01-31, or a number of milliseconds"));
@@ -199,14 +199,14 @@ impl<'a> Parser<'a> {
         };
         let test = match &field {
             Field::Timestamp if text.parse::<i64>().is_ok() || !is_number(&text) => {
-                Predicate::Number(accepts, Time::Text(text).ms()?.to_string())
+                Predicate::Number(accepts, Time::Text(text).to_millis()?.to_string())
             }
             Field::Timestamp | Field::Number(_) if is_number(&text) => {
                 Predicate::Number(accepts, text)
             }
             Field::Number(_) => return Err(not_a_number),
             _ if is_unquoted_literal && is_number(&text) => Predicate::Number(accepts, text),
-            _ => match time::of_date(&text) {
+            _ => match time::parse_date(&text) {
                 // A quoted date is also compared as text, with fields that are not times.
                 Some(ms) => Predicate::Time(accepts, ms, (!is_unquoted_literal).then_some(text)),
                 None => Predicate::Text(accepts, text),

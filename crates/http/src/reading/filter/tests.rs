@@ -37,7 +37,9 @@ fn expressions_select_records() {
         ("value contains '张伟' and value ~ '张.' and value contains 'u5f20'", true),
     ] {
         assert_eq!(
-            Filter::new(None, None, Some(text)).unwrap().matches(&RECORD, &Decoded::default()),
+            Filter::new(None, None, Some(text))
+                .unwrap()
+                .matches(&RECORD, &DecodedRecord::default()),
             expected,
             "{text}"
         );
@@ -46,8 +48,9 @@ fn expressions_select_records() {
 
 #[test]
 fn text_is_found_in_any_part_and_case() {
-    let finds =
-        |text| Filter::new(None, Some(text), None).unwrap().matches(&RECORD, &Decoded::default());
+    let finds = |text| {
+        Filter::new(None, Some(text), None).unwrap().matches(&RECORD, &DecodedRecord::default())
+    };
     assert_eq!(
         ["ORDER", "ZOË", "new", "张伟", "absent"].map(finds),
         [true, true, true, true, false]

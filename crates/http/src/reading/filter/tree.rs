@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use memchr::memmem;
-use messages::{FIRST_ID, ID_HEADER, KEY_HEADER, derived_id, without_checksum};
+use messages::{ID_HEADER, KEY_HEADER, ORIGINAL_ID_HEADER, derived_id, without_checksum};
 use regex_lite::Regex;
 use serde_json::value::RawValue;
 
-use crate::reading::decoding::{Decoded, Part};
+use crate::reading::decoding::{DecodedPayload, DecodedRecord};
 use crate::reading::record::RecordView;
 
 /// Larger values are not read as JSON, because the index of their fields takes many times their size.
@@ -73,7 +73,7 @@ impl Filter {
     }
 
     /// Whether a record matches. A test of a key or value passes if its bytes do, or the JSON that its schema has decoded.
-    pub fn matches(&self, record: &RecordView<'_>, decoded: &Decoded) -> bool {
+    pub fn matches(&self, record: &RecordView<'_>, decoded: &DecodedRecord) -> bool {
         match self {
             Filter::All(filters) => filters.iter().all(|filter| filter.matches(record, decoded)),
             Filter::Any(alternatives) => {
@@ -88,8 +88,8 @@ impl Filter {
                         String::from_utf8_lossy(part).to_lowercase().contains(text)
                     }
                 };
-                let texts =
-                    [&decoded.key, &decoded.value].map(|payload| Part::json_text(payload.as_ref()));
+                let texts = [&decoded.key, &decoded.value]
+                    .map(|payload| DecodedPayload::json_text(payload.as_ref()));
                 record
                     .parts()
                     .chain(texts.into_iter().flatten().map(str::as_bytes))
@@ -116,7 +116,8 @@ impl Filter {
                     // Without an id of its own, a message has one that is derived from its position. A copy keeps that of its original in a header.
                     None => {
                         let id = without_checksum(id);
-                        header_texts(FIRST_ID).any(|first_id| without_checksum(first_id) == id)
+                        header_texts(ORIGINAL_ID_HEADER)
+                            .any(|first_id| without_checksum(first_id) == id)
                             || derived_id(topic, record.partition, record.offset, record.timestamp)
                                 == id
                     }
@@ -128,18 +129,19 @@ impl Filter {
 
 /// Whether `bytes` pass `test` as they are, or with their JSON escapes resolved.
 fn as_written_or_unescaped(bytes: &[u8], test: impl Fn(&[u8]) -> bool) -> bool {
-    test(bytes) || forms::json::unescaped(bytes).is_some_and(|unescaped| test(&unescaped))
+    test(bytes) || forms::json::unescape(bytes).is_some_and(|unescaped| test(&unescaped))
 }
 
 impl Field {
     /// Whether this field passes `test` in the JSON that a schema has decoded. Only a key or a value can.
-    fn passes_decoded(&self, decoded: &Decoded, test: &Predicate) -> bool {
+    fn passes_decoded(&self, decoded: &DecodedRecord, test: &Predicate) -> bool {
         let (payload, path) = match self {
             Field::Key(path) => (&decoded.key, path),
             Field::Value(path) => (&decoded.value, path),
             _ => return false,
         };
-        Part::json_text(payload.as_ref()).is_some_and(|json| passes_at_path(json, path, test))
+        DecodedPayload::json_text(payload.as_ref())
+            .is_some_and(|json| passes_at_path(json, path, test))
     }
 
     /// Whether this field of the raw record passes `test`. A field that is missing or null passes no test.
@@ -224,7 +226,9 @@ impl Predicate {
 fn parse_time(field: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(field).ok()?;
     let integer_part = text.split_once('.').map_or(text, |(integer, _)| integer);
-    integer_part.parse().map_or_else(|_| forms::time::of_date(text), forms::time::of_either_unit)
+    integer_part
+        .parse()
+        .map_or_else(|_| forms::time::parse_date(text), forms::time::from_seconds_or_ms)
 }
 
 /// Compares two decimal numbers. Integers are compared exactly, since ids often have more digits than a float keeps. `None` if one is no number.

@@ -5,24 +5,25 @@ use std::fmt::Display;
 
 use access::{Action, Resource};
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
-use metadata::{NewReplicas, NodeId, Operation, Outcome, Refusal, Round, Steer, TopicId};
-use replicas::Intent;
+use metadata::{
+    ControllerError, NewReplicas, NodeId, Operation, Outcome, PlacementCommand, RebalanceTrigger,
+    TopicId,
+};
+use replicas::SubmitMode;
 use replicas::error::QuorumUnavailable;
 use serde::{Deserialize, Serialize};
 
-use super::operation::{AdminOperation, Administration, Plan, value_change};
+use super::operation::{AdminOperation, Administration, ChangePlan, value_change};
 use crate::balance::BalanceCommand;
 use crate::cluster::ElectionResults;
-use crate::questions::Choice;
+use crate::questions::LeaderChoice;
 
 /// Why an operation on the cluster has failed.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:506817:ClusterRefusal:ClusterOperationError"]
-pub enum ClusterRefusal {
+pub enum ClusterOperationError {
     /// The controller has rejected it.
     #[error(transparent)]
-    #[deprecated = "RN:pub:5403667:Declined:Rejected"]
-    Declined(#[from] Refusal),
+    Rejected(#[from] ControllerError),
     /// The controller does not respond.
     #[error(transparent)]
     Unavailable(#[from] QuorumUnavailable),
@@ -34,8 +35,7 @@ pub struct Reassign {
     /// The partitions. The results are in this order.
     pub partitions: Vec<NewReplicas>,
     /// Whether a partition may get another number of replicas.
-    #[deprecated = "RN:pub:4694434:may_change_factor:allow_replication_factor_change"]
-    pub may_change_factor: bool,
+    pub allow_replication_factor_change: bool,
 }
 
 /// Gives partitions another leader.
@@ -44,13 +44,12 @@ pub struct ElectLeaders {
     /// `None` stands for all partitions that need it.
     pub partitions: Option<Vec<(TopicId, i32)>>,
     /// Which replica is elected.
-    pub election: Election,
+    pub election: ElectionType,
 }
 
 /// Which replica an election chooses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:5140756:Election:ElectionType"]
-pub enum Election {
+pub enum ElectionType {
     /// The preferred one.
     Preferred,
     /// The live one with the longest log, if the partition has no leader. That may lose records.
@@ -59,7 +58,7 @@ pub enum Election {
 
 /// Elects the replicas that an operator has chosen. Returns for each why it was not elected, if it was not.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RecoverPartitions(pub Vec<Choice>);
+pub struct RecoverPartitions(pub Vec<LeaderChoice>);
 
 /// Removes a node that will not come back.
 #[derive(Clone, Copy, Debug)]
@@ -72,38 +71,36 @@ pub struct UpdateFeatures(pub BTreeMap<String, i16>);
 /// An operation that needs `Alter` on the cluster, and is submitted by itself.
 pub trait ClusterOperation: Send + Sized + 'static {
     /// Its name in the audit log.
-    #[deprecated = "RN:pub:2100081:NAME:AUDIT_NAME"]
-    const NAME: &'static str;
+    const AUDIT_NAME: &'static str;
     /// What it returns.
     type Output: Send + 'static;
 
     /// Describes what the operation would change now, for the audit log.
-    fn plan(&self, admin: &Administration) -> Plan;
+    fn plan(&self, admin: &Administration) -> ChangePlan;
 
     /// Submits the operation to the controller, or only has it validated if `mode` says so.
     fn submit(
         self,
         admin: &Administration,
-        mode: &Intent,
-    ) -> impl Future<Output = Result<Self::Output, ClusterRefusal>> + Send;
+        mode: &SubmitMode,
+    ) -> impl Future<Output = Result<Self::Output, ClusterOperationError>> + Send;
 
     /// The number of its partitions that the controller has rejected.
-    #[deprecated = "RN:pub:5822202:refused_count:rejected_count"]
-    fn refused_count(_output: &Self::Output) -> usize {
+    fn rejected_count(_output: &Self::Output) -> usize {
         0
     }
 }
 
 impl<O: ClusterOperation> AdminOperation for O {
-    const NAME: &'static str = O::NAME;
+    const AUDIT_NAME: &'static str = O::AUDIT_NAME;
     type Output = O::Output;
-    type Refusal = ClusterRefusal;
+    type Error = ClusterOperationError;
 
     fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
         vec![(Action::Alter, Resource::CLUSTER)]
     }
 
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         ClusterOperation::plan(self, admin)
     }
 
@@ -111,8 +108,8 @@ impl<O: ClusterOperation> AdminOperation for O {
     async fn apply(
         operations: Vec<O>,
         admin: &Administration,
-        mode: &Intent,
-    ) -> Vec<Result<O::Output, ClusterRefusal>> {
+        mode: &SubmitMode,
+    ) -> Vec<Result<O::Output, ClusterOperationError>> {
         let mut results = Vec::new();
         for operation in operations {
             results.push(operation.submit(admin, mode).await);
@@ -120,8 +117,8 @@ impl<O: ClusterOperation> AdminOperation for O {
         results
     }
 
-    fn result(output: &O::Output) -> String {
-        match O::refused_count(output) {
+    fn audit_result(output: &O::Output) -> String {
+        match O::rejected_count(output) {
             0 => "done".to_owned(),
             count => format!("done, except for partitions that were refused: {count}"),
         }
@@ -129,47 +126,61 @@ impl<O: ClusterOperation> AdminOperation for O {
 }
 
 impl ClusterOperation for BalanceCommand {
-    const NAME: &'static str = "Balance";
+    const AUDIT_NAME: &'static str = "Balance";
     type Output = ();
 
     /// Describes the command for the audit log, with the old and new value of what it changes.
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         let change = match self {
             BalanceCommand::Serve(node, new) => {
-                let old = image.broker(*node).map(|_| image.service(*node));
+                let old = image.broker(*node).map(|_| image.service_state(*node));
                 Some(value_change("service", old, Some(*new)))
             }
             BalanceCommand::Factor(topic, new) => {
-                let old = image.topic(topic).map(|topic| topic.factor(0));
+                let old = image.topic(topic).map(|topic| topic.replication_factor(0));
                 Some(value_change("replication.factor", old, Some(usize::from(*new))))
             }
             BalanceCommand::Pause(new) => {
-                Some(value_change("paused", Some(image.balancing().is_paused), Some(*new)))
+                Some(value_change("paused", Some(image.balancer_state().is_paused), Some(*new)))
             }
             BalanceCommand::Rebalance => None,
         };
-        Plan::new(self, Vec::from_iter(change))
+        ChangePlan::new(self, Vec::from_iter(change))
     }
 
     /// Submits an operator's command for the balancer to the controller.
-    async fn submit(self, admin: &Administration, mode: &Intent) -> Result<(), ClusterRefusal> {
+    async fn submit(
+        self,
+        admin: &Administration,
+        mode: &SubmitMode,
+    ) -> Result<(), ClusterOperationError> {
         let command = match self {
-            BalanceCommand::Serve(node, service) => Steer::Serve(node, service),
-            BalanceCommand::Factor(topic, factor) => Steer::SetFactor(topic, factor),
-            BalanceCommand::Rebalance => Steer::Begin(Round::Asked),
-            BalanceCommand::Pause(is_paused) => Steer::Pause(is_paused),
+            BalanceCommand::Serve(node, service) => {
+                PlacementCommand::SetServiceState(node, service)
+            }
+            BalanceCommand::Factor(topic, factor) => {
+                PlacementCommand::SetReplicationFactor(topic, factor)
+            }
+            BalanceCommand::Rebalance => {
+                PlacementCommand::StartRebalance(RebalanceTrigger::Requested)
+            }
+            BalanceCommand::Pause(is_paused) => PlacementCommand::Pause(is_paused),
         };
-        Ok(admin.replicas.node.note(mode.wrap(Operation::Steer(command))).await??)
+        Ok(admin
+            .replicas
+            .node
+            .submit_update(mode.wrap(Operation::ManagePlacement(command)))
+            .await??)
     }
 }
 
 impl ClusterOperation for Reassign {
-    const NAME: &'static str = "AlterPartitionReassignments";
-    type Output = Vec<Result<(), Refusal>>;
+    const AUDIT_NAME: &'static str = "AlterPartitionReassignments";
+    type Output = Vec<Result<(), ControllerError>>;
 
     /// Lists the old and the new replicas of each existing partition in the request, for the audit log.
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         let changes = self.partitions.iter().filter_map(|requested| {
             let topic = image.topic(&requested.topic)?;
@@ -183,20 +194,20 @@ impl ClusterOperation for Reassign {
             let name = format_args!("replicas of {}-{}", topic.name, requested.partition);
             Some(value_change(name, Some(comma_separated(old.iter())), Some(comma_separated(new))))
         });
-        Plan::new(Resource::CLUSTER, changes.collect())
+        ChangePlan::new(Resource::CLUSTER, changes.collect())
     }
 
     /// Submits the reassignments to the controller in chunks. Returns a result for each partition, in order.
     async fn submit(
         self,
         admin: &Administration,
-        mode: &Intent,
-    ) -> Result<Self::Output, ClusterRefusal> {
+        mode: &SubmitMode,
+    ) -> Result<Self::Output, ClusterOperationError> {
         let mut results = Vec::new();
         for chunk in self.partitions.chunks(PARTITIONS_PER_OPERATION_MAX) {
             let operation = Operation::Reassign {
                 partitions: chunk.to_vec(),
-                may_change_factor: self.may_change_factor,
+                may_change_factor: self.allow_replication_factor_change,
             };
             match admin.replicas.node.submit(mode.wrap(operation)).await? {
                 Outcome::Reassigned(chunk_results) => results.extend(chunk_results),
@@ -206,83 +217,87 @@ impl ClusterOperation for Reassign {
         Ok(results)
     }
 
-    fn refused_count(results: &Self::Output) -> usize {
+    fn rejected_count(results: &Self::Output) -> usize {
         results.iter().filter(|result| result.is_err()).count()
     }
 }
 
 impl ClusterOperation for ElectLeaders {
-    const NAME: &'static str = "ElectLeaders";
+    const AUDIT_NAME: &'static str = "ElectLeaders";
     type Output = ElectionResults;
 
-    fn plan(&self, _: &Administration) -> Plan {
+    fn plan(&self, _: &Administration) -> ChangePlan {
         let subject = match self.election {
-            Election::Preferred => "preferred",
-            Election::Unclean => "unclean",
+            ElectionType::Preferred => "preferred",
+            ElectionType::Unclean => "unclean",
         };
-        Plan::new(subject, Vec::new())
+        ChangePlan::new(subject, Vec::new())
     }
 
     /// Elects the preferred replicas, or in an unclean election those with the longest logs. Returns a result for each partition.
     async fn submit(
         self,
         admin: &Administration,
-        mode: &Intent,
-    ) -> Result<ElectionResults, ClusterRefusal> {
+        mode: &SubmitMode,
+    ) -> Result<ElectionResults, ClusterOperationError> {
         Ok(match self.election {
-            Election::Preferred => {
+            ElectionType::Preferred => {
                 let operation =
                     Operation::ElectLeaders { partitions: self.partitions, unclean: false };
                 admin.cluster.submit_election(mode.wrap(operation)).await?
             }
-            Election::Unclean => {
+            ElectionType::Unclean => {
                 Box::pin(admin.cluster.elect_unclean(self.partitions, mode)).await?
             }
         })
     }
 
-    fn refused_count(results: &ElectionResults) -> usize {
+    fn rejected_count(results: &ElectionResults) -> usize {
         results.iter().filter(|(_, _, result)| result.is_err()).count()
     }
 }
 
 impl ClusterOperation for RecoverPartitions {
-    const NAME: &'static str = "RecoverPartitions";
+    const AUDIT_NAME: &'static str = "RecoverPartitions";
     type Output = Vec<Option<String>>;
 
     /// Lists the old and the chosen leader of each partition, for the audit log.
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
-        let changes = self.0.iter().filter_map(|Choice { of: partition_id, leader }| {
+        let changes = self.0.iter().filter_map(|LeaderChoice { of: partition_id, leader }| {
             let topic = image.topic_by_id(partition_id.topic)?;
             let name = format_args!("leader of {}-{}", topic.name, partition_id.partition);
             Some(value_change(name, topic.partition(partition_id.partition)?.leader, *leader))
         });
-        Plan::new(Resource::CLUSTER, changes.collect())
+        ChangePlan::new(Resource::CLUSTER, changes.collect())
     }
 
     async fn submit(
         self,
         admin: &Administration,
-        mode: &Intent,
-    ) -> Result<Self::Output, ClusterRefusal> {
+        mode: &SubmitMode,
+    ) -> Result<Self::Output, ClusterOperationError> {
         Ok(Box::pin(admin.cluster.recover_partitions(&self.0, mode)).await?)
     }
 
-    fn refused_count(reasons: &Self::Output) -> usize {
+    fn rejected_count(reasons: &Self::Output) -> usize {
         reasons.iter().flatten().count()
     }
 }
 
 impl ClusterOperation for UnregisterBroker {
-    const NAME: &'static str = "UnregisterBroker";
+    const AUDIT_NAME: &'static str = "UnregisterBroker";
     type Output = ();
 
-    fn plan(&self, _: &Administration) -> Plan {
-        Plan::new(format_args!("node {}", self.0), Vec::new())
+    fn plan(&self, _: &Administration) -> ChangePlan {
+        ChangePlan::new(format_args!("node {}", self.0), Vec::new())
     }
 
-    async fn submit(self, admin: &Administration, mode: &Intent) -> Result<(), ClusterRefusal> {
+    async fn submit(
+        self,
+        admin: &Administration,
+        mode: &SubmitMode,
+    ) -> Result<(), ClusterOperationError> {
         let operation = mode.wrap(Operation::UnregisterBroker { node: self.0 });
         match admin.replicas.node.submit(operation).await? {
             Outcome::BrokerUnregistered(outcome) => Ok(outcome?),
@@ -292,24 +307,28 @@ impl ClusterOperation for UnregisterBroker {
 }
 
 impl ClusterOperation for UpdateFeatures {
-    const NAME: &'static str = "UpdateFeatures";
+    const AUDIT_NAME: &'static str = "UpdateFeatures";
     type Output = ();
 
     /// Lists the old and the new level of each feature, for the audit log.
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         let changes = self.0.iter().map(|(name, level)| {
             value_change(name, image.features().get(name).copied(), Some(*level))
         });
-        Plan::new(Resource::CLUSTER, changes.collect())
+        ChangePlan::new(Resource::CLUSTER, changes.collect())
     }
 
     /// Submits the new feature levels to the controller. Fails with the first one that it rejects.
-    async fn submit(self, admin: &Administration, mode: &Intent) -> Result<(), ClusterRefusal> {
+    async fn submit(
+        self,
+        admin: &Administration,
+        mode: &SubmitMode,
+    ) -> Result<(), ClusterOperationError> {
         let operation = mode.wrap(Operation::UpdateFeatures { levels: self.0 });
         match admin.replicas.node.submit(operation).await? {
             Outcome::FeaturesUpdated(results) => {
-                Ok(results.into_values().collect::<Result<(), Refusal>>()?)
+                Ok(results.into_values().collect::<Result<(), ControllerError>>()?)
             }
             other => Err(unexpected_outcome_error(&other)),
         }
@@ -320,6 +339,6 @@ fn comma_separated(nodes: impl IntoIterator<Item: Display>) -> String {
     Vec::from_iter(nodes.into_iter().map(|node| node.to_string())).join(",")
 }
 
-fn unexpected_outcome_error(outcome: &Outcome) -> ClusterRefusal {
+fn unexpected_outcome_error(outcome: &Outcome) -> ClusterOperationError {
     QuorumUnavailable(format!("answered {outcome:?}")).into()
 }

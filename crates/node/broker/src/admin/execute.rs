@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use access::QuotaKind;
-use replicas::Intent;
+use replicas::SubmitMode;
 
 use super::operation::{
-    AdminError, AdminOperation, Administration, Author, Mode, Outcome, Plan, Throttling,
+    AdminError, AdminOperation, AdminResult, Administration, ChangePlan, ExecutionMode,
+    QuotaEnforcement, Requester,
 };
 
 impl Administration {
     /// Authorizes, applies and audits administrative operations for `requester`, independently of each other. The results are in order.
     pub async fn execute<O: AdminOperation>(
         self: &Arc<Administration>,
-        requester: Author,
+        requester: Requester,
         operations: Vec<O>,
-        mode: Mode,
-    ) -> Vec<Outcome<O>> {
+        mode: ExecutionMode,
+    ) -> Vec<AdminResult<O>> {
         // In a task of its own, so that a client cannot escape the audit log by leaving.
         match env::spawn(self.clone().authorize_and_apply(requester, operations, mode)).await {
             Ok(results) => results,
@@ -28,10 +29,10 @@ impl Administration {
     /// Authorizes each operation, applies those that pass together, and writes each of these to the audit log. Dry runs and the operations of other nodes are not logged. Returns a result for each operation, in order.
     async fn authorize_and_apply<O: AdminOperation>(
         self: Arc<Administration>,
-        requester: Author,
+        requester: Requester,
         operations: Vec<O>,
-        mode: Mode,
-    ) -> Vec<Outcome<O>> {
+        mode: ExecutionMode,
+    ) -> Vec<AdminResult<O>> {
         let mut admitted = Vec::new();
         let mut admissions = Vec::new();
         for operation in operations {
@@ -41,8 +42,8 @@ impl Administration {
         }
 
         let submit_mode = match mode {
-            Mode::DryRun => Intent::Validate,
-            Mode::Apply => Intent::applying(requester.caller.login()),
+            ExecutionMode::DryRun => SubmitMode::ValidateOnly,
+            ExecutionMode::Apply => SubmitMode::apply_for(requester.caller.login()),
         };
         let apply_results = if admitted.is_empty() {
             Vec::new()
@@ -57,13 +58,13 @@ impl Administration {
                 Err(error) => return Some(Err(error)),
             };
             let apply_result = apply_results.next()?;
-            if mode == Mode::Apply && !requester.caller.is_node() {
+            if mode == ExecutionMode::Apply && !requester.caller.is_node() {
                 let audit_result =
-                    apply_result.as_ref().map_or_else(ToString::to_string, O::result);
-                let audit_fields = [O::NAME, &plan.subject, &audit_result];
-                self.guard.changed_values(&requester.caller, audit_fields, &plan.changes);
+                    apply_result.as_ref().map_or_else(ToString::to_string, O::audit_result);
+                let audit_fields = [O::AUDIT_NAME, &plan.subject, &audit_result];
+                self.guard.audit_change_with_values(&requester.caller, audit_fields, &plan.changes);
             }
-            Some(apply_result.map_err(AdminError::Refused))
+            Some(apply_result.map_err(AdminError::Rejected))
         });
         results.collect()
     }
@@ -71,13 +72,13 @@ impl Administration {
     /// Checks that the requester may perform an operation, and charges the partitions that it creates or deletes to the requester's mutation quota. Returns the description of its changes for the audit log.
     fn authorize_and_charge<O: AdminOperation>(
         &self,
-        requester: &Author,
+        requester: &Requester,
         operation: &O,
-        mode: Mode,
-    ) -> Result<Plan, AdminError<O::Refusal>> {
-        let Author { caller, client, throttling } = requester;
+        mode: ExecutionMode,
+    ) -> Result<ChangePlan, AdminError<O::Error>> {
+        let Requester { caller, client_id: client, throttling } = requester;
         for (action, resource) in operation.permissions() {
-            if !self.guard.allows(caller, action, resource) {
+            if !self.guard.authorize(caller, action, resource) {
                 let (user, permission) = (caller.principal(), action.name());
                 let message = format!("{user} lacks the permission '{permission}' on {resource}.");
                 return Err(AdminError::Denied { kind: resource.kind, message });
@@ -88,10 +89,10 @@ impl Administration {
         let charge =
             |count: usize| self.guard.charge(caller, client, QuotaKind::Mutations, count as f64);
         // Charging nothing returns the throttle time that earlier operations have caused.
-        if *throttling == Throttling::Refuse && !charge(0).is_zero() {
+        if *throttling == QuotaEnforcement::Reject && !charge(0).is_zero() {
             return Err(AdminError::Throttled);
         }
-        if *throttling != Throttling::Exempt && mode == Mode::Apply {
+        if *throttling != QuotaEnforcement::Exempt && mode == ExecutionMode::Apply {
             charge(plan.mutations);
         }
         Ok(plan)

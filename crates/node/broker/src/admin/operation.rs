@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use access::{Action, Resource, ResourceKind};
-use replicas::{Intent, Replicas};
-use security::{Caller, Guard, ValueChange};
+use replicas::{Replicas, SubmitMode};
+use security::{Caller, SecurityGuard, ValueChange};
 
 use crate::cluster::Cluster;
 use crate::configs::Settings;
@@ -13,7 +13,7 @@ use crate::configs::Settings;
 /// Carries out administrative operations on one node.
 #[derive(Debug)]
 pub struct Administration {
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) guard: Arc<SecurityGuard>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) cluster: Arc<Cluster>,
@@ -22,38 +22,34 @@ pub struct Administration {
 /// One change that a user can request.
 pub trait AdminOperation: Send + Sized + 'static {
     /// Its name in the audit log.
-    #[deprecated = "RN:pub:7396819:NAME:AUDIT_NAME"]
-    const NAME: &'static str;
+    const AUDIT_NAME: &'static str;
     /// What it returns.
     type Output: Send + 'static;
     /// Why the broker does not carry it out.
-    #[deprecated = "RN:pub:8132263:Refusal:Error"]
-    type Refusal: Display + Send + 'static;
+    type Error: Display + Send + 'static;
 
     /// The permissions that it needs.
     fn permissions(&self) -> Vec<(Action, Resource<'_>)>;
 
     /// Describes what the operation would change now, for the audit log and the mutation quota.
-    fn plan(&self, admin: &Administration) -> Plan;
+    fn plan(&self, admin: &Administration) -> ChangePlan;
 
     /// Carries out several operations independently of each other. The results are in order.
     fn apply(
         operations: Vec<Self>,
         admin: &Administration,
-        mode: &Intent,
-    ) -> impl Future<Output = Vec<Result<Self::Output, Self::Refusal>>> + Send;
+        mode: &SubmitMode,
+    ) -> impl Future<Output = Vec<Result<Self::Output, Self::Error>>> + Send;
 
     /// What the audit log says about an operation that was not rejected as a whole.
-    #[deprecated = "RN:pub:4341448:result:audit_result"]
-    fn result(_output: &Self::Output) -> String {
+    fn audit_result(_output: &Self::Output) -> String {
         "done".to_owned()
     }
 }
 
 /// What an operation would change.
 #[derive(Debug)]
-#[deprecated = "RN:pub:334679:Plan:ChangePlan"]
-pub struct Plan {
+pub struct ChangePlan {
     /// What it changes, such as "topic orders".
     pub subject: String,
     /// The old and new values.
@@ -62,10 +58,10 @@ pub struct Plan {
     pub mutations: usize,
 }
 
-impl Plan {
+impl ChangePlan {
     /// A plan that creates and deletes no partition.
-    pub(super) fn new(subject: impl Display, changes: Vec<ValueChange>) -> Plan {
-        Plan { subject: subject.to_string(), changes, mutations: 0 }
+    pub(super) fn new(subject: impl Display, changes: Vec<ValueChange>) -> ChangePlan {
+        ChangePlan { subject: subject.to_string(), changes, mutations: 0 }
     }
 }
 
@@ -81,46 +77,40 @@ pub(super) fn value_change<T: Display>(
 
 /// The user and the client that request an operation.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:6678317:Author:Requester"]
-pub struct Author {
+pub struct Requester {
     /// The user.
     pub caller: Caller,
     /// The client id, for quotas.
-    #[deprecated = "RN:pub:5366753:client:client_id"]
-    pub client: Arc<str>,
+    pub client_id: Arc<str>,
     /// What the mutation quota does to this client.
-    pub throttling: Throttling,
+    pub throttling: QuotaEnforcement,
 }
 
 /// What happens once a client has exceeded its mutation quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:2840510:Throttling:QuotaEnforcement"]
-pub enum Throttling {
+pub enum QuotaEnforcement {
     /// No quota applies.
     Exempt,
     /// Its operations go on, and its protocol pauses it afterwards.
     Pause,
     /// Further operations are rejected.
-    #[deprecated = "RN:pub:2676051:Refuse:Reject"]
-    Refuse,
+    Reject,
 }
 
 /// Whether an operation takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:1267216:Mode:ExecutionMode"]
-pub enum Mode {
+pub enum ExecutionMode {
     /// It does.
     Apply,
     /// It is only checked. That costs no quota, and leaves no entry in the audit log.
     DryRun,
 }
 
-impl Mode {
+impl ExecutionMode {
     /// Converts a request's flag for a dry run.
     #[must_use]
-    #[deprecated = "RN:pub:8839010:of_flag:from_dry_run_flag"]
-    pub fn of_flag(is_dry_run: bool) -> Mode {
-        if is_dry_run { Mode::DryRun } else { Mode::Apply }
+    pub fn from_dry_run_flag(is_dry_run: bool) -> ExecutionMode {
+        if is_dry_run { ExecutionMode::DryRun } else { ExecutionMode::Apply }
     }
 }
 
@@ -140,11 +130,9 @@ pub enum AdminError<R> {
     Throttled,
     /// The broker has rejected it.
     #[error("{0}")]
-    #[deprecated = "RN:pub:8429714:Refused:Rejected"]
-    Refused(R),
+    Rejected(R),
 }
 
 /// The result of an operation.
-#[deprecated = "RN:pub:1475907:Outcome:AdminResult"]
-pub type Outcome<O> =
-    Result<<O as AdminOperation>::Output, AdminError<<O as AdminOperation>::Refusal>>;
+pub type AdminResult<O> =
+    Result<<O as AdminOperation>::Output, AdminError<<O as AdminOperation>::Error>>;

@@ -5,18 +5,20 @@ use std::collections::BTreeSet;
 use access::{Action, Resource};
 use config::{Scope, keys_not_written_back, list_append, list_subtract, lookup};
 use metadata::ConfigResource;
-use replicas::Intent;
+use replicas::SubmitMode;
 use security::ValueChange;
 
-use super::operation::{AdminOperation, Administration, Plan};
-use crate::configs::{AlterRefusal, AlterRequest, RequestedChange, RequestedEdit, scope_of};
+use super::operation::{AdminOperation, Administration, ChangePlan};
+use crate::configs::{
+    AlterConfigError, AlterConfigRequest, RequestedChange, RequestedEdit, scope_of,
+};
 
 const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
 
-impl AdminOperation for AlterRequest {
-    const NAME: &'static str = "IncrementalAlterConfigs";
+impl AdminOperation for AlterConfigRequest {
+    const AUDIT_NAME: &'static str = "IncrementalAlterConfigs";
     type Output = ();
-    type Refusal = AlterRefusal;
+    type Error = AlterConfigError;
 
     /// Changing settings needs `AlterConfigs` on their resource. Naming a dead-letter topic also needs `Write` on that topic.
     fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
@@ -30,7 +32,7 @@ impl AdminOperation for AlterRequest {
     }
 
     /// Lists the old and the new value of each setting that the request changes, for the audit log. Secrets are hidden.
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         let scope = scope_of(&self.resource);
         let old_overrides =
             admin.replicas.node.image().config(&self.resource).cloned().unwrap_or_default();
@@ -69,21 +71,21 @@ impl AdminOperation for AlterRequest {
             }
         };
         match self.resource {
-            ConfigResource::Broker(node) => Plan::new(format_args!("node {node}"), changes),
-            _ => Plan::new(self.acl_resource(), changes),
+            ConfigResource::Broker(node) => ChangePlan::new(format_args!("node {node}"), changes),
+            _ => ChangePlan::new(self.acl_resource(), changes),
         }
     }
 
     async fn apply(
         requests: Vec<Self>,
         admin: &Administration,
-        mode: &Intent,
-    ) -> Vec<Result<(), AlterRefusal>> {
+        mode: &SubmitMode,
+    ) -> Vec<Result<(), AlterConfigError>> {
         admin.settings.alter(requests, mode).await
     }
 }
 
-impl AlterRequest {
+impl AlterConfigRequest {
     /// The resource whose ACLs cover the settings.
     fn acl_resource(&self) -> Resource<'_> {
         match &self.resource {

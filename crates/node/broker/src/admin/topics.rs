@@ -4,10 +4,10 @@ use access::{Action, Resource};
 use config::Scope;
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{CreatedTopic, TopicId};
-use replicas::Intent;
-use replicas::topics::{CreateTopic, GrowTopic, TopicRefusal};
+use replicas::SubmitMode;
+use replicas::topics::{CreateTopic, GrowTopic, TopicError};
 
-use super::operation::{AdminOperation, Administration, Plan, value_change};
+use super::operation::{AdminOperation, Administration, ChangePlan, value_change};
 use super::settings::redacted_setting_change;
 
 /// Deletes a topic with its records.
@@ -20,18 +20,18 @@ pub struct DeleteTopic {
 }
 
 impl AdminOperation for CreateTopic {
-    const NAME: &'static str = "CreateTopics";
+    const AUDIT_NAME: &'static str = "CreateTopics";
     type Output = CreatedTopic;
-    type Refusal = TopicRefusal;
+    type Error = TopicError;
 
     fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
         vec![(Action::Create, Resource::topic(&self.name))]
     }
 
     /// Describes the new topic for the audit log: its partition count, replication factor and settings. Its partitions count against the mutation quota, unless the topic exists already.
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         if admin.replicas.node.image().topic(&self.name).is_some() {
-            return Plan::new(Resource::topic(&self.name), Vec::new());
+            return ChangePlan::new(Resource::topic(&self.name), Vec::new());
         }
         let partition_count = match self.assignments.len() {
             0 => chargeable_partitions(
@@ -56,27 +56,27 @@ impl AdminOperation for CreateTopic {
     async fn apply(
         topics: Vec<Self>,
         admin: &Administration,
-        mode: &Intent,
-    ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
+        mode: &SubmitMode,
+    ) -> Vec<Result<CreatedTopic, TopicError>> {
         admin.replicas.create_topics(topics, mode).await
     }
 }
 
 impl AdminOperation for GrowTopic {
-    const NAME: &'static str = "CreatePartitions";
+    const AUDIT_NAME: &'static str = "CreatePartitions";
     type Output = ();
-    type Refusal = TopicRefusal;
+    type Error = TopicError;
 
     fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
         vec![(Action::Alter, Resource::topic(&self.name))]
     }
 
     /// Describes the old and the new partition count for the audit log. Only added partitions of an existing topic count against the mutation quota.
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         let old_count =
             admin.replicas.node.image().topic(&self.name).map(|topic| topic.partitions.len());
         let new_count = chargeable_partitions(self.total);
-        Plan {
+        ChangePlan {
             mutations: new_count.saturating_sub(old_count.unwrap_or(new_count)),
             ..partition_count_plan(&self.name, old_count, Some(new_count))
         }
@@ -85,23 +85,23 @@ impl AdminOperation for GrowTopic {
     async fn apply(
         topics: Vec<Self>,
         admin: &Administration,
-        mode: &Intent,
-    ) -> Vec<Result<(), TopicRefusal>> {
-        admin.replicas.grow_topics(topics, mode).await
+        mode: &SubmitMode,
+    ) -> Vec<Result<(), TopicError>> {
+        admin.replicas.create_partitions(topics, mode).await
     }
 }
 
 impl AdminOperation for DeleteTopic {
-    const NAME: &'static str = "DeleteTopics";
+    const AUDIT_NAME: &'static str = "DeleteTopics";
     type Output = ();
-    type Refusal = TopicRefusal;
+    type Error = TopicError;
 
     fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
         vec![(Action::Delete, Resource::topic(&self.name))]
     }
 
     /// Describes for the audit log that the topic loses all its partitions, which count against the mutation quota.
-    fn plan(&self, admin: &Administration) -> Plan {
+    fn plan(&self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
         partition_count_plan(
             &self.name,
@@ -114,8 +114,8 @@ impl AdminOperation for DeleteTopic {
     async fn apply(
         topics: Vec<Self>,
         admin: &Administration,
-        mode: &Intent,
-    ) -> Vec<Result<(), TopicRefusal>> {
+        mode: &SubmitMode,
+    ) -> Vec<Result<(), TopicError>> {
         let ids = topics.iter().map(|topic| topic.id).collect();
         let results = admin.replicas.delete_topics(ids, mode).await;
         results.into_iter().map(|result| result.map(drop)).collect()
@@ -123,8 +123,8 @@ impl AdminOperation for DeleteTopic {
 }
 
 /// Describes that a topic's number of partitions changes, for the audit log and the mutation quota. `None` means that the topic does not exist.
-fn partition_count_plan(topic: &str, old: Option<usize>, new: Option<usize>) -> Plan {
-    Plan {
+fn partition_count_plan(topic: &str, old: Option<usize>, new: Option<usize>) -> ChangePlan {
+    ChangePlan {
         subject: Resource::topic(topic).to_string(),
         changes: vec![value_change("partitions", old, new)],
         mutations: old.unwrap_or(0).abs_diff(new.unwrap_or(0)),

@@ -2,26 +2,25 @@
 
 use metadata::{Image, Latencies, NodeId, Symptom};
 
-use super::{HUNG_DISK_ADVICE, Problem, warning_problem};
+use super::{HUNG_DISK_ADVICE, HealthProblem, warning_problem};
 use crate::cluster::Cluster;
 
 /// Opening a log after a crash also counts as a read, and can take some seconds.
 const HUNG_READ_MIN: std::time::Duration = std::time::Duration::from_secs(30);
 
 impl Cluster {
-    pub(super) fn slow_node_problems(&self, image: &Image) -> Vec<Problem> {
+    pub(super) fn slow_node_problems(&self, image: &Image) -> Vec<HealthProblem> {
         image.brokers().filter_map(|broker| self.slowness_problem(image, broker.id)).collect()
     }
 
     /// The health problem of this node if it is slow or has a hung disk.
     #[must_use]
-    #[deprecated = "RN:pub:4361252:own_slowness:local_slowness_problem"]
-    pub fn own_slowness(&self) -> Option<Problem> {
+    pub fn local_slowness_problem(&self) -> Option<HealthProblem> {
         self.slowness_problem(&self.node.image(), self.node.id)
     }
 
     /// Warnings about what is slow at this node although its own latencies are good: a link to one other node, or a single read from a disk that hangs.
-    pub(super) fn slow_link_and_read_problems(&self) -> Vec<Problem> {
+    pub(super) fn slow_link_and_read_problems(&self) -> Vec<HealthProblem> {
         let node = self.node.id;
         let limit = relaxed_limits(self.node.config().slow_nodes.limits).round_trip;
         let image = self.node.image();
@@ -43,7 +42,7 @@ impl Cluster {
             }
         }
 
-        let oldest_read = self.replicas.cold_reads.longest_under_way();
+        let oldest_read = self.replicas.cold_reads.oldest_read_duration();
         if oldest_read >= HUNG_READ_MIN {
             let seconds = oldest_read.as_secs();
             let summary = format!("A read on node {node} has waited for its disk for {seconds} s.");
@@ -53,7 +52,7 @@ impl Cluster {
     }
 
     /// The health problem of `node` if its disk, process or network is slower than the limits. Also if it has recovered but is still demoted, which keeps it from leading partitions.
-    fn slowness_problem(&self, image: &Image, node: NodeId) -> Option<Problem> {
+    fn slowness_problem(&self, image: &Image, node: NodeId) -> Option<HealthProblem> {
         let latencies = self.node.quorum.latencies_of(node).unwrap_or_default();
         let limits = self.node.config().slow_nodes.limits;
         let limits = if image.demotion(node).is_some() { limits } else { relaxed_limits(limits) };
@@ -85,7 +84,10 @@ impl Cluster {
             advice_for(symptom),
         );
         // Another node's hung disk stops being critical once the cluster has left that node out.
-        Some(Problem { is_critical: is_hung && (!is_left_out || node == self.node.id), ..problem })
+        Some(HealthProblem {
+            is_critical: is_hung && (!is_left_out || node == self.node.id),
+            ..problem
+        })
     }
 }
 
@@ -101,7 +103,7 @@ fn relaxed_limits(limits: Latencies) -> Latencies {
 
 /// Describes the measured latency that shows a symptom of a slow node.
 fn describe_latency(symptom: Symptom, latencies: Latencies) -> String {
-    let time = latencies.of(symptom);
+    let time = latencies.for_symptom(symptom);
     match symptom {
         Symptom::HungDisk => format!("it has not answered for {:.1} s", time.as_secs_f64()),
         Symptom::SlowDisk => format!("a sync takes {} ms", time.as_millis()),

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use super::{Problem, critical_problem, warning_problem};
+use super::{HealthProblem, critical_problem, warning_problem};
 use crate::cluster::Cluster;
 
 impl Cluster {
     /// The health problems of tiered storage that this node sees: a bucket that fails or is not configured, a clone of the cluster that uses the same bucket, and lost objects.
-    pub(super) fn bucket_problems(&self) -> Vec<Problem> {
+    pub(super) fn bucket_problems(&self) -> Vec<HealthProblem> {
         let node = self.node.id;
         let status = self.tiers.status();
         let mut problems = Vec::new();
         match self.replicas.downloads.bucket() {
             Some(bucket) => problems.extend(status.failure.map(|failure| {
-                let disk_forecast = failure.disks_last.map_or_else(|| "Its disks are not filling at present.".to_owned(), |time_left| {
+                let disk_forecast = failure.time_until_disk_full.map_or_else(|| "Its disks are not filling at present.".to_owned(), |time_left| {
                     format!("At the present rate, its disks last {}.", format_rough_duration(time_left))
                 });
                 warning_problem(
@@ -31,7 +31,7 @@ impl Cluster {
         }
 
         problems.extend(self.follower_bucket_problem());
-        problems.extend(status.is_shared.then(|| warning_problem("bucket_shared",
+        problems.extend(status.is_disputed_by_clone.then(|| warning_problem("bucket_shared",
  "Another cluster uses this cluster's prefix in the bucket, so one of them is a clone. Neither deletes objects while they disagree.".to_owned(),
  "Stop the clone, or run 'walser config set remote.storage.read.only=true' there.")));
         problems.extend(status.deletion_announced_ago.map(|age| warning_problem(
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// A warning about the followers that lack the cluster's bucket, and so hold back local retention. The leader has to report them, because a follower that has stopped reports nothing.
-    fn follower_bucket_problem(&self) -> Option<Problem> {
+    fn follower_bucket_problem(&self) -> Option<HealthProblem> {
         let followers = self.replicas.followers_without_bucket();
         if followers.is_empty() {
             return None;
@@ -71,8 +71,8 @@ impl Cluster {
     }
 
     /// A warning while `remote.storage.read.only` is set.
-    pub(super) fn read_only_bucket_problem(&self) -> Option<Problem> {
-        self.node.config().remote.is_read_only.then(|| Problem {
+    pub(super) fn read_only_bucket_problem(&self) -> Option<HealthProblem> {
+        self.node.config().remote.is_read_only.then(|| HealthProblem {
             command: Some("walser cluster adopt".to_owned()),
             ..warning_problem(
                 "bucket_read_only",
@@ -83,8 +83,8 @@ impl Cluster {
     }
 
     /// A warning while the deletion of objects in tiered storage is paused, because a clone of the cluster may need them.
-    pub(super) fn paused_deletions_problem(&self) -> Option<Problem> {
-        self.node.config().remote.is_delete_paused.then(|| Problem {
+    pub(super) fn paused_deletions_problem(&self) -> Option<HealthProblem> {
+        self.node.config().remote.is_delete_paused.then(|| HealthProblem {
             command: Some("walser cluster adopt".to_owned()),
             ..warning_problem(
                 "bucket_ahead",
@@ -95,8 +95,8 @@ impl Cluster {
     }
 
     /// A warning while `log.retention.hold` is set.
-    pub(super) fn retention_hold_problem(&self) -> Option<Problem> {
-        self.node.config().remote.holds_retention.then(|| Problem {
+    pub(super) fn retention_hold_problem(&self) -> Option<HealthProblem> {
+        self.node.config().remote.holds_retention.then(|| HealthProblem {
             command: Some("walser config set log.retention.hold=false".to_owned()),
             ..warning_problem(
                 "retention_held",

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::{LogDir, Watermarks};
-use metadata::{Image, NodeId, TopicId, TopicImage, Trust};
+use log::{HighWatermarks, LogDir};
+use metadata::{DirectoryTrust, Image, NodeId, TopicId, TopicImage};
 use serde::{Deserialize, Serialize};
 
 use crate::waiting::to_controller_defaults;
 use config::BrokerConfig;
 use env::Env;
-use metadata::{Defaults, Quorum};
+use metadata::{ControllerDefaults, Quorum};
 use std::path::PathBuf;
 
 /// Requests a node's saved high watermarks, and whether its data directory has lost records.
@@ -25,7 +25,7 @@ link::request!(ReadSavedWatermarks, "recovery.saved", Read, Background => Result
 /// Requests from the survivor with the newest metadata what a recovery of the cluster would do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PlanCluster;
-link::request!(PlanCluster, "recovery.plan", Read, Background => Result<ClusterPlan, String>);
+link::request!(PlanCluster, "recovery.plan", Read, Background => Result<ClusterRecoveryPlan, String>);
 
 /// Requests that the survivor with the newest metadata recovers the cluster, if exactly these nodes are left.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -37,8 +37,7 @@ const RECOVERY_REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What a recovery of the cluster would do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3977543:ClusterPlan:ClusterRecoveryPlan"]
-pub struct ClusterPlan {
+pub struct ClusterRecoveryPlan {
     /// The nodes that stay.
     pub survivors: Vec<NodeId>,
     /// The nodes that are removed.
@@ -61,7 +60,7 @@ pub struct PartitionRisk {
     /// They have at least the records below this offset.
     pub kept_end: i64,
     /// What it may lose.
-    pub risk: Risk,
+    pub risk: DataLossRisk,
     /// Whether it rejects `acks=all` until more nodes join.
     pub lacks_replicas: bool,
     /// Whether the topic has `delivery.delay`.
@@ -71,8 +70,7 @@ pub struct PartitionRisk {
 /// Which acknowledged records a partition may lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[deprecated = "RN:pub:9415543:Risk:DataLossRisk"]
-pub enum Risk {
+pub enum DataLossRisk {
     /// None, because each is on more nodes than are gone.
     Nothing,
     /// Those that the others took after a survivor last heard that it was in sync.
@@ -106,7 +104,7 @@ pub(crate) struct ClusterRecovery {
     pub(crate) node: NodeId,
     pub(crate) quorum: Quorum,
     pub(crate) log_dirs: Vec<PathBuf>,
-    pub(crate) defaults: Defaults,
+    pub(crate) defaults: ControllerDefaults,
 }
 
 impl ClusterRecovery {
@@ -126,9 +124,9 @@ impl ClusterRecovery {
     pub(crate) async fn read_saved_watermarks(&self) -> Result<SavedWatermarks, String> {
         let disk = self.env.disk.clone();
         let dirs = self.log_dirs.clone();
-        let is_trusted = self.quorum.status().trust == Trust::Whole;
+        let is_trusted = self.quorum.status().trust == DirectoryTrust::Whole;
         let read = move || {
-            let watermarks = dirs.iter().flat_map(|dir| Watermarks::read(&*disk, dir).offsets);
+            let watermarks = dirs.iter().flat_map(|dir| HighWatermarks::read(&*disk, dir).offsets);
             let offsets = watermarks
                 .map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))
                 .collect();
@@ -161,13 +159,13 @@ impl ClusterRecovery {
     }
 
     /// Has the surviving node with the newest metadata plan a recovery of a cluster that has lost its majority.
-    pub(crate) async fn plan(&self) -> Result<ClusterPlan, String> {
+    pub(crate) async fn plan(&self) -> Result<ClusterRecoveryPlan, String> {
         let survivors = self.quorum.survivors().await.map_err(|error| error.to_string())?;
         self.call(survivors.newest, &PlanCluster).await
     }
 
     /// Plans the recovery of a cluster that has lost its majority, on the surviving node with the newest metadata. Collects the saved high watermarks of all survivors, and lists what each partition may lose, internal topics last. Changes nothing.
-    async fn handle_plan(&self) -> Result<ClusterPlan, String> {
+    async fn handle_plan(&self) -> Result<ClusterRecoveryPlan, String> {
         let reachable = self.quorum.survivors().await.map_err(|error| error.to_string())?;
         if reachable.newest != self.node {
             return Err("the survivors do not all reach each other; repair that first".to_owned());
@@ -187,7 +185,7 @@ impl ClusterRecovery {
         let topics = user_topics.into_iter().chain(internal_topics);
         let partitions =
             topics.flat_map(|topic| self.partition_risks(&image, topic, &survivors)).collect();
-        Ok(ClusterPlan {
+        Ok(ClusterRecoveryPlan {
             survivors: reachable.nodes,
             gone: reachable.gone,
             newest: reachable.newest,
@@ -218,24 +216,28 @@ impl ClusterRecovery {
             let missing_count =
                 partition.replicas.iter().filter(|node| !is_trusted_survivor(node)).count();
             // `complete` yields the replicas that the metadata knows to have all committed records.
-            let has_complete_survivor = partition.complete().any(|node| is_trusted_survivor(&node));
+            let has_complete_survivor =
+                partition.isr_and_elr().any(|node| is_trusted_survivor(&node));
             let min_in_sync = self.defaults.min_in_sync(image, topic, partition_index);
             let risk = if surviving_replicas.is_empty() {
-                Risk::Everything
+                DataLossRisk::Everything
             } else if !has_complete_survivor {
-                Risk::Behind
+                DataLossRisk::Behind
             } else if missing_count < min_in_sync.min(partition.replicas.len()) {
                 // Each acknowledged record is on at least `min_in_sync` replicas, so one of them has survived.
-                Risk::Nothing
+                DataLossRisk::Nothing
             } else {
-                Risk::Latest
+                DataLossRisk::Latest
             };
 
             // A topic without a fixed number of replicas drops those of the lost nodes, and its default follows.
-            let replication_factor =
-                if topic.fixed_factor { topic.factor(partition_index) } else { survivors.len() };
+            let replication_factor = if topic.has_fixed_replication_factor {
+                topic.replication_factor(partition_index)
+            } else {
+                survivors.len()
+            };
             let min_in_sync_after =
-                self.defaults.min_in_sync_with(image, topic, replication_factor);
+                self.defaults.min_isr_for_replica_count(image, topic, replication_factor);
             PartitionRisk {
                 topic: topic.name.to_string(),
                 partition: partition_index,

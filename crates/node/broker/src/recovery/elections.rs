@@ -12,20 +12,20 @@ use std::time::Duration;
 use env::JoinSet;
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{
-    ForcedLeader, Image, NodeId, Operation, PartitionAtEpoch, PartitionImage, Reach, Refusal,
-    TopicId, TopicImage,
+    ControllerError, ForcedLeader, Image, NodeId, Operation, PartitionAtEpoch, PartitionImage,
+    Reachability, TopicId, TopicImage,
 };
 use serde::{Deserialize, Serialize};
 
-use super::leader_choice::{PartitionPlan, ReplicaState};
+use super::leader_choice::{PartitionRecoveryPlan, ReplicaState};
 use super::waits::{SecondReplicaWaits, WaitStatus};
 use crate::cluster::Cluster;
 use crate::cluster::ElectionResults;
 use crate::complete_at_start::{PartitionKey, ReportStart};
-use crate::questions::Choice;
+use crate::questions::LeaderChoice;
 use crate::waiting::to_controller_defaults;
 use replicas::error::QuorumUnavailable;
-use replicas::{Intent, TopicRef};
+use replicas::{SubmitMode, TopicRef};
 
 /// Requests from a node the state of its logs of these partitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,19 +59,19 @@ impl Cluster {
         self: Arc<Cluster>,
         partitions: Vec<PartitionKey>,
     ) -> Result<Vec<ReplicaState>, String> {
-        self.node.catch_up().await;
+        self.node.wait_until_applied().await;
         let describe_log = move |(topic, partition_index): PartitionKey| {
             let replica = self
                 .replicas
                 .topics
                 .topic(TopicRef::Id(topic))
                 .and_then(|topic| topic.replica(partition_index));
-            replica.and_then(|replica| replica.holding().ok()).map_or(
+            replica.and_then(|replica| replica.log_summary().ok()).map_or(
                 ReplicaState::Offline,
                 |log| ReplicaState::Holds {
                     last_epoch: log.last_epoch.0,
                     log_end: log.log_end.0,
-                    committed: log.committed.0,
+                    committed: log.high_watermark.0,
                     epochs: log.epochs.iter().map(|(epoch, end)| (epoch.0, end.0)).collect(),
                 },
             )
@@ -84,7 +84,7 @@ impl Cluster {
     async fn collect_replica_states(
         self: &Arc<Cluster>,
         is_selected: impl Fn(&Image, &TopicImage, i32, &PartitionImage) -> bool,
-    ) -> Vec<PartitionPlan> {
+    ) -> Vec<PartitionRecoveryPlan> {
         let image = self.node.image();
         let mut plans = Vec::new();
         let mut partitions_by_node = BTreeMap::<NodeId, Vec<PartitionKey>>::new();
@@ -110,11 +110,14 @@ impl Cluster {
                     partition: partition_index,
                     leader_epoch: partition.leader_epoch.0,
                 };
-                plans.push(PartitionPlan {
+                plans.push(PartitionRecoveryPlan {
                     topic: topic.name.to_string(),
                     of: partition_id,
                     replicas: replicas.collect(),
-                    complete: partition.complete().filter(|node| image.is_alive(*node)).collect(),
+                    complete: partition
+                        .isr_and_elr()
+                        .filter(|node| image.is_alive(*node))
+                        .collect(),
                     delays_delivery: super::delays_delivery(&image, topic),
                 });
             }
@@ -144,7 +147,7 @@ let states = tokio::select! {
             broker_epoch(&current_image, *node) == broker_epoch(&image, *node)
         });
 
-        for PartitionPlan { of: partition_id, replicas, .. } in &mut plans {
+        for PartitionRecoveryPlan { of: partition_id, replicas, .. } in &mut plans {
             for (node, state) in replicas {
                 if let Some(response) =
                     responses.remove(&(*node, (partition_id.topic, partition_id.partition)))
@@ -158,7 +161,7 @@ let states = tokio::select! {
 
     /// Returns when a node no longer counts as alive.
     async fn wait_until_fenced(&self, node: NodeId) {
-        let mut applied = self.node.applied.subscribe();
+        let mut applied = self.node.applied_version.subscribe();
         // The sender lives as long as `self`.
         let _ = applied.wait_for(|_| !self.node.image().is_alive(node)).await;
     }
@@ -166,8 +169,8 @@ let states = tokio::select! {
     /// Submits elections of chosen replicas to the controller, and logs a warning for each unclean one. The results are in the order of `elections`.
     async fn force_leaders(
         &self,
-        elections: &[(&PartitionPlan, ForcedLeader)],
-        mode: &Intent,
+        elections: &[(&PartitionRecoveryPlan, ForcedLeader)],
+        mode: &SubmitMode,
     ) -> Result<ElectionResults, QuorumUnavailable> {
         let mut results = ElectionResults::new();
         for chunk in elections.chunks(PARTITIONS_PER_OPERATION_MAX) {
@@ -179,7 +182,7 @@ let states = tokio::select! {
         let succeeded = elections.iter().zip(&results).filter(|(_, (_, _, result))| result.is_ok());
         // An election is unclean if the leader's log does not extend that of a replica with all committed records.
         for ((plan, election), _) in
-            succeeded.filter(|((_, election), _)| election.extends.is_none())
+            succeeded.filter(|((_, election), _)| election.contains_log_of.is_none())
         {
             tracing::warn!(
                 topic = plan.topic, partition = plan.of.partition, leader = election.leader.map(|node| node.0),
@@ -194,13 +197,14 @@ let states = tokio::select! {
     pub(crate) async fn elect_unclean(
         self: &Arc<Cluster>,
         partitions: Option<Vec<PartitionKey>>,
-        mode: &Intent,
+        mode: &SubmitMode,
     ) -> Result<ElectionResults, QuorumUnavailable> {
         // The controller says which of them need an election, and this node has its metadata afterwards.
         let election = Operation::ElectLeaders { partitions, unclean: true };
         let mut results = self.submit_election(mode.wrap(election)).await?;
-        let lacks_leader =
-            |result: &Result<(), Refusal>| *result == Err(Refusal::EligibleLeadersNotAvailable);
+        let lacks_leader = |result: &Result<(), ControllerError>| {
+            *result == Err(ControllerError::EligibleLeadersNotAvailable)
+        };
         let mut pending: BTreeMap<PartitionKey, _> = results
             .iter_mut()
             .filter(|(_, _, result)| lacks_leader(result))
@@ -216,7 +220,7 @@ let states = tokio::select! {
         let elections: Vec<_> = plans
             .iter()
             .filter_map(|plan| {
-                Some((plan, plan.build_requested_election(&image, Some(plan.longest()?))?))
+                Some((plan, plan.build_requested_election(&image, Some(plan.choose_leader()?))?))
             })
             .collect();
         for (topic, partition_index, result) in self.force_leaders(&elections, mode).await? {
@@ -231,8 +235,8 @@ let states = tokio::select! {
     pub(crate) async fn plan_partition_recovery(
         self: &Arc<Cluster>,
         topic: Option<&str>,
-    ) -> Result<Vec<PartitionPlan>, String> {
-        if self.node.is_cut_off() {
+    ) -> Result<Vec<PartitionRecoveryPlan>, String> {
+        if self.node.is_cut_off_from_quorum() {
             return Err("the cluster has no majority; see 'walser cluster status'".to_owned());
         }
         Ok(self
@@ -245,11 +249,11 @@ let states = tokio::select! {
     /// Elects the replicas that an operator has chosen for partitions without a leader. Their logs are compared again first, and a partition whose leader epoch has changed since the choice is left out. Returns for each choice why it failed, or `None` if it succeeded.
     pub(crate) async fn recover_partitions(
         self: &Arc<Cluster>,
-        choices: &[Choice],
-        mode: &Intent,
+        choices: &[LeaderChoice],
+        mode: &SubmitMode,
     ) -> Result<Vec<Option<String>>, QuorumUnavailable> {
         let key_of = |partition_id: &PartitionAtEpoch| (partition_id.topic, partition_id.partition);
-        let choices_by_partition: BTreeMap<PartitionKey, &Choice> =
+        let choices_by_partition: BTreeMap<PartitionKey, &LeaderChoice> =
             choices.iter().map(|choice| (key_of(&choice.of), choice)).collect();
 
         let plans = self
@@ -270,7 +274,7 @@ let states = tokio::select! {
             .map(|(topic, partition_index, result)| ((topic, partition_index), result))
             .collect();
 
-        let failure_reason = |choice: &Choice| {
+        let failure_reason = |choice: &LeaderChoice| {
             match results.get(&key_of(&choice.of)) {
             Some(result) => result.as_ref().err().map(ToString::to_string),
             None => Some("it has changed since the plan, or a replica does not answer; run the command again".to_owned()),
@@ -285,8 +289,9 @@ let states = tokio::select! {
         while !deadline.has_passed() {
             let image = self.node.image();
             let peers = self.node.quorum.status().peers;
-            let reachable =
-                peers.iter().filter(|peer| matches!(peer.reach, Reach::Answers | Reach::CatchesUp));
+            let reachable = peers.iter().filter(|peer| {
+                matches!(peer.reachability, Reachability::Answers | Reachability::CatchesUp)
+            });
             let mut reachable = reachable.map(|peer| peer.node).chain([self.node.id]);
             if reachable.all(|node| {
                 image.broker(node).is_none_or(|broker| !broker.fenced)
@@ -310,14 +315,14 @@ let states = tokio::select! {
         let has_candidates = |image: &Image, topic: &TopicImage, partition: &PartitionImage| {
             let is_alive = |node: NodeId| image.is_alive(node);
             let mut replicas = partition.replicas.iter().copied();
-            if partition.safety.awaits_longest && partition.complete().next().is_none() {
+            if partition.safety.needs_log_comparison && partition.isr_and_elr().next().is_none() {
                 return replicas.all(|node| is_alive(node) || image.broker(node).is_none());
             }
-            partition.complete().any(is_alive)
+            partition.isr_and_elr().any(is_alive)
                 || (controller_defaults.allows_unclean(image, topic) && replicas.any(is_alive))
         };
 
-        let mut applied = self.node.applied.subscribe();
+        let mut applied = self.node.applied_version.subscribe();
         let mut waits = SecondReplicaWaits::default();
 
         loop {
@@ -373,7 +378,7 @@ let states = tokio::select! {
                 let election = plan.build_automatic_election(&image, &waits, wait_status);
                 elections.extend(election.map(|election| (plan, election)));
             }
-            if let Err(error) = self.force_leaders(&elections, &Intent::Apply).await {
+            if let Err(error) = self.force_leaders(&elections, &SubmitMode::Apply).await {
                 tracing::debug!(%error, "cannot hold unclean elections yet");
             }
 

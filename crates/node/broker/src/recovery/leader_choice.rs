@@ -23,8 +23,7 @@ struct ReplicaLog {
 
 /// The logs of the replicas of a partition without a leader, from which an election chooses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5752604:PartitionPlan:PartitionRecoveryPlan"]
-pub struct PartitionPlan {
+pub struct PartitionRecoveryPlan {
     /// The topic.
     pub topic: String,
     /// The partition, in its epoch without a leader.
@@ -62,10 +61,9 @@ pub enum ReplicaState {
     Removed,
 }
 
-impl PartitionPlan {
+impl PartitionRecoveryPlan {
     /// For each replica that has responded: its node, the epoch of its last record, its log end offset, and the offset below which it knows the records to be committed.
-    #[deprecated = "RN:pub:7277574:holders:replica_offsets"]
-    pub fn holders(&self) -> impl Iterator<Item = (NodeId, i32, i64, i64)> {
+    pub fn replica_offsets(&self) -> impl Iterator<Item = (NodeId, i32, i64, i64)> {
         self.logs().map(|log| (log.node, log.last_epoch, log.log_end, log.committed))
     }
 
@@ -83,8 +81,7 @@ impl PartitionPlan {
     ///
     /// While a complete replica (one that the metadata knows to have all committed records) is alive, only a replica that contains the whole log of a complete one qualifies. `None` if no replica qualifies.
     #[must_use]
-    #[deprecated = "RN:pub:8237013:longest:choose_leader"]
-    pub fn longest(&self) -> Option<NodeId> {
+    pub fn choose_leader(&self) -> Option<NodeId> {
         let highest_committed = self.logs().map(|log| log.committed).max()?;
         let has_complete_replica = self.logs().any(|log| self.complete.contains(&log.node));
         let may_lead = |log: &ReplicaLog| {
@@ -96,15 +93,17 @@ impl PartitionPlan {
         };
         // A log that loses no committed record comes first, and then the one with the newest records.
         let rank = |log: &ReplicaLog| {
-            let loses_committed = self.given_up(log.node).next().is_some();
+            let loses_committed = self.records_lost_if_elected(log.node).next().is_some();
             (loses_committed, std::cmp::Reverse((log.last_epoch, log.log_end)))
         };
         self.logs().filter(may_lead).min_by_key(rank).map(|log| log.node)
     }
 
     /// The committed records that electing `leader` would lose: for each other replica that has some which `leader` lacks, its node and their offsets.
-    #[deprecated = "RN:pub:1176705:given_up:records_lost_if_elected"]
-    pub fn given_up(&self, leader: NodeId) -> impl Iterator<Item = (NodeId, Range<i64>)> {
+    pub fn records_lost_if_elected(
+        &self,
+        leader: NodeId,
+    ) -> impl Iterator<Item = (NodeId, Range<i64>)> {
         self.logs().filter_map(move |other| {
             let divergence = self.divergence_offset(leader, other.node, other.last_epoch)?;
             (divergence < other.committed).then_some((other.node, divergence..other.committed))
@@ -158,7 +157,13 @@ impl PartitionPlan {
         let last_epoch = self.logs().map(|log| log.last_epoch).max().unwrap_or(-1);
         let contained_replica =
             leader.and_then(|leader| self.complete_replica_contained_in(leader));
-        Some(ForcedLeader { of: self.of, leader, log_end, last_epoch, extends: contained_replica })
+        Some(ForcedLeader {
+            partition: self.of,
+            leader,
+            log_end,
+            last_epoch,
+            contains_log_of: contained_replica,
+        })
     }
 
     /// The replicas that have not reported the state of their logs.
@@ -187,7 +192,7 @@ impl PartitionPlan {
 
         // Only a second replica could show that the leader's disk was not rolled back. Without one, mark the election as unclean, so that transactions which it may have truncated are aborted.
         if image.lacks_second_replica_without(partition, &self.unreported_replicas()) {
-            election.extends = None;
+            election.contains_log_of = None;
         }
         Some(election)
     }
@@ -200,9 +205,9 @@ impl PartitionPlan {
         wait_status: WaitStatus,
     ) -> Option<ForcedLeader> {
         let partition = image.topic_by_id(self.of.topic)?.partition(self.of.partition)?;
-        let election = self.build_election(self.longest())?;
+        let election = self.build_election(self.choose_leader())?;
         // If a replica with all committed records is alive but cannot open its log, an operator has to decide.
-        if !self.complete.is_empty() && election.extends.is_none() {
+        if !self.complete.is_empty() && election.contains_log_of.is_none() {
             return None;
         }
 
@@ -221,12 +226,12 @@ impl PartitionPlan {
 mod tests {
     use std::time::Duration;
 
-    use metadata::{MetadataRecord, Safety, TopicId};
+    use metadata::{ElectionState, MetadataRecord, TopicId};
 
     use super::*;
 
     /// Replicas on the nodes 1, 2 and so on: the ends of their epochs, and what they know to be committed.
-    fn plan(replicas: &[(&[(i32, i64)], i64)]) -> PartitionPlan {
+    fn plan(replicas: &[(&[(i32, i64)], i64)]) -> PartitionRecoveryPlan {
         let holds = |&(epochs, committed): &(&[(i32, i64)], i64)| ReplicaState::Holds {
             last_epoch: epochs[0].0,
             log_end: epochs[0].1,
@@ -235,7 +240,7 @@ mod tests {
         };
         let replicas = (1..).map(NodeId).zip(replicas.iter().map(holds)).collect();
         let of = PartitionAtEpoch { topic: TopicId::default(), partition: 0, leader_epoch: 9 };
-        PartitionPlan {
+        PartitionRecoveryPlan {
             topic: String::new(),
             of,
             replicas,
@@ -247,8 +252,8 @@ mod tests {
     #[track_caller]
     fn check(replicas: &[(&[(i32, i64)], i64)], expected: i32) {
         let plan = plan(replicas);
-        assert_eq!(plan.longest(), Some(NodeId(expected)), "{plan:?}");
-        assert_eq!(plan.given_up(NodeId(expected)).next(), None);
+        assert_eq!(plan.choose_leader(), Some(NodeId(expected)), "{plan:?}");
+        assert_eq!(plan.records_lost_if_elected(NodeId(expected)).next(), None);
     }
 
     #[test]
@@ -268,16 +273,16 @@ mod tests {
     fn after_a_crash_only_a_log_that_extends_a_complete_one_leads() {
         let logs: [(&[(i32, i64)], i64); 3] =
             [(&[(1, 100)], 0), (&[(1, 200)], 0), (&[(2, 300), (1, 50)], 0)];
-        let plan = PartitionPlan { complete: vec![NodeId(1)], ..plan(&logs) };
-        let elected = plan.build_election(plan.longest()).expect("an election");
-        assert_eq!((elected.leader, elected.extends), (Some(NodeId(2)), Some(NodeId(1))));
+        let plan = PartitionRecoveryPlan { complete: vec![NodeId(1)], ..plan(&logs) };
+        let elected = plan.build_election(plan.choose_leader()).expect("an election");
+        assert_eq!((elected.leader, elected.contains_log_of), (Some(NodeId(2)), Some(NodeId(1))));
     }
 
     #[test]
     fn only_a_log_that_is_committed_as_far_extends_an_empty_one() {
         let leader = |committed: i64| {
             let logs: [(&[(i32, i64)], i64); 2] = [(&[(-1, 100)], 100), (&[(1, 120)], committed)];
-            PartitionPlan { complete: vec![NodeId(1)], ..plan(&logs) }.longest()
+            PartitionRecoveryPlan { complete: vec![NodeId(1)], ..plan(&logs) }.choose_leader()
         };
         assert_eq!(leader(50), Some(NodeId(1)), "node 2 may be a deposed leader");
         assert_eq!(leader(100), Some(NodeId(2)), "node 1 may have been rolled back");
@@ -287,8 +292,8 @@ mod tests {
     fn image_after_crash() -> Image {
         let topic = TopicId::default();
         let nodes = [1, 2, 3].map(NodeId);
-        let mut safety = Safety::default();
-        safety.awaits_longest = true;
+        let mut safety = ElectionState::default();
+        safety.needs_log_comparison = true;
         safety.eligible = [NodeId(2)].into();
 
         let mut entries = Vec::from(nodes.map(|node| MetadataRecord::RegisterBroker {
@@ -323,11 +328,12 @@ mod tests {
         assert!(!waits.is_empty(), "the time runs although all nodes are alive");
 
         let logs: [(&[(i32, i64)], i64); 3] = [(&[(1, 100)], 0), (&[(1, 200)], 0), (&[(1, 50)], 0)];
-        let mut plan = PartitionPlan { complete: vec![NodeId(1), NodeId(2)], ..plan(&logs) };
+        let mut plan =
+            PartitionRecoveryPlan { complete: vec![NodeId(1), NodeId(2)], ..plan(&logs) };
         let compared = plan
             .build_automatic_election(&image, &waits, WaitStatus::Waiting)
             .expect("an election");
-        assert_eq!(compared.extends, Some(NodeId(1)));
+        assert_eq!(compared.contains_log_of, Some(NodeId(1)));
 
         plan.replicas[1] = (NodeId(2), ReplicaState::Offline);
         assert_eq!(plan.build_automatic_election(&image, &waits, WaitStatus::Waiting), None);
@@ -335,14 +341,20 @@ mod tests {
         let alone = plan
             .build_automatic_election(&image, &waits, WaitStatus::TimedOut)
             .expect("an election");
-        assert_eq!((alone.leader, alone.extends), (Some(NodeId(1)), None));
+        assert_eq!((alone.leader, alone.contains_log_of), (Some(NodeId(1)), None));
         assert_eq!(plan.build_requested_election(&image, alone.leader), Some(alone));
     }
 
     #[test]
     fn two_committed_histories_show_what_each_gives_up() {
         let plan = plan(&[(&[(1, 200)], 200), (&[(5, 250), (4, 220), (1, 100)], 250)]);
-        assert_eq!(Vec::from_iter(plan.given_up(NodeId(2))), [(NodeId(1), 100..200)]);
-        assert_eq!(Vec::from_iter(plan.given_up(NodeId(1))), [(NodeId(2), 100..250)]);
+        assert_eq!(
+            Vec::from_iter(plan.records_lost_if_elected(NodeId(2))),
+            [(NodeId(1), 100..200)]
+        );
+        assert_eq!(
+            Vec::from_iter(plan.records_lost_if_elected(NodeId(1))),
+            [(NodeId(2), 100..250)]
+        );
     }
 }

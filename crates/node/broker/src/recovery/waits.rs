@@ -64,7 +64,7 @@ impl SecondReplicaWaits {
                     !broker.fenced && self.report_epochs.get(node) == Some(&broker.epoch)
                 })
         };
-        let Some(first_replica) = partition.complete().find(is_back) else { return true };
+        let Some(first_replica) = partition.isr_and_elr().find(is_back) else { return true };
         let mut others = partition
             .replicas
             .iter()
@@ -88,12 +88,12 @@ impl SecondReplicaWaits {
                 let key = (topic.id, partition_index);
                 // `awaits_longest` says that the next election has to compare the logs. The time also runs while a second node is alive, because it may fail to open its log.
                 if partition.leader.is_none()
-                    && partition.safety.awaits_longest
-                    && partition.complete().any(|node| image.is_alive(node))
+                    && partition.safety.needs_log_comparison
+                    && partition.isr_and_elr().any(|node| image.is_alive(node))
                 {
                     // The wait restarts when a second node dies, because that node may only have been slow to respond.
                     let alive_count =
-                        partition.complete().filter(|node| image.is_alive(*node)).count();
+                        partition.isr_and_elr().filter(|node| image.is_alive(*node)).count();
                     let previous_wait =
                         previous_waits.get(&key).filter(|wait| wait.alive_count <= alive_count);
                     self.by_partition.insert(

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::append::{Acks, acknowledged, append};
-use broker::error::ReadRefusal;
+use broker::append::{Acks, append, wait_for_acks};
+use broker::error::PartitionReadError;
 use broker::{Broker, Partition, TopicRef};
 use env::sim::Sim;
 use records::Offset;
@@ -40,19 +40,19 @@ async fn filled(sim: &Sim) -> (Arc<Broker>, Arc<Partition>, u64) {
 
 fn partition(broker: &Broker) -> Arc<Partition> {
     let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
-    topic.partition(0).expect("the partition is there")
+    topic.leader_partition(0).expect("the partition is there")
 }
 
 async fn write(broker: &Broker, partition: &Arc<Partition>) {
     let appended = append(partition, &batch(broker, &["value"]), Acks::All, None).expect("taken");
-    acknowledged(partition, appended.acknowledged_at, appended.epoch)
+    wait_for_acks(partition, appended.end_offset, appended.epoch)
         .await
         .expect("taken, so acknowledged");
 }
 
 /// Waits until the damage is quarantined, and checks that only the damaged record is unreadable.
 async fn expect_quarantined(broker: &Broker, partition: &Arc<Partition>) {
-    let known = || partition.log().expect("it opens").damages();
+    let known = || partition.log().expect("it opens").damaged_ranges();
     for _ in 0..3000 {
         if !known().is_empty() {
             break;
@@ -60,15 +60,16 @@ async fn expect_quarantined(broker: &Broker, partition: &Arc<Partition>) {
         env::clock::sleep(Duration::from_millis(10)).await;
     }
 
-    let ranges: Vec<_> = known().iter().map(|range| (range.first.0, range.end.0)).collect();
+    let ranges: Vec<_> =
+        known().iter().map(|range| (range.start_offset.0, range.end_offset.0)).collect();
     assert_eq!(ranges, [(2, 3)]);
     let read = |from| fetch(partition, Offset(from), 1 << 20);
-    assert_eq!(read(0).expect("readable").slice.next, Offset(2));
-    assert!(matches!(read(2), Err(ReadRefusal::Damaged(_))));
-    assert_eq!(read(3).expect("readable").slice.next, Offset(4));
+    assert_eq!(read(0).expect("readable").slice.next_offset, Offset(2));
+    assert!(matches!(read(2), Err(PartitionReadError::Damaged(_))));
+    assert_eq!(read(3).expect("readable").slice.next_offset, Offset(4));
 
     write(broker, partition).await;
-    assert_eq!(read(3).expect("readable").slice.next, Offset(5));
+    assert_eq!(read(3).expect("readable").slice.next_offset, Offset(5));
 }
 
 #[tokio::test]
@@ -80,7 +81,7 @@ async fn the_scrub_finds_damage_in_a_closed_log() {
 
     let broker = start(&sim).await;
     let partition = partition(&broker);
-    assert!(partition.open_log().is_none(), "the start opened the log");
+    assert!(partition.log_if_open().is_none(), "the start opened the log");
 
     sim.clock.advance(INTERVAL);
     for _ in 0..3000 {
@@ -91,13 +92,13 @@ async fn the_scrub_finds_damage_in_a_closed_log() {
     }
 
     for _ in 0..3000 {
-        if partition.open_log().is_none() {
+        if partition.log_if_open().is_none() {
             break;
         }
         env::clock::sleep(Duration::from_millis(10)).await;
     }
 
-    assert!(partition.open_log().is_none(), "the scrub left the log open");
+    assert!(partition.log_if_open().is_none(), "the scrub left the log open");
     expect_quarantined(&broker, &partition).await;
     broker.stop().await;
 }
@@ -109,7 +110,7 @@ async fn damage_found_by_a_read_is_quarantined() {
     assert!(sim.disk.flip_bit(Path::new(SEGMENT), third + 16, 1));
     // The damage is in the batch header, so the read itself notices it.
     let refused = fetch(&partition, Offset(2), 1 << 20);
-    assert!(matches!(refused, Err(ReadRefusal::Damaged(_))), "{refused:?}");
+    assert!(matches!(refused, Err(PartitionReadError::Damaged(_))), "{refused:?}");
     expect_quarantined(&broker, &partition).await;
     broker.stop().await;
 }

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::append::{Acks, acknowledged, append};
+use broker::append::{Acks, append, wait_for_acks};
 use broker::groups::GroupReply;
 use broker::{
-    AppendError, AppendRefusal, Appended, Broker, LogError, Partition, StartError, TopicRef,
+    AppendError, AppendedBatches, Broker, LogError, Partition, PartitionAppendError, StartError,
+    TopicRef,
 };
 use env::sim::{CrashLoss, Sim};
 use records::Offset;
@@ -29,20 +30,24 @@ async fn try_start(sim: &Sim) -> Result<Arc<Broker>, StartError> {
 
 fn partition(broker: &Broker, topic: &str) -> Arc<Partition> {
     let topic = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
-    topic.partition(0).expect("the partition is there")
+    topic.leader_partition(0).expect("the partition is there")
 }
 
-fn try_append(broker: &Broker, topic: &str, value: &[u8]) -> Result<Appended, AppendRefusal> {
+fn try_append(
+    broker: &Broker,
+    topic: &str,
+    value: &[u8],
+) -> Result<AppendedBatches, PartitionAppendError> {
     append(&partition(broker, topic), &batch(broker, &[value]), Acks::All, None)
 }
 
-async fn write(broker: &Broker, topic: &str, value: &[u8]) -> Result<Offset, AppendRefusal> {
+async fn write(broker: &Broker, topic: &str, value: &[u8]) -> Result<Offset, PartitionAppendError> {
     let appended = try_append(broker, topic, value)?;
     let partition = partition(broker, topic);
-    acknowledged(&partition, appended.acknowledged_at, appended.epoch)
+    wait_for_acks(&partition, appended.end_offset, appended.epoch)
         .await
         .expect("taken, so acknowledged");
-    Ok(appended.info.first)
+    Ok(appended.info.first_offset)
 }
 
 async fn commit(broker: &Broker, offset: i64) {
@@ -55,8 +60,8 @@ async fn commit(broker: &Broker, offset: i64) {
     }
 }
 
-fn is_full(refusal: &AppendRefusal) -> bool {
-    matches!(refusal, AppendRefusal::Log(AppendError::Storage(LogError::Full { .. })))
+fn is_full(refusal: &PartitionAppendError) -> bool {
+    matches!(refusal, PartitionAppendError::Log(AppendError::Storage(LogError::Full { .. })))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,7 +111,8 @@ async fn a_full_disk_refuses_only_producers_until_there_is_room() {
 
     // Once there is room, producers are accepted again without a restart.
     let id = broker.topic(TopicRef::Name("big")).expect("there").id;
-    let answers = broker.replicas().delete_topics(vec![id], &walser_broker::Intent::Apply).await;
+    let answers =
+        broker.replicas().delete_topics(vec![id], &walser_broker::SubmitMode::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
     let mut waits = 0;
     while let Err(refusal) = write(&broker, "kept", b"two").await {
@@ -136,7 +142,7 @@ async fn after_a_failed_write_or_sync_only_reads_work_until_a_restart() {
         match try_append(&broker, "kept", b"lost") {
             Ok(appended) => {
                 let kept = partition(&broker, "kept");
-                let failed = acknowledged(&kept, appended.acknowledged_at, appended.epoch).await;
+                let failed = wait_for_acks(&kept, appended.end_offset, appended.epoch).await;
                 assert!(failed.is_err(), "{fault}: acknowledged what was not synced");
             }
             Err(refusal) => assert!(!is_full(&refusal), "{fault}: {refusal}"),

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::append::{Acks, Unacknowledged, acknowledged, append};
+use broker::append::{AckError, Acks, append, wait_for_acks};
 use broker::groups::{
     FetchOffsets, GroupError, GroupReply, GroupRequest, ListFilter, OFFSETS_TOPIC,
 };
-use broker::{AlterRequest, Broker, ConfigResource, RequestedChange, RequestedEdit, TopicRef};
+use broker::{
+    AlterConfigRequest, Broker, ConfigResource, RequestedChange, RequestedEdit, TopicRef,
+};
 use env::Disk as _;
 use env::sim::{CrashLoss, Sim};
 use records::Offset;
@@ -22,18 +24,18 @@ async fn start(sim: &Sim) -> Arc<Broker> {
 
 async fn write(broker: &Broker, topic: &str, index: i32, values: &[&str]) -> Offset {
     let topic = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
-    let partition = topic.partition(index).expect("the partition is there");
+    let partition = topic.leader_partition(index).expect("the partition is there");
     let appended =
         append(&partition, &batch(broker, values), Acks::All, None).expect("the append is taken");
-    acknowledged(&partition, appended.acknowledged_at, appended.epoch)
+    wait_for_acks(&partition, appended.end_offset, appended.epoch)
         .await
         .expect("the append is acknowledged");
-    appended.info.first
+    appended.info.first_offset
 }
 
 fn read(broker: &Broker, topic: &str, index: i32) -> Vec<String> {
     let topic = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
-    let partition = topic.partition(index).expect("the partition is there");
+    let partition = topic.leader_partition(index).expect("the partition is there");
     let mut values = Vec::new();
     let mut at = partition.log().expect("it opens").log_start();
     loop {
@@ -123,7 +125,7 @@ async fn concurrent_opens_see_every_acknowledged_record() {
         let topic = broker.topic(TopicRef::Name("orders")).expect("the topic is there");
         let ask = || {
             for index in 0..200 {
-                let partition = topic.partition(index).expect("the partition is there");
+                let partition = topic.leader_partition(index).expect("the partition is there");
                 partition.log().expect("it opens");
                 assert_eq!(partition.high_watermark(), Offset(1), "partition {index}");
             }
@@ -149,11 +151,11 @@ async fn groups_are_loaded_from_a_compacted_log() {
         sim.clock.advance(Duration::from_secs(1));
     }
     let topic = broker.topic(TopicRef::Name(OFFSETS_TOPIC)).expect("there");
-    let partition = topic.partition(0).expect("there");
+    let partition = topic.leader_partition(0).expect("there");
     let log = partition.log().expect("it opens");
     // A cleaner thread of the broker may have compacted the log already.
     let config = log::CompactionConfig::default();
-    let done = log.compact(partition.high_watermark(), &config, &log::FullSpeed);
+    let done = log.compact(partition.high_watermark(), &config, &log::Unthrottled);
     assert!(done.is_ok(), "{done:?}");
     assert_eq!(log.log_end(), Offset(20));
     assert!(log.size_bytes() < 700, "{} bytes are left of 20 commits", log.size_bytes());
@@ -174,7 +176,8 @@ async fn the_name_of_a_deleted_topic_can_be_used_again() {
     create(&broker, "orders", 1, &[]).await;
     write(&broker, "orders", 0, &["old"]).await;
     let id = broker.topic(TopicRef::Name("orders")).expect("there").id;
-    let answers = broker.replicas().delete_topics(vec![id], &walser_broker::Intent::Apply).await;
+    let answers =
+        broker.replicas().delete_topics(vec![id], &walser_broker::SubmitMode::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
     assert!(broker.topic(TopicRef::Name("orders")).is_err());
 
@@ -193,7 +196,7 @@ async fn a_partition_directory_left_over_from_a_deleted_topic_is_removed() {
     let kept = std::path::Path::new("/kept");
     sim.disk.rename(dir, kept).expect("the directory can be moved");
     let id = broker.topic(TopicRef::Name("orders")).expect("there").id;
-    let _ = broker.replicas().delete_topics(vec![id], &walser_broker::Intent::Apply).await;
+    let _ = broker.replicas().delete_topics(vec![id], &walser_broker::SubmitMode::Apply).await;
     broker.stop().await;
     // A crash between deleting the topic and deleting its files would leave the same state.
     sim.disk.rename(kept, dir).expect("the directory can be moved back");
@@ -213,10 +216,10 @@ async fn a_relaxed_topic_is_acknowledged_at_once() {
     let broker = start(&sim).await;
     create(&broker, "clicks", 1, &[("durability", "relaxed")]).await;
     let topic = broker.topic(TopicRef::Name("clicks")).expect("there");
-    let partition = topic.partition(0).expect("there");
+    let partition = topic.leader_partition(0).expect("there");
     let appended =
         append(&partition, &batch(&broker, &["a"]), Acks::All, None).expect("the append is taken");
-    assert_eq!(partition.high_watermark(), appended.acknowledged_at, "waited for a sync");
+    assert_eq!(partition.high_watermark(), appended.end_offset, "waited for a sync");
     broker.stop().await;
 }
 
@@ -224,14 +227,14 @@ async fn a_relaxed_topic_is_acknowledged_at_once() {
 async fn producer_ids_are_never_reused() {
     let sim = Sim::new(5);
     let broker = start(&sim).await;
-    let first = broker.member().next_producer_id().await.expect("an id");
-    let second = broker.member().next_producer_id().await.expect("an id");
+    let first = broker.local_node().next_producer_id().await.expect("an id");
+    let second = broker.local_node().next_producer_id().await.expect("an id");
     assert_ne!(first, second);
 
     sim.disk.crash(CrashLoss::Everything);
     drop(broker);
     let broker = start(&sim).await;
-    let third = broker.member().next_producer_id().await.expect("an id");
+    let third = broker.local_node().next_producer_id().await.expect("an id");
     assert!(third > second, "{third} after {second}: an id was reused after a crash");
     broker.stop().await;
 }
@@ -244,14 +247,14 @@ async fn groups_recover_after_their_log_refused_a_record() {
     let refused = ask(&broker, commit("orders", 1)).await;
     assert!(format!("{refused:?}").contains("CoordinatorNotAvailable"), "{refused:?}");
 
-    let larger = AlterRequest {
+    let larger = AlterConfigRequest {
         resource: ConfigResource::Topic(OFFSETS_TOPIC.to_owned()),
         change: RequestedChange::Incremental(vec![(
             "max.message.bytes".to_owned(),
             RequestedEdit::Set("1000000".to_owned()),
         )]),
     };
-    let answers = broker.settings().alter(vec![larger], &walser_broker::Intent::Apply).await;
+    let answers = broker.settings().alter(vec![larger], &walser_broker::SubmitMode::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     ask(&broker, commit("orders", 2)).await;
     assert_eq!(committed(&broker).await, Some(2), "the group was not loaded again");
@@ -277,7 +280,7 @@ async fn a_shard_that_is_loading_does_not_hide_the_groups_of_another() {
     ask(&broker, commit_of_other("orders")).await;
 
     // The log refuses a large record, so its shard is loaded again.
-    sim.disk.forget_pages();
+    sim.disk.drop_page_cache();
     sim.disk.stall_reads(true);
     groups.request(commit_of_other(&"x".repeat(200))).await;
     let filter = ListFilter::default();
@@ -302,12 +305,12 @@ async fn a_closed_log_is_opened_by_the_next_write() {
     assert_eq!(opened(), 0, "the log of an unused partition is open");
     write(&broker, "orders", 1, &["a", "b"]).await;
     assert_eq!(opened(), 1);
-    broker.log_dir().rest_unused();
-    broker.log_dir().rest_unused();
+    broker.log_dir().close_idle_logs();
+    broker.log_dir().close_idle_logs();
     assert_eq!(opened(), 0);
 
     let topic = broker.topic(TopicRef::Name("orders")).expect("the topic is there");
-    let partition = topic.partition(1).expect("the partition is there");
+    let partition = topic.leader_partition(1).expect("the partition is there");
     let end = partition.high_watermark();
     assert_eq!((end, partition.size_bytes().expect("known") > 0), (Offset(2), true));
     let nothing = fetch(&partition, end, 1 << 20).expect("the end is known");
@@ -315,7 +318,7 @@ async fn a_closed_log_is_opened_by_the_next_write() {
     assert_eq!(opened(), 0, "a read at the end opened the log");
 
     let waiting = [(partition.clone(), end)];
-    let more = broker::read::wait_for_more(&waiting);
+    let more = broker::read::wait_for_records(&waiting);
     let (_, ()) = tokio::join!(write(&broker, "orders", 1, &["c"]), more);
     assert_eq!(read(&broker, "orders", 1), ["a", "b", "c"]);
     broker.stop().await;
@@ -335,16 +338,16 @@ async fn a_closed_log_is_opened_for_the_cleaner_when_its_topic_becomes_compacted
     let broker = start(&sim).await;
     create(&broker, "orders", 2, &[]).await;
     write(&broker, "orders", 1, &["a", "b"]).await;
-    broker.log_dir().rest_unused();
-    broker.log_dir().rest_unused();
+    broker.log_dir().close_idle_logs();
+    broker.log_dir().close_idle_logs();
     assert_eq!(broker.log_dir().open_logs().len(), 0);
 
     let edit = RequestedEdit::Set("compact".to_owned());
-    let compacted = AlterRequest {
+    let compacted = AlterConfigRequest {
         resource: ConfigResource::Topic("orders".to_owned()),
         change: RequestedChange::Incremental(vec![("cleanup.policy".to_owned(), edit)]),
     };
-    let answers = broker.settings().alter(vec![compacted], &walser_broker::Intent::Apply).await;
+    let answers = broker.settings().alter(vec![compacted], &walser_broker::SubmitMode::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     while broker.log_dir().open_logs().is_empty() {
         env::clock::sleep(Duration::from_millis(1)).await;
@@ -359,11 +362,11 @@ async fn a_closed_log_is_opened_for_the_cleaner_when_its_topic_becomes_compacted
 
 async fn set(broker: &Broker, topic: &str, key: &str, value: &str) {
     let edit = RequestedEdit::Set(value.to_owned());
-    let request = AlterRequest {
+    let request = AlterConfigRequest {
         resource: ConfigResource::Topic(topic.to_owned()),
         change: RequestedChange::Incremental(vec![(key.to_owned(), edit)]),
     };
-    let answers = broker.settings().alter(vec![request], &walser_broker::Intent::Apply).await;
+    let answers = broker.settings().alter(vec![request], &walser_broker::SubmitMode::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
 }
 
@@ -376,7 +379,7 @@ async fn a_relaxed_topic_is_synced_when_it_becomes_compacted() {
     write(&broker, "orders", 0, &["a", "b"]).await;
 
     let topic = broker.topic(TopicRef::Name("orders")).expect("the topic is there");
-    let log = topic.partition(0).expect("the partition is there").log().expect("it opens");
+    let log = topic.leader_partition(0).expect("the partition is there").log().expect("it opens");
     assert_eq!(log.durable_end(), Offset(0));
 
     set(&broker, "orders", "cleanup.policy", "compact").await;
@@ -400,7 +403,7 @@ async fn changed_settings_apply_retention_to_that_topic_only() {
     sim.clock.advance(Duration::from_secs(3600));
     let log_start = |name| {
         let topic = broker.topic(TopicRef::Name(name)).expect("the topic is there");
-        topic.partition(0).expect("the partition is there").log_start()
+        topic.leader_partition(0).expect("the partition is there").log_start()
     };
 
     // Rounds run one after the other. When the third has deleted something, the first two are complete.
@@ -422,7 +425,7 @@ async fn a_relaxed_topic_acknowledges_no_more_unsynced_records_than_flush_messag
     create(&broker, "t", 1, &[("durability", "relaxed"), ("flush.messages", "3")]).await;
     write(&broker, "t", 0, &["on disk"]).await;
     let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
-    let partition = topic.partition(0).expect("the partition is there");
+    let partition = topic.leader_partition(0).expect("the partition is there");
     partition.log().expect("it opens").sync().expect("synced");
 
     sim.disk.stall_syncs(true);
@@ -430,22 +433,16 @@ async fn a_relaxed_topic_acknowledges_no_more_unsynced_records_than_flush_messag
         |value| append(&partition, &batch(&broker, &[value]), Acks::All, None).expect("taken");
     for value in ["one", "two"] {
         let appended = take(value);
-        assert!(
-            partition.high_watermark() >= appended.acknowledged_at,
-            "{value} waited for a sync"
-        );
+        assert!(partition.high_watermark() >= appended.end_offset, "{value} waited for a sync");
     }
     let third = take("three");
     let fourth = take("four");
-    assert!(
-        partition.high_watermark() < third.acknowledged_at,
-        "acknowledged three unsynced records"
-    );
+    assert!(partition.high_watermark() < third.end_offset, "acknowledged three unsynced records");
     sim.disk.stall_syncs(false);
-    acknowledged(&partition, fourth.acknowledged_at, fourth.epoch)
+    wait_for_acks(&partition, fourth.end_offset, fourth.epoch)
         .await
         .expect("acknowledged after the sync");
-    assert!(partition.log().expect("it opens").durable_end() >= third.acknowledged_at);
+    assert!(partition.log().expect("it opens").durable_end() >= third.end_offset);
     broker.stop().await;
 }
 
@@ -456,7 +453,7 @@ async fn a_relaxed_topic_is_synced_when_flush_ms_has_passed() {
     create(&broker, "t", 1, &[("durability", "relaxed")]).await;
     write(&broker, "t", 0, &["early"]).await;
     let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
-    let partition = topic.partition(0).expect("the partition is there");
+    let partition = topic.leader_partition(0).expect("the partition is there");
     assert!(
         partition.log().expect("it opens").durable_end()
             < partition.log().expect("it opens").log_end(),
@@ -464,11 +461,11 @@ async fn a_relaxed_topic_is_synced_when_flush_ms_has_passed() {
     );
 
     let edit = RequestedEdit::Set("1000".to_owned());
-    let request = AlterRequest {
+    let request = AlterConfigRequest {
         resource: ConfigResource::Topic("t".to_owned()),
         change: RequestedChange::Incremental(vec![("flush.ms".to_owned(), edit)]),
     };
-    let answers = broker.settings().alter(vec![request], &walser_broker::Intent::Apply).await;
+    let answers = broker.settings().alter(vec![request], &walser_broker::SubmitMode::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     for _ in 0..100_000 {
         if partition.log().expect("it opens").durable_end()
@@ -489,28 +486,28 @@ async fn deleting_a_partition_wakes_waiting_producers() {
     let broker = start(&sim).await;
     create(&broker, "t", 1, &[]).await;
     let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
-    let partition = topic.partition(0).expect("the partition is there");
+    let partition = topic.leader_partition(0).expect("the partition is there");
     sim.disk.stall_syncs(true);
 
     let appended = append(&partition, &batch(&broker, &["x"]), Acks::All, None).expect("taken");
     let waiting = tokio::spawn({
         let partition = partition.clone();
-        async move { acknowledged(&partition, appended.acknowledged_at, appended.epoch).await }
+        async move { wait_for_acks(&partition, appended.end_offset, appended.epoch).await }
     });
     while partition.waiters().is_empty() {
         env::clock::sleep(Duration::from_millis(1)).await;
     }
 
-    partition.retire();
+    partition.stop_replica();
     // The wait ends at once, unless the producer is not woken.
     let told = env::clock::timeout(Duration::from_secs(20), waiting).await;
-    let later = acknowledged(&partition, appended.acknowledged_at, appended.epoch);
+    let later = wait_for_acks(&partition, appended.end_offset, appended.epoch);
     let later = env::clock::timeout(Duration::from_secs(20), later).await;
     sim.disk.stall_syncs(false);
 
     let told = told.expect("told").expect("no panic");
-    assert_eq!(told, Err(Unacknowledged::Deleted));
-    assert_eq!(later, Some(Err(Unacknowledged::Deleted)));
+    assert_eq!(told, Err(AckError::Deleted));
+    assert_eq!(later, Some(Err(AckError::Deleted)));
     broker.stop().await;
 }
 

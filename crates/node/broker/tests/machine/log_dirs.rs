@@ -4,9 +4,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use broker::append::{Acks, acknowledged, append};
+use broker::append::{Acks, append, wait_for_acks};
 use broker::error::PartitionError;
-use broker::{AppendRefusal, Broker, LogDir, Partition, ReplicaHealth, StartError, TopicRef};
+use broker::{
+    Broker, LogDir, Partition, PartitionAppendError, ReplicaHealth, StartError, TopicRef,
+};
 use env::sim::{CrashLoss, Sim};
 use log::{LogDirError, REPLACES_LOST};
 use records::Offset;
@@ -27,7 +29,7 @@ pub(super) async fn start(sim: &Sim, dirs: &[&str]) -> Arc<Broker> {
 }
 
 fn partition(broker: &Broker, topic: &str, index: i32) -> Result<Arc<Partition>, PartitionError> {
-    broker.topic(TopicRef::Name(topic))?.partition(index)
+    broker.topic(TopicRef::Name(topic))?.leader_partition(index)
 }
 
 pub(super) fn dir_of(broker: &Broker, topic: &str, index: i32) -> Option<String> {
@@ -40,17 +42,17 @@ pub(super) async fn write(
     topic: &str,
     index: i32,
     value: &str,
-) -> Result<Offset, Option<AppendRefusal>> {
+) -> Result<Offset, Option<PartitionAppendError>> {
     let found = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
-    let partition = found.partition(index).map_err(|_| None)?;
+    let partition = found.leader_partition(index).map_err(|_| None)?;
     let appended = append(&partition, &batch(broker, &[value]), Acks::All, None).map_err(Some)?;
-    acknowledged(&partition, appended.acknowledged_at, appended.epoch).await.map_err(|_| None)?;
-    Ok(appended.info.first)
+    wait_for_acks(&partition, appended.end_offset, appended.epoch).await.map_err(|_| None)?;
+    Ok(appended.info.first_offset)
 }
 
 fn health(broker: &Broker, topic: &str, index: i32) -> ReplicaHealth {
     let image = broker.image();
-    broker.log_dirs().health(image.topic(topic).expect("there"), index)
+    broker.log_dirs().replica_health(image.topic(topic).expect("there"), index)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +93,8 @@ async fn new_partitions_go_to_the_directory_with_the_fewest_and_stay_there() {
     }
     // A deleted topic leaves no files in any directory.
     let id = broker.topic(TopicRef::Name("new")).expect("there").id;
-    let answers = broker.replicas().delete_topics(vec![id], &walser_broker::Intent::Apply).await;
+    let answers =
+        broker.replicas().delete_topics(vec![id], &walser_broker::SubmitMode::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
     for dir in [A, B] {
         for index in 0..5 {
@@ -118,7 +121,7 @@ async fn a_failed_directory_does_not_affect_the_others() {
     assert_eq!(count(&broker, "t", in_b), 1, "durable records cannot be read");
     assert_eq!(health(&broker, "t", in_b), ReplicaHealth::Fenced);
     // The other directory still works, and gets all new partitions.
-    assert_eq!(health(&broker, "t", in_a), ReplicaHealth::Works);
+    assert_eq!(health(&broker, "t", in_a), ReplicaHealth::Online);
     write(&broker, "t", in_a, "more").await.expect("taken");
     create(&broker, "later", 3, &[]).await;
     for index in 0..3 {
@@ -264,14 +267,14 @@ async fn a_damaged_directory_is_offline_and_a_wrong_one_prevents_the_start() {
     drop(other);
 
     // A directory of another cluster, the wrong order, or a copy. No file is changed.
-    let before = sim.disk.changes();
+    let before = sim.disk.change_count();
     let wrong = try_start(&sim, &[A, B, "/other"]).await.expect_err("another cluster's");
     assert!(matches!(wrong, StartError::LogDir(LogDirError::WrongCluster { .. })), "{wrong}");
     let wrong = try_start(&sim, &[B, A]).await.expect_err("no metadata there");
     assert!(matches!(wrong, StartError::MetadataMissing { .. }), "{wrong}");
     let wrong = try_start(&sim, &[C, A]).await.expect_err("no metadata there");
     assert!(matches!(wrong, StartError::MetadataMissing { .. }), "{wrong}");
-    assert_eq!(sim.disk.changes(), before);
+    assert_eq!(sim.disk.change_count(), before);
     let disk = sim.env().disk;
     disk.create_dir_all(Path::new(C)).expect("made");
     let meta = Path::new("meta.properties");

@@ -16,10 +16,10 @@ use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 use walser_broker as broker;
 
 use broker::config::{BrokerConfig, Settings, Source};
-use broker::error::ReadRefusal;
+use broker::error::PartitionReadError;
 use broker::groups::{CommitOffsets, CommitPartition, CommitTopic, GroupReply, GroupRequest};
-use broker::read::{Fetched, Isolation, read};
-use broker::{Broker, CreateTopic, Partition, TopicRef, Wait};
+use broker::read::{FetchResult, Isolation, read_for_consumer};
+use broker::{Broker, CreateTopic, DiskWait, Partition, TopicRef};
 
 fn config(settings: &[(&str, &str)]) -> BrokerConfig {
     let mut all = Settings::new();
@@ -38,7 +38,8 @@ async fn create(broker: &Broker, name: &str, partitions: i32, configs: &[(&str, 
         configs,
         ..CreateTopic::default()
     };
-    let answers = broker.replicas().create_topics(vec![topic], &walser_broker::Intent::Apply).await;
+    let answers =
+        broker.replicas().create_topics(vec![topic], &walser_broker::SubmitMode::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
 }
 
@@ -52,14 +53,18 @@ fn batch<V: AsRef<[u8]>>(broker: &Broker, values: &[V]) -> Vec<u8> {
 }
 
 /// Reads batches from an offset on, at least one.
-fn fetch(partition: &Arc<Partition>, at: Offset, bytes_max: usize) -> Result<Fetched, ReadRefusal> {
-    read(
-        &broker::read::Cache::default(),
+fn fetch(
+    partition: &Arc<Partition>,
+    at: Offset,
+    bytes_max: usize,
+) -> Result<FetchResult, PartitionReadError> {
+    read_for_consumer(
+        &broker::read::RemoteLogCache::default(),
         partition,
         at,
         bytes_max,
         true,
-        Wait::ForDisk,
+        DiskWait::Allowed,
         Isolation::Uncommitted,
     )
 }
@@ -67,7 +72,7 @@ fn fetch(partition: &Arc<Partition>, at: Offset, bytes_max: usize) -> Result<Fet
 /// Counts the records of a partition, and checks that none is damaged.
 fn count(broker: &Broker, topic: &str, index: i32) -> i64 {
     let topic = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
-    let partition = topic.partition(index).expect("the partition is served");
+    let partition = topic.leader_partition(index).expect("the partition is served");
     let mut at = partition.log().expect("it opens").log_start();
     let mut records = 0;
     loop {

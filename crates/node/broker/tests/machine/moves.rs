@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Broker, MoveRefusal, TopicRef};
+use broker::{Broker, LogDirMoveError, TopicRef};
 use env::sim::{CrashLoss, Sim};
-use log::{FullSpeed, LogConfig, LogDir, Origin, Transfer, TransferProgress};
+use log::{AppendOrigin, LogConfig, LogDir, PartitionTransfer, TransferProgress, Unthrottled};
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 
 use crate::log_dirs::{A, B, dir_of, start, write};
@@ -23,8 +23,9 @@ async fn until(mut is_done: impl FnMut() -> bool) {
 
 fn is_moving(broker: &Broker) -> bool {
     let replica = broker.topic(TopicRef::Name("t")).expect("the topic").replica(0);
-    replica
-        .is_some_and(|replica| broker.moves().move_of(&replica).is_some() || replica.is_retired())
+    replica.is_some_and(|replica| {
+        broker.moves().pending_move_of(&replica).is_some() || replica.is_stopped()
+    })
 }
 
 /// The number of directories of the partition, finished or not.
@@ -105,10 +106,10 @@ async fn a_move_that_is_cancelled_or_fails_leaves_the_partition_in_use() {
     let config = config(&[("log.dirs", &[A, B].join(",")), slow]);
     let broker = Broker::start(sim.env(), config, Vec::new()).await.expect("the node starts");
     create(&broker, "t", 1, &[]).await;
-    assert_eq!(broker.moves().move_replica("t", 1, Path::new(B)), Err(MoveRefusal::NoReplica));
+    assert_eq!(broker.moves().move_replica("t", 1, Path::new(B)), Err(LogDirMoveError::NoReplica));
     assert_eq!(
         broker.moves().move_replica("t", 0, Path::new("/x")),
-        Err(MoveRefusal::UnknownDirectory)
+        Err(LogDirMoveError::UnknownDirectory)
     );
     write(&broker, "t", 0, "small").await.expect("taken");
     // This fails the last step of the copy, after the replica has resigned.
@@ -141,14 +142,14 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
             .build()
             .expect("a batch");
         for _ in 0..times {
-            log.append_as_leader(&batch, LeaderEpoch(epoch), Origin::Client).expect("taken");
+            log.append_as_leader(&batch, LeaderEpoch(epoch), AppendOrigin::Client).expect("taken");
         }
         log.sync().expect("synced");
     };
 
     append(1, 12);
-    let mut transfer = Transfer::begin(&target, "t", id, 0).expect("it begins");
-    assert_eq!(transfer.catch_up(&log, &FullSpeed, &TransferProgress::default()).ok(), Some(0));
+    let mut transfer = PartitionTransfer::begin(&target, "t", id, 0).expect("it begins");
+    assert_eq!(transfer.catch_up(&log, &Unthrottled, &TransferProgress::default()).ok(), Some(0));
 
     log.truncate_to(Offset(4)).expect("truncated");
     append(2, 3);
@@ -166,7 +167,7 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
     assert_eq!(files(A), files(B));
     let copy = target.open_log("t", 0, id, config).expect("opened");
     assert_eq!((copy.log_start(), copy.log_end()), (Offset(1), Offset(7)));
-    assert_eq!(copy.end_of_epoch(LeaderEpoch(1)), Some((LeaderEpoch(1), Offset(4))));
+    assert_eq!(copy.end_offset_for_epoch(LeaderEpoch(1)), Some((LeaderEpoch(1), Offset(4))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

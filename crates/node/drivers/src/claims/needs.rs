@@ -16,15 +16,13 @@ pub(crate) type Claims = BTreeMap<Claimant, OffsetSet>;
 #[derive(Clone, Debug)]
 pub(crate) struct ClaimBounds {
     /// The names under which the partition's AMQP queue stores its progress, one for each priority level. Empty if it has no queue, or if an operator has set a retention.
-    #[deprecated = "RN:pub:5263920:queue_levels:amqp_queue_names"]
-    pub queue_levels: Vec<Arc<str>>,
+    pub amqp_queue_names: Vec<Arc<str>>,
     /// Groups lose the records below this offset.
     pub groups_from: Offset,
     /// MQTT's sessions and shared subscriptions lose the records below this offset.
     pub sessions_from: Offset,
     /// MQTT's search for retained messages loses the records below this offset.
-    #[deprecated = "RN:pub:8886717:scan_from:retained_scan_from"]
-    pub scan_from: Offset,
+    pub retained_scan_from: Offset,
 }
 
 /// Computes the offsets of a partition that must be retained: the union of its readers' claims, which are the offsets that each has not finished. `bounds` says how far back the claims of each kind of reader count.
@@ -36,20 +34,20 @@ pub(crate) fn needed_offsets(claims: &Claims, bounds: &ClaimBounds) -> OffsetSet
     };
     let progress_of = |name: &Arc<str>| claims.get(&Claimant::Queue(name.clone()));
 
-    for level_name in &bounds.queue_levels {
+    for level_name in &bounds.amqp_queue_names {
         // A queue without stored progress has finished nothing.
         add_from(progress_of(level_name).unwrap_or(&all_offsets_from(Offset::ZERO)), Offset::ZERO);
     }
     for (claimant, offsets) in claims {
         match claimant {
-            Claimant::RetainedScan => add_from(offsets, bounds.scan_from),
+            Claimant::RetainedScan => add_from(offsets, bounds.retained_scan_from),
             Claimant::Sessions => add_from(offsets, bounds.sessions_from),
-            Claimant::Share(name) => {
+            Claimant::SharedSubscription(name) => {
                 // An MQTT shared subscription claims everything from its start, until its queue has stored progress.
                 add_from(progress_of(name).unwrap_or(offsets), bounds.sessions_from);
             }
             // This is the progress of an AMQP queue or a shared subscription. It was counted above, unless its owner is deleted.
-            Claimant::Queue(name) if anchored::start_of(name).is_some() => {}
+            Claimant::Queue(name) if anchored::start_offset_of(name).is_some() => {}
             Claimant::Queue(_) | Claimant::Groups => add_from(offsets, bounds.groups_from),
         }
     }
@@ -74,16 +72,16 @@ mod tests {
     fn bounds(queue_levels: &[&Arc<str>]) -> ClaimBounds {
         let queue_levels = queue_levels.iter().map(|name| (*name).clone()).collect();
         ClaimBounds {
-            queue_levels,
+            amqp_queue_names: queue_levels,
             groups_from: Offset(50),
             sessions_from: Offset(20),
-            scan_from: Offset::ZERO,
+            retained_scan_from: Offset::ZERO,
         }
     }
 
     #[test]
     fn each_kind_of_reader_keeps_its_offsets_within_its_bound() {
-        let queue = anchored::name(1, 0);
+        let queue = anchored::queue_name(1, 0);
         let claims = Claims::from([
             (Claimant::Queue(queue.clone()), set(&[(3, 4), (90, END)])),
             (Claimant::Sessions, set(&[(10, 12), (18, 22)])),
@@ -97,10 +95,14 @@ mod tests {
 
     #[test]
     fn a_reader_without_stored_progress_has_finished_nothing() {
-        let share = anchored::name(2, 30);
-        let mut claims = Claims::from([(Claimant::Share(share.clone()), set(&[(30, END)]))]);
+        let share = anchored::queue_name(2, 30);
+        let mut claims =
+            Claims::from([(Claimant::SharedSubscription(share.clone()), set(&[(30, END)]))]);
         assert_eq!(needed_offsets(&claims, &bounds(&[])), set(&[(30, END)]));
-        assert_eq!(needed_offsets(&claims, &bounds(&[&anchored::name(1, 0)])), set(&[(0, END)]));
+        assert_eq!(
+            needed_offsets(&claims, &bounds(&[&anchored::queue_name(1, 0)])),
+            set(&[(0, END)])
+        );
 
         claims.insert(Claimant::Queue(share), set(&[(70, END)]));
         assert_eq!(needed_offsets(&claims, &bounds(&[])), set(&[(70, END)]));
@@ -108,7 +110,8 @@ mod tests {
 
     #[test]
     fn the_progress_of_a_deleted_queue_claims_nothing() {
-        let claims = Claims::from([(Claimant::Queue(anchored::name(1, 0)), set(&[(0, END)]))]);
+        let claims =
+            Claims::from([(Claimant::Queue(anchored::queue_name(1, 0)), set(&[(0, END)]))]);
         assert_eq!(needed_offsets(&claims, &bounds(&[])), set(&[]));
     }
 }

@@ -8,7 +8,7 @@ use env::clock::{Deadline, timeout_at};
 use log::OffsetSet;
 use metadata::{Image, TopicId, TopicImage};
 use records::{LeaderEpoch, Offset};
-use replicas::append::acknowledged;
+use replicas::append::wait_for_acks;
 use replication::Partition;
 use serde::{Deserialize, Serialize};
 
@@ -39,8 +39,7 @@ pub enum Claimant {
     /// The stored progress of the queue with this name. It belongs to an AMQP queue, a shared subscription or a group.
     Queue(Arc<str>),
     /// A shared subscription of MQTT, from its start on. Its queue has this name, and knows more once it has stored progress.
-    #[deprecated = "RN:pub:8952704:Share:SharedSubscription"]
-    Share(Arc<str>),
+    SharedSubscription(Arc<str>),
 }
 
 /// Offsets, as the starts and ends of their ranges.
@@ -89,8 +88,7 @@ impl ClaimsReport {
 
     /// The partitions whose claims a leader has requested, each as its topic and partition index. Leaves out topics that this node does not know.
     #[must_use]
-    #[deprecated = "RN:pub:699088:wanted:requested_partitions"]
-    pub fn wanted(&self) -> Vec<(Arc<TopicImage>, i32)> {
+    pub fn requested_partitions(&self) -> Vec<(Arc<TopicImage>, i32)> {
         let resolve =
             |(id, index): &PartitionKey| Some((self.image.topic_by_id(*id)?.clone(), *index));
         self.requested.iter().filter_map(resolve).collect()
@@ -98,9 +96,8 @@ impl ClaimsReport {
 
     /// The requested partitions that store MQTT's messages. MQTT has no claim on others.
     #[must_use]
-    #[deprecated = "RN:pub:3745871:wanted_of_mqtt:requested_mqtt_partitions"]
-    pub fn wanted_of_mqtt(&self) -> Vec<(Arc<TopicImage>, i32)> {
-        self.wanted()
+    pub fn requested_mqtt_partitions(&self) -> Vec<(Arc<TopicImage>, i32)> {
+        self.requested_partitions()
             .into_iter()
             .filter(|(topic, _)| self.mqtt_topics.contains(&topic.id))
             .collect()
@@ -108,8 +105,7 @@ impl ClaimsReport {
 
     /// Whether the leader has asked for this partition.
     #[must_use]
-    #[deprecated = "RN:pub:5562196:wants:is_requested"]
-    pub fn wants(&self, partition: PartitionKey) -> bool {
+    pub fn is_requested(&self, partition: PartitionKey) -> bool {
         self.requested.contains(&partition)
     }
 
@@ -123,14 +119,14 @@ impl ClaimsReport {
         epoch: Option<LeaderEpoch>,
         offsets: impl IntoIterator<Item = Range<Offset>>,
     ) {
-        if !self.wants(partition) {
+        if !self.is_requested(partition) {
             return;
         }
         let (topic, index) = partition;
         let metadata = self.image.topic_by_id(topic).and_then(|topic| topic.partition(index));
         let may_be_truncated = metadata
             .zip(epoch)
-            .is_some_and(|(metadata, epoch)| metadata.safety.may_be_cut_after(epoch));
+            .is_some_and(|(metadata, epoch)| metadata.safety.may_be_truncated_after(epoch));
 
         let claimed = self.claims.entry((partition, claimant)).or_default();
         claimed.extend(offsets.into_iter().filter(|range| !range.is_empty()));
@@ -152,13 +148,13 @@ impl ClaimsReport {
     /// It also lists the coordinator shards that it covers, because the leader deletes nothing while one is missing. A shard that copies records is listed only if the copies are acknowledged in time.
     pub(crate) async fn into_response(self) -> NodeClaims {
         let deadline = Deadline::after(ACKNOWLEDGEMENT_TIMEOUT);
-        let has_mqtt = !self.wanted_of_mqtt().is_empty();
+        let has_mqtt = !self.requested_mqtt_partitions().is_empty();
         let mut shards = Vec::new();
         for ReportedShard { partition, epoch, required_end } in self.shards {
             // Only MQTT's shards copy records, so other requests need not wait.
             let is_covered = match required_end.filter(|_| has_mqtt) {
                 Some(required_end) => {
-                    timeout_at(deadline, acknowledged(&partition, required_end, epoch)).await
+                    timeout_at(deadline, wait_for_acks(&partition, required_end, epoch)).await
                         == Some(Ok(()))
                 }
                 None => true,

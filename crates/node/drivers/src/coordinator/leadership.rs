@@ -1,6 +1,6 @@
 //! Loads a shard when this broker begins to lead its partition, and drops it when the leadership ends.
 //!
-//! A new leader first makes sure that the old coordinator no longer responds, and then replays the shard. Meanwhile requests are rejected with [`Unavailable::Loading`].
+//! A new leader first makes sure that the old coordinator no longer responds, and then replays the shard. Meanwhile requests are rejected with [`ShardError::Loading`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use records::Offset;
 use replication::Partition;
 
-use super::machine::{Machine, Unavailable};
+use super::machine::{Machine, ShardError};
 use super::{Coordinator, Shard, load};
 
 /// How long the timers of a loaded shard wait if too few replicas are in sync.
@@ -17,8 +17,7 @@ const UNDER_MIN_ISR_PAUSE: Duration = Duration::from_secs(1);
 
 impl<M: Machine> Coordinator<M> {
     /// Returns once this broker coordinates a shard. Only one task may wait here.
-    #[deprecated = "RN:pub:7651983:until_leading:wait_until_leader"]
-    pub async fn until_leading(&self) {
+    pub async fn wait_until_leader(&self) {
         while self.shards.read().is_empty() {
             self.leadership_changed.notified().await;
         }
@@ -94,7 +93,7 @@ impl<M: Machine> Coordinator<M> {
             }
             match load::replay::<M>(&shard.partition, coordinator.config.clone()) {
                 Ok((mut machine, log_end)) => {
-                    machine.begin(coordinator.env.clock.monotonic());
+                    machine.finish_replay(coordinator.env.clock.monotonic());
                     let mut state = shard.state.lock();
                     if state.has_resigned {
                         // The leadership has ended during the replay.
@@ -103,7 +102,7 @@ impl<M: Machine> Coordinator<M> {
 
                     state.end_offset = log_end;
                     state.deadline = machine.deadline();
-                    if shard.partition.lacks_replicas() {
+                    if shard.partition.is_under_min_isr() {
                         // A timer that is due would fail to write, and so cause the next load at once.
                         let earliest = coordinator.env.clock.monotonic() + UNDER_MIN_ISR_PAUSE;
                         state.deadline = state.deadline.map(|deadline| deadline.max(earliest));
@@ -133,7 +132,7 @@ impl<M: Machine> Coordinator<M> {
     pub(super) fn reload_failed_shards(self: &Arc<Self>) {
         for shard in self.shards() {
             let needs_reload = std::mem::take(&mut shard.state.lock().needs_reload);
-            if needs_reload && shard.partition.fenced().is_none() {
+            if needs_reload && shard.partition.log_dir_failure().is_none() {
                 self.load_shard(shard);
             }
         }
@@ -153,7 +152,7 @@ impl<M: Machine> Shard<M> {
         let mut state = self.state.lock();
         state.has_resigned = true;
         if let Some(mut machine) = state.machine.take() {
-            let replies = machine.end(Unavailable::NotCoordinator);
+            let replies = machine.shut_down(ShardError::NotCoordinator);
             state.send_parked_replies(replies, Offset::ZERO);
         }
     }

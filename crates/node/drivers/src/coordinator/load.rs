@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use log::{FullSpeed, ReadError};
+use log::{ReadError, Unthrottled};
 use records::{Batch, EndTxnMarker, Offset, batches};
 use replication::Partition;
 
@@ -29,11 +29,11 @@ pub(super) fn replay<M: Machine>(
     let mut offset = log.log_start();
     let end = log.log_end();
     while offset < end {
-        let damages_before = log.damages();
+        let damages_before = log.damaged_ranges();
         // Scans the log for damage, and returns whether more is quarantined now, by whomever. The next read then waits for its repair or skips it.
         let scrub_finds_damage = || {
-            let _ = log.scrub(&FullSpeed);
-            log.damages() != damages_before
+            let _ = log.scrub(&Unthrottled);
+            log.damaged_ranges() != damages_before
         };
 
         let at_least_one_batch = true;
@@ -46,13 +46,13 @@ pub(super) fn replay<M: Machine>(
                 }
                 // Keeps the log from being closed as idle meanwhile.
                 log.touch();
-                env::thread::rest(REPAIR_POLL_INTERVAL);
+                env::thread::pause(REPAIR_POLL_INTERVAL);
                 continue;
             }
             Err(ReadError::Quarantined { damage, .. }) => {
-                log_lost_records::<M>(partition, damage.first..damage.end);
-                machine.skip(damage.end.0 - damage.first.0);
-                offset = damage.end;
+                log_lost_records::<M>(partition, damage.start_offset..damage.end_offset);
+                machine.skip_damaged(damage.end_offset.0 - damage.start_offset.0);
+                offset = damage.end_offset;
                 continue;
             }
             // Records were deleted meanwhile, and with them perhaps a tombstone for what has been replayed.

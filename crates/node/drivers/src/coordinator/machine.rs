@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinators::{CoordinatorRecord, Token};
+use coordinators::{CoordinatorRecord, RequestToken};
 use records::{ProducerEpoch, ProducerId, Timestamp};
 use replication::Partition;
 
@@ -14,11 +14,9 @@ pub trait Machine: Debug + Send + Sized + 'static {
     const TOPIC: &'static str;
     /// Whether one record can fill a batch, and so has to begin one. Otherwise a large record stays with the small one before it,
     /// as an actor's reply must with its state.
-    #[deprecated = "RN:pub:9662155:HAS_FULL_RECORDS:HAS_LARGE_RECORDS"]
-    const HAS_FULL_RECORDS: bool = false;
+    const HAS_LARGE_RECORDS: bool = false;
     /// Whether an earlier release let users create a topic of that name. Such a topic is left alone.
-    #[deprecated = "RN:pub:7687769:MAY_BE_ORDINARY:MAY_BE_USER_TOPIC"]
-    const MAY_BE_ORDINARY: bool = false;
+    const MAY_BE_USER_TOPIC: bool = false;
     /// Whether it copies records of other topics into its shard. It then needs those until the copies are acknowledged. A reader that has
     /// finished a record needs it no more, even if its progress is lost.
     const COPIES_RECORDS: bool = false;
@@ -38,27 +36,23 @@ pub trait Machine: Debug + Send + Sized + 'static {
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, producer: Option<ProducerId>);
 
     /// So many of the next records are damaged, and are not replayed.
-    #[deprecated = "RN:pub:6496788:skip:skip_damaged"]
-    fn skip(&mut self, _records: i64) {}
+    fn skip_damaged(&mut self, _records: i64) {}
 
     /// The marker of a producer's transaction is in the log.
     fn end_transaction(&mut self, _producer: ProducerId, _is_committed: bool) {}
 
     /// Ends the replay. The machine gets requests from now on.
-    #[deprecated = "RN:pub:4335445:begin:finish_replay"]
-    fn begin(&mut self, now: Duration);
+    fn finish_replay(&mut self, now: Duration);
 
     /// Tells the machine that the wall time may turn out to be up to this many milliseconds later, because the nodes' clocks disagree.
-    #[deprecated = "RN:pub:3209718:doubt_time:set_clock_uncertainty"]
-    fn doubt_time(&mut self, _ms: i64) {}
+    fn set_clock_uncertainty(&mut self, _ms: i64) {}
 
     /// Handles a request. The returned step has the reply under `token`, unless the machine parks the request in order to reply in a later step.
-    #[deprecated = "RN:pub:7557300:take:handle_request"]
-    fn take(
+    fn handle_request(
         &mut self,
         now: Duration,
         wall_time: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: Self::Request,
     ) -> Step<Self>;
 
@@ -69,12 +63,10 @@ pub trait Machine: Debug + Send + Sized + 'static {
     fn run_timers(&mut self, now: Duration, wall_time: Timestamp) -> Step<Self>;
 
     /// Ends the machine. Returns an error reply for each parked request.
-    #[deprecated = "RN:pub:3723190:end:shut_down"]
-    fn end(&mut self, error: Unavailable) -> Vec<(Token, Self::Reply)>;
+    fn shut_down(&mut self, error: ShardError) -> Vec<(RequestToken, Self::Reply)>;
 
     /// The producer whose transaction the request's records belong to.
-    #[deprecated = "RN:pub:7224732:transaction:transaction_of"]
-    fn transaction(_: &Self::Request) -> Option<(ProducerId, ProducerEpoch)> {
+    fn transaction_of(_: &Self::Request) -> Option<(ProducerId, ProducerEpoch)> {
         None
     }
 
@@ -82,14 +74,12 @@ pub trait Machine: Debug + Send + Sized + 'static {
     fn may_write(request: &Self::Request) -> bool;
 
     /// Whether the partition can take what a request, or else the timers, may write. A rejected append costs a replay.
-    #[deprecated = "RN:pub:7172450:has_room:has_capacity"]
-    fn has_room(_: &Arc<Partition>, _: Option<&Self::Request>) -> bool {
+    fn has_capacity(_: &Arc<Partition>, _: Option<&Self::Request>) -> bool {
         true
     }
 
     /// Whether two records, given their keys, must be in one batch, so that a crash leaves both or neither.
-    #[deprecated = "RN:pub:9058311:belong_together:must_share_batch"]
-    fn belong_together(_: &[u8], _: &[u8]) -> bool {
+    fn must_share_batch(_: &[u8], _: &[u8]) -> bool {
         false
     }
 
@@ -97,12 +87,10 @@ pub trait Machine: Debug + Send + Sized + 'static {
     fn report_claims(&self, _: &mut crate::claims::ClaimsReport) {}
 
     /// The error reply to a request that does not reach the machine.
-    #[deprecated = "RN:pub:8841671:refuse:reject_request"]
-    fn refuse(request: &Self::Request, error: Unavailable) -> Self::Reply;
+    fn reject_request(request: &Self::Request, error: ShardError) -> Self::Reply;
 
     /// Turns a successful reply into an error, because its records could not be committed. Keeps a reply that is an error already.
-    #[deprecated = "RN:pub:3450185:replace:fail_reply"]
-    fn replace(reply: Self::Reply, error: Unavailable) -> Self::Reply;
+    fn fail_reply(reply: Self::Reply, error: ShardError) -> Self::Reply;
 }
 
 /// What the coordinator has to do after its machine has handled a request or a timer.
@@ -113,18 +101,16 @@ pub struct Step<M: Machine> {
     /// The records belong to this producer's transaction.
     pub transaction: Option<(ProducerId, ProducerEpoch)>,
     /// Replies to release once the records are committed.
-    pub replies: Vec<(Token, M::Reply)>,
+    pub replies: Vec<(RequestToken, M::Reply)>,
     /// Even without records, the replies and tasks wait until all earlier records are committed.
-    #[deprecated = "RN:pub:7557911:barrier:awaits_earlier_appends"]
-    pub barrier: bool,
+    pub awaits_earlier_appends: bool,
     /// Tasks to begin with once the records are committed.
     pub tasks: Vec<M::Task>,
 }
 
 /// Why a shard cannot serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:9010365:Unavailable:ShardError"]
-pub enum Unavailable {
+pub enum ShardError {
     /// Another broker coordinates it.
     NotCoordinator,
     /// It is being replayed.

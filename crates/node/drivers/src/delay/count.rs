@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use coordinators::delay::{Hidden, each_hidden};
+use coordinators::delay::{HiddenRecord, for_each_hidden_record};
 use records::Offset;
 use replicas::Topic;
 use replication::Partition;
@@ -12,7 +12,7 @@ use super::error::ScheduleError;
 use super::scan::{for_each_hidden_batch_limited, is_aborted};
 use super::schedule::DelaySchedule;
 use super::workers::Delays;
-use crate::drops::{DropReason, Reader};
+use crate::drops::{ConsumerKind, DropReason};
 
 /// The most bytes that are read to count the records of a deleted topic. Changes of the metadata wait for that read.
 const DELETED_BYTES_MAX: usize = 16 << 20;
@@ -21,8 +21,7 @@ const DELETED_BYTES_MAX: usize = 16 << 20;
 #[derive(Default)]
 pub(crate) struct HiddenCount {
     /// The offsets in the range that consumers do not get.
-    #[deprecated = "RN:pub:505761:offsets:hidden_offsets"]
-    pub offsets: i64,
+    pub hidden_offsets: i64,
     /// The records of the whole partition that are not due yet.
     pub waiting: i64,
     /// Whether the counts may be too low.
@@ -41,15 +40,16 @@ impl Delays {
     ) -> HiddenCount {
         let mut count = HiddenCount::default();
         // `at_rest` has the offsets of a closed log, so an empty one need not be opened.
-        if partition.delays_delivery() && partition.at_rest().is_none_or(|(start, end)| start < end)
+        if partition.delays_delivery()
+            && partition.closed_log_offsets().is_none_or(|(start, end)| start < end)
         {
             let waiting_result = self.count_waiting(partition, bytes_left, &mut count.waiting);
             let hidden_result =
                 for_each_hidden_batch_limited(partition, range.clone(), bytes_left, |batch| {
                     let mut hidden = 0;
-                    each_hidden(batch, |_| hidden += 1)?;
+                    for_each_hidden_record(batch, |_| hidden += 1)?;
                     // The batch may reach beyond the range.
-                    count.offsets +=
+                    count.hidden_offsets +=
                         hidden.min(batch.header.next_offset().min(range.end) - range.start);
                     Ok(())
                 });
@@ -62,21 +62,22 @@ impl Delays {
     /// Reports the undelivered records of a deleted topic as dropped, before its files go: delayed records, and half records (uncommitted transactional messages of RocketMQ).
     pub(crate) fn report_deleted_topic(&self, topic: &Topic) {
         let mut bytes_left = DELETED_BYTES_MAX;
-        for partition in topic.partitions() {
+        for partition in topic.local_partitions() {
             let Some(worker) = self.worker_of(&partition) else { continue };
             let mut waiting = 0;
             let result = self.count_waiting(&partition, &mut bytes_left, &mut waiting);
             if let Some(DelaySchedule { timers, .. }) = &*worker.schedule.lock() {
                 // The count is incomplete, for example because a closed log cannot be opened any more. Each batch with waiting records has at least one.
                 if result.is_err() || bytes_left == 0 {
-                    waiting = waiting.max(timers.batches().try_into().unwrap_or(0));
+                    waiting = waiting.max(timers.waiting_batch_count().try_into().unwrap_or(0));
                 }
-                waiting += i64::try_from(timers.pending.newest_halves().count()).unwrap_or(0);
+                waiting +=
+                    i64::try_from(timers.pending.half_offsets_newest_first().count()).unwrap_or(0);
             }
 
             let index = partition.id().index;
             self.drops.report(
-                Reader::Timer,
+                ConsumerKind::Timer,
                 "",
                 &topic.name,
                 index,
@@ -98,13 +99,14 @@ impl Delays {
         let timers = timers.ok_or(ScheduleError::Interrupted)?;
 
         // The schedule may not have read the newest records yet.
-        let unread = timers.scanned()..partition.high_watermark();
-        let scanned_ranges = timers.ranges().map(|range| range.start..range.end.min(unread.start));
+        let unread = timers.scanned_end()..partition.high_watermark();
+        let scanned_ranges =
+            timers.waiting_ranges().map(|range| range.start..range.end.min(unread.start));
         for range in scanned_ranges.chain([unread.clone()]).filter(|range| !range.is_empty()) {
             for_each_hidden_batch_limited(partition, range.clone(), bytes_left, |batch| {
                 if !is_aborted(partition, &batch.header)? {
-                    each_hidden(batch, |hidden| {
-                        let Hidden::Waiting(timer, _) = hidden else { return };
+                    for_each_hidden_record(batch, |hidden| {
+                        let HiddenRecord::Waiting(timer, _) = hidden else { return };
                         if range.contains(&timer.offset) && timers.is_waiting(timer) {
                             *waiting += 1;
                         }

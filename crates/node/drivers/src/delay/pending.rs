@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use coordinators::delay::{End, Key, Note};
-use coordinators::queue::{Cause, DeadLetterBatch, DeadRange};
+use coordinators::delay::{FiringKey, HalfOutcome, PendingMessageChange};
+use coordinators::queue::{DeadLetterBatch, DeadLetterCause, DeadRange};
 use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replication::Partition;
 
-use super::error::{PendingRefusal, unavailable};
+use super::error::{PendingMessageError, unavailable};
 use super::scan;
 use super::schedule::{DelaySchedule, DelayedBacklog};
 use super::workers::Delays;
-use replicas::append::acknowledged;
+use replicas::append::wait_for_acks;
 use replicas::entries::Entry;
 
 /// One call returns at most this many half records to check, and stops at this many bytes.
@@ -33,7 +33,7 @@ pub(super) type OwnerOf = fn(&Record<'_>) -> Option<String>;
 
 /// The outcome of work on a schedule. It is final once the replicas have acknowledged the log up to `changes_end` in `epoch`.
 struct UncommittedOutcome<T> {
-    outcome: Result<T, PendingRefusal>,
+    outcome: Result<T, PendingMessageError>,
     changes_end: Offset,
     epoch: LeaderEpoch,
 }
@@ -46,46 +46,47 @@ fn append_change_for_user(
     partition: &Arc<Partition>,
     owner: Option<String>,
     owner_of: OwnerOf,
-    change: Note,
+    change: PendingMessageChange,
     record: Option<&Record<'_>>,
-) -> Result<Offset, PendingRefusal> {
+) -> Result<Offset, PendingMessageError> {
     let owner = match owner {
-        Some(owner) if schedule.timers.pending.has_room_for(change) => owner,
+        Some(owner) if schedule.timers.pending.has_capacity_for(change) => owner,
         // Either there is no user to charge, or the partition's own limit is reached, which this call reports.
-        _ => return schedule.note(change, record),
+        _ => return schedule.append_change(change, record),
     };
 
     let owner_at = |original_offset| {
         let entry = scan::read_entry(partition, original_offset).ok()??;
         owner_of(&entry.record())
     };
-    if !schedule.timers.pending.has_share_for(change, &owner, owner_at) {
-        return Err(PendingRefusal::NoShare);
+    if !schedule.timers.pending.is_within_user_limit(change, &owner, owner_at) {
+        return Err(PendingMessageError::UserLimitReached);
     }
 
-    let offset = schedule.note(change, record)?;
-    schedule.timers.pending.charge(change, offset, &owner);
+    let offset = schedule.append_change(change, record)?;
+    schedule.timers.pending.charge_to_user(change, offset, &owner);
     Ok(offset)
 }
 
 impl Delays {
-    /// Stores the first record of `batch` as a half record: a transactional message of RocketMQ, which stays hidden until [`Delays::end_half`] commits it. If it is still open at `first_check`, its producer is asked for the outcome. Returns its offset.
+    /// Stores the first record of `batch` as a half record: a transactional message of RocketMQ, which stays hidden until [`Delays::end_half_record`] commits it. If it is still open at `first_check`, its producer is asked for the outcome. Returns its offset.
     ///
     /// Pass `is_same` for a retry, whose record an earlier leader may have stored. If an open half record matches, its offset is returned and nothing is appended.
-    #[deprecated = "RN:pub:9123038:prepare_half:append_half_record"]
-    pub async fn prepare_half(
+    pub async fn append_half_record(
         &self,
         partition: &Arc<Partition>,
         batch: Bytes,
         first_check: Timestamp,
         owner_of: OwnerOf,
         is_same: Option<impl Fn(&Record<'_>, &Record<'_>) -> bool + Send + 'static>,
-    ) -> Result<Offset, PendingRefusal> {
+    ) -> Result<Offset, PendingMessageError> {
         self.with_schedule(partition, move |schedule, partition| {
             let entry =
-                scan::extract_entry(&batch, Offset::ZERO).ok_or(PendingRefusal::NotWaiting)?;
+                scan::extract_entry(&batch, Offset::ZERO).ok_or(PendingMessageError::NotWaiting)?;
             if let Some(is_same) = is_same {
-                for offset in schedule.timers.pending.newest_halves().take(DEDUPLICATION_WINDOW) {
+                for offset in
+                    schedule.timers.pending.half_offsets_newest_first().take(DEDUPLICATION_WINDOW)
+                {
                     let open_half = scan::read_entry(partition, offset)?;
                     if open_half.is_some_and(|half| is_same(&half.record(), &entry.record())) {
                         return Ok(offset);
@@ -94,7 +95,7 @@ impl Delays {
             }
 
             let record = entry.record();
-            let change = Note::Half(first_check);
+            let change = PendingMessageChange::Half(first_check);
             append_change_for_user(
                 schedule,
                 partition,
@@ -110,29 +111,30 @@ impl Delays {
     /// Commits, rolls back or dead-letters the half record (an uncommitted transactional message of RocketMQ) at `offset`. `is_requested_record` confirms that the record there is the one that the client means.
     ///
     /// A repeated request succeeds, but one with another outcome fails.
-    #[deprecated = "RN:pub:887765:end_half:end_half_record"]
-    pub async fn end_half(
+    pub async fn end_half_record(
         &self,
         partition: &Arc<Partition>,
         offset: Offset,
-        outcome: End,
+        outcome: HalfOutcome,
         is_requested_record: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
-    ) -> Result<(), PendingRefusal> {
+    ) -> Result<(), PendingMessageError> {
         self.with_schedule(partition, move |schedule, partition| {
             let entry = scan::read_entry(partition, offset)?
                 .filter(|entry| is_requested_record(&entry.record()));
-            let entry = entry.ok_or(PendingRefusal::NotWaiting)?;
+            let entry = entry.ok_or(PendingMessageError::NotWaiting)?;
             let pending = &schedule.timers.pending;
-            let is_open = pending.checks_of(offset).is_some();
+            let is_open = pending.check_count(offset).is_some();
             if is_open {
                 // A commit appends a copy that consumers can see.
-                let copy = (outcome == End::Committed).then(|| entry.record());
-                return schedule.note(Note::Ended(offset, outcome), copy.as_ref()).map(drop);
+                let copy = (outcome == HalfOutcome::Committed).then(|| entry.record());
+                return schedule
+                    .append_change(PendingMessageChange::Ended(offset, outcome), copy.as_ref())
+                    .map(drop);
             }
 
-            match pending.end_of(offset).ok_or(PendingRefusal::NotWaiting)? {
+            match pending.recent_outcome(offset).ok_or(PendingMessageError::NotWaiting)? {
                 earlier if earlier == outcome => Ok(()),
-                earlier => Err(PendingRefusal::Ended(earlier)),
+                earlier => Err(PendingMessageError::AlreadyEnded(earlier)),
             }
         })
         .await
@@ -144,53 +146,58 @@ impl Delays {
     pub async fn recall(
         &self,
         partition: &Arc<Partition>,
-        key: Key,
+        key: FiringKey,
         owner: Option<String>,
         owner_of: OwnerOf,
         is_requested_record: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
-    ) -> Result<(), PendingRefusal> {
+    ) -> Result<(), PendingMessageError> {
         self.with_schedule(partition, move |schedule, partition| {
             if schedule.timers.pending.is_recalled(key) {
                 return Ok(());
             }
 
-            let exists = match scan::read_entry(partition, key.origin)? {
+            let exists = match scan::read_entry(partition, key.original_offset)? {
                 Some(entry) => {
-                    coordinators::delay::is_delayed_until(&entry.record(), key.due)
+                    coordinators::delay::is_delayed_until(&entry.record(), key.due_time)
                         && is_requested_record(&entry.record())
                 }
                 // The record may have been moved to the end of the log before its original was deleted. Then only its key can identify it.
                 None => {
                     let log_start = partition.log().map_err(unavailable)?.log_start();
-                    (Offset::ZERO..log_start).contains(&key.origin)
+                    (Offset::ZERO..log_start).contains(&key.original_offset)
                 }
             };
-            if !exists || !schedule.timers.is_ahead(key, partition.now()) {
-                return Err(PendingRefusal::NotWaiting);
+            if !exists || !schedule.timers.has_yet_to_fire(key, partition.now()) {
+                return Err(PendingMessageError::NotWaiting);
             }
-            append_change_for_user(schedule, partition, owner, owner_of, Note::Recalled(key), None)
-                .map(drop)
+            append_change_for_user(
+                schedule,
+                partition,
+                owner,
+                owner_of,
+                PendingMessageChange::Recalled(key),
+                None,
+            )
+            .map(drop)
         })
         .await
     }
 
     /// Counts the delayed records that consumers cannot read yet. Does not wait for any replica.
-    #[deprecated = "RN:pub:4210131:waiting:delayed_backlog"]
-    pub async fn waiting(
+    pub async fn delayed_backlog(
         &self,
         partition: &Arc<Partition>,
-    ) -> Result<DelayedBacklog, PendingRefusal> {
-        self.with_schedule_uncommitted(partition, |schedule, _| Ok(schedule.waiting()?))
+    ) -> Result<DelayedBacklog, PendingMessageError> {
+        self.with_schedule_uncommitted(partition, |schedule, _| Ok(schedule.backlog()?))
             .await?
             .outcome
     }
 
     /// Discards all delayed records of a partition, and returns their count and size. Those that are due already become visible first.
-    #[deprecated = "RN:pub:2874125:discard:discard_delayed"]
-    pub async fn discard(
+    pub async fn discard_delayed(
         &self,
         partition: &Arc<Partition>,
-    ) -> Result<DelayedBacklog, PendingRefusal> {
+    ) -> Result<DelayedBacklog, PendingMessageError> {
         self.with_schedule(partition, |schedule, _| Ok(schedule.discard()?)).await
     }
 
@@ -207,12 +214,11 @@ impl Delays {
 
     /// Returns some half records (uncommitted transactional messages of RocketMQ) whose producer should now be asked for the outcome, each with its number of checks so far. They are due again at `next_check`.
     #[env::boxed]
-    #[deprecated = "RN:pub:4867786:halves_to_check:take_due_half_records"]
-    pub async fn halves_to_check(
+    pub async fn take_due_half_records(
         &self,
         partition: &Arc<Partition>,
         next_check: Timestamp,
-    ) -> Result<Vec<(Entry, i16)>, PendingRefusal> {
+    ) -> Result<Vec<(Entry, i16)>, PendingMessageError> {
         // Stays before `next_check`, or the loop would take the same record again.
         let now = partition.now().min(next_check.plus_ms(-1));
         self.with_schedule(partition, move |schedule, partition| {
@@ -220,18 +226,24 @@ impl Delays {
             let mut bytes = 0;
             while due.len() < CHECKS_PER_CALL_MAX
                 && bytes < CHECK_BYTES_MAX
-                && let Some(Key { origin: offset, .. }) =
-                    schedule.timers.pending.next_check().filter(|key| key.due <= now)
+                && let Some(FiringKey { original_offset: offset, .. }) =
+                    schedule.timers.pending.next_check().filter(|key| key.due_time <= now)
             {
-                schedule.timers.pending.postpone(Key { due: next_check, origin: offset });
+                schedule
+                    .timers
+                    .pending
+                    .postpone_check(FiringKey { due_time: next_check, original_offset: offset });
                 match scan::read_entry(partition, offset) {
                     Ok(Some(entry)) => {
                         bytes += entry.bytes.len();
-                        due.push((entry, schedule.timers.pending.checks_of(offset).unwrap_or(0)));
+                        due.push((entry, schedule.timers.pending.check_count(offset).unwrap_or(0)));
                     }
                     // The log no longer has the record, so it can never be committed.
                     Ok(None) => {
-                        schedule.note(Note::Ended(offset, End::RolledBack), None)?;
+                        schedule.append_change(
+                            PendingMessageChange::Ended(offset, HalfOutcome::RolledBack),
+                            None,
+                        )?;
                     }
                     // The half record stays open, because another replica may have it intact.
                     Err(error) => {
@@ -253,41 +265,44 @@ impl Delays {
 
     /// Stores that the producer of each of these half records (uncommitted transactional messages) was asked for the outcome once more. Each key has the record's offset and the time of its next check.
     #[env::boxed]
-    #[deprecated = "RN:pub:9111066:count_checks:record_checks"]
-    pub async fn count_checks(
+    pub async fn record_checks(
         &self,
         partition: &Arc<Partition>,
-        keys: Vec<Key>,
-    ) -> Result<(), PendingRefusal> {
+        keys: Vec<FiringKey>,
+    ) -> Result<(), PendingMessageError> {
         self.with_schedule(partition, move |schedule, _| {
-            keys.into_iter().try_for_each(|key| schedule.note(Note::Checked(key), None).map(drop))
+            keys.into_iter().try_for_each(|key| {
+                schedule.append_change(PendingMessageChange::Checked(key), None).map(drop)
+            })
         })
         .await
     }
 
     /// Gives up on a half record (an uncommitted transactional message) whose producer has not resolved it after `check_count` checks. Copies it to the dead-letter topic `topic`, and ends it once that topic has it.
     #[env::boxed]
-    #[deprecated = "RN:pub:8395405:set_half_aside:dead_letter_half_record"]
-    pub async fn set_half_aside(
+    pub async fn dead_letter_half_record(
         &self,
         partition: &Arc<Partition>,
         entry: &Entry,
         check_count: i16,
         topic: &str,
-    ) -> Result<(), PendingRefusal> {
+    ) -> Result<(), PendingMessageError> {
         let is_required = true;
         let topic =
             self.replicas.dead_letter_topic(topic, is_required).await.map_err(unavailable)?;
         let id = partition.id();
         let offsets = entry.offset..entry.offset.next();
-        let dead_ranges =
-            vec![DeadRange { offsets, deliveries: check_count, cause: Cause::Unresolved }];
+        let dead_ranges = vec![DeadRange {
+            offsets,
+            deliveries: check_count,
+            cause: DeadLetterCause::Unresolved,
+        }];
 
         // Without a size limit, because a dead letter that only refers to a hidden record would lose its content.
         let mut dead_letters = DeadLetterBatch::new(
             (HALF_RECORD_GROUP.into(), id.topic.clone(), id.index),
             dead_ranges,
-            partition.stamp(),
+            partition.new_record_timestamp(),
             usize::MAX,
         );
 
@@ -296,22 +311,25 @@ impl Delays {
         // The ACLs that deny reading the source have to cover the copy before it exists.
         self.replicas.node.protect_copies(&id.topic, &topic.name).await.map_err(unavailable)?;
         // An earlier attempt may have written this dead letter, so the topic's leader looks for a duplicate.
-        let duplicates = replicas::EarlierLetters::Recent;
-        self.replicas.write_letters(&topic, 0, batch, duplicates).await.map_err(unavailable)?;
-        self.end_half(partition, entry.offset, End::SetAside, |_| true).await
+        let duplicates = replicas::DuplicateSearch::Recent;
+        self.replicas
+            .write_dead_letters(&topic, 0, batch, duplicates)
+            .await
+            .map_err(unavailable)?;
+        self.end_half_record(partition, entry.offset, HalfOutcome::DeadLettered, |_| true).await
     }
 
     /// Runs `work` on a partition's schedule of delayed records. Then waits until the replicas have every change that it has seen or made, so that a failover cannot undo its outcome.
     async fn with_schedule<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,
-        work: impl FnOnce(&mut DelaySchedule, &Arc<Partition>) -> Result<T, PendingRefusal>
+        work: impl FnOnce(&mut DelaySchedule, &Arc<Partition>) -> Result<T, PendingMessageError>
         + Send
         + 'static,
-    ) -> Result<T, PendingRefusal> {
+    ) -> Result<T, PendingMessageError> {
         let UncommittedOutcome { outcome, changes_end, epoch } =
             self.with_schedule_uncommitted(partition, work).await?;
-        acknowledged(partition, changes_end, epoch).await.map_err(unavailable)?;
+        wait_for_acks(partition, changes_end, epoch).await.map_err(unavailable)?;
         outcome
     }
 
@@ -319,10 +337,10 @@ impl Delays {
     async fn with_schedule_uncommitted<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,
-        work: impl FnOnce(&mut DelaySchedule, &Arc<Partition>) -> Result<T, PendingRefusal>
+        work: impl FnOnce(&mut DelaySchedule, &Arc<Partition>) -> Result<T, PendingMessageError>
         + Send
         + 'static,
-    ) -> Result<UncommittedOutcome<T>, PendingRefusal> {
+    ) -> Result<UncommittedOutcome<T>, PendingMessageError> {
         let worker = self.worker_of(partition).filter(|worker| worker.is_current());
         let worker = worker.ok_or_else(|| unavailable("this node does not run them"))?;
         // A busy partition takes one thread, however many requests wait for it.
@@ -338,7 +356,7 @@ impl Delays {
             };
             let outcome = work(schedule, &worker.partition);
             worker.update_next_check(schedule);
-            Ok(UncommittedOutcome { outcome, changes_end: schedule.noted(), epoch })
+            Ok(UncommittedOutcome { outcome, changes_end: schedule.changes_end(), epoch })
         });
         task.await.map_err(unavailable)?
     }

@@ -6,13 +6,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coordinators::delay::{Hidden, Timer, Unreadable, each_hidden, has_hidden};
+use coordinators::delay::{
+    BatchRewriteError, DelayTimer, HiddenRecord, for_each_hidden_record, has_hidden_records,
+};
 use log::ReadError;
 use records::{Batch, BatchHeader, Offset, Record, batches};
 use replication::Partition;
 
 use super::error::ScheduleError;
-use replicas::entries::{Entry, Window};
+use replicas::entries::{Entry, RecordWindow};
 
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -21,12 +23,12 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(super) fn for_each_delayed_record(
     partition: &Arc<Partition>,
     range: Range<Offset>,
-    mut visit: impl FnMut(Timer, &Record<'_>, &BatchHeader),
+    mut visit: impl FnMut(DelayTimer, &Record<'_>, &BatchHeader),
 ) -> Result<usize, ScheduleError> {
     for_each_hidden_batch(partition, range.clone(), |batch| {
         if !is_aborted(partition, &batch.header)? {
             visit_hidden(partition, batch, |hidden| match hidden {
-                Hidden::Waiting(timer, record) if range.contains(&timer.offset) => {
+                HiddenRecord::Waiting(timer, record) if range.contains(&timer.offset) => {
                     visit(timer, &record, &batch.header);
                 }
                 _ => {}
@@ -40,7 +42,7 @@ pub(super) fn for_each_delayed_record(
 pub(super) fn for_each_broker_record(
     partition: &Arc<Partition>,
     range: Range<Offset>,
-    mut visit: impl FnMut(Hidden<'_>),
+    mut visit: impl FnMut(HiddenRecord<'_>),
 ) -> Result<usize, ScheduleError> {
     for_each_hidden_batch(partition, range, |batch| {
         if batch.header.producer_id.is_none() {
@@ -63,7 +65,7 @@ pub(super) fn read_entry(
     let (bytes_max, at_least_one_batch) = (0, true);
     let slice = log.read(offset, Offset::MAX, bytes_max, at_least_one_batch);
     // `awaits_repair` also reports damage, which starts the repair.
-    let batch_bytes = slice.inspect_err(|error| _ = partition.awaits_repair(error))?.load()?;
+    let batch_bytes = slice.inspect_err(|error| _ = partition.report_read_error(error))?.load()?;
     Batch::parse(&batch_bytes)
         .and_then(|batch| batch.check_crc())
         .map_err(|_| ScheduleError::UnreadableOffset(offset))?;
@@ -72,8 +74,8 @@ pub(super) fn read_entry(
 
 /// Extracts the record at `offset` from a batch. `None` if the batch has no such record or cannot be read.
 pub(super) fn extract_entry(batch: &Bytes, offset: Offset) -> Option<Entry> {
-    let mut window = Window::at(offset);
-    window.unpack(&Batch::parse(batch).ok()?, batch).ok()?;
+    let mut window = RecordWindow::empty_at(offset);
+    window.add_batch(&Batch::parse(batch).ok()?, batch).ok()?;
     window.entries.into_iter().next().filter(|entry| entry.offset == offset)
 }
 
@@ -86,15 +88,17 @@ pub(super) fn is_aborted(
         return Ok(false);
     }
     let last_offset = header.last_offset();
-    let aborted = partition.log()?.aborted(last_offset, last_offset.next())?;
+    let aborted = partition.log()?.aborted_transactions(last_offset, last_offset.next())?;
     let mut of_producer =
         aborted.iter().filter(|transaction| Some(transaction.producer_id) == header.producer_id);
-    Ok(of_producer.any(|transaction| (transaction.first..=transaction.last).contains(&last_offset)))
+    Ok(of_producer.any(|transaction| {
+        (transaction.first_offset..=transaction.marker_offset).contains(&last_offset)
+    }))
 }
 
 /// Visits the hidden records of a batch. If the batch is damaged, logs that instead of failing.
-fn visit_hidden(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(Hidden<'_>)) {
-    if let Err(error) = each_hidden(batch, visit) {
+fn visit_hidden(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(HiddenRecord<'_>)) {
+    if let Err(error) = for_each_hidden_record(batch, visit) {
         log_damage(
             partition,
             batch.header.base_offset..batch.header.next_offset(),
@@ -142,28 +146,28 @@ pub(super) fn for_each_hidden_batch_limited(
         };
         let slice = match read_result {
             // Fail for now. A later attempt finds the records repaired.
-            Err(error) if partition.awaits_repair(&error) => {
+            Err(error) if partition.report_read_error(&error) => {
                 return Err(error.into());
             }
             Err(ReadError::Quarantined { damage, .. }) if partition.is_lost(&damage) => {
-                log_damage(partition, damage.first..damage.end, &damage.what);
-                offset = damage.end;
+                log_damage(partition, damage.start_offset..damage.end_offset, &damage.what);
+                offset = damage.end_offset;
                 continue;
             }
             other => other?,
         };
-        if slice.next <= offset {
+        if slice.next_offset <= offset {
             return Err(ScheduleError::UnreadableOffset(offset));
         }
 
         for batch in batches(&slice.load()?) {
-            let batch = batch.map_err(Unreadable::from)?;
-            if has_hidden(&batch.header) {
+            let batch = batch.map_err(BatchRewriteError::from)?;
+            if has_hidden_records(&batch.header) {
                 visit(&batch)?;
             }
         }
 
-        offset = slice.next;
+        offset = slice.next_offset;
         *bytes_left = bytes_left.saturating_sub(slice.len());
     }
     Ok(())

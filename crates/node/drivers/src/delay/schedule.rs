@@ -7,16 +7,17 @@
 use std::sync::Arc;
 
 use coordinators::delay::{
-    Content, Hidden, Mark, Note, Purpose, Round, SelectedTimer, Timers, mark_batch, next_batch,
-    note_batch, snapshot_batch,
+    DelayTimers, HiddenRecord, PendingMessageChange, RecordContent, SelectedTimer, TimerAction,
+    TimerCheckpoint, TimerSelection, build_change_batch, build_checkpoint_batch, build_next_batch,
+    build_snapshot_batch,
 };
-use log::Origin;
+use log::AppendOrigin;
 use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replicas::Node;
-use replication::{AppendRefusal, Partition};
-use security::Author;
+use replication::{Partition, PartitionAppendError};
+use security::RecordAuthor;
 
-use super::error::{PendingRefusal, ScheduleError};
+use super::error::{PendingMessageError, ScheduleError};
 use super::scan;
 
 /// The most bytes of records that one call of `reappend_records` holds in memory.
@@ -42,10 +43,9 @@ pub struct DelayedBacklog {
 pub(super) struct DelaySchedule {
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
-    pub timers: Timers,
+    pub timers: DelayTimers,
     /// Counts the delayed records that were found or appended again. The worker resets it.
-    #[deprecated = "RN:pub:5760037:handled:handled_count"]
-    pub handled: usize,
+    pub handled_count: usize,
     /// All checkpoints that the timers know are below this offset.
     checkpoints_end: Offset,
     /// The number of records that were appended again, and that the replicas have not acknowledged yet.
@@ -62,15 +62,15 @@ pub(super) struct DelaySchedule {
     move_below: Offset,
     bytes_since_snapshot: usize,
     /// The last snapshot, and the offset that has to be acknowledged for every later leader to have it.
-    snapshot: Option<(Timers, Offset)>,
+    snapshot: Option<(DelayTimers, Offset)>,
 }
 
 /// Finds the last snapshot of the delivery timers among `offsets` of a log. Returns the restored timers, and the snapshot's offset. Calls `visit` for the broker's other hidden records from at least there on, in no fixed order.
 fn find_last_snapshot(
     partition: &Arc<Partition>,
     offsets: std::ops::Range<Offset>,
-    mut visit: impl FnMut(Hidden<'_>),
-) -> Result<Option<(Timers, Offset)>, ScheduleError> {
+    mut visit: impl FnMut(HiddenRecord<'_>),
+) -> Result<Option<(DelayTimers, Offset)>, ScheduleError> {
     // A log can only be read forwards, so this searches ever larger ranges before its end.
     let mut restored = None;
     let mut to = offsets.end;
@@ -78,9 +78,9 @@ fn find_last_snapshot(
     while to > offsets.start && restored.is_none() {
         let from = (to - width).max(offsets.start);
         scan::for_each_broker_record(partition, from..to, |hidden| match hidden {
-            Hidden::Snapshot(bytes, offset) => {
+            HiddenRecord::Snapshot(bytes, offset) => {
                 // An unreadable snapshot leaves the one before it in force.
-                restored = Timers::restore(bytes, offset)
+                restored = DelayTimers::from_snapshot(bytes, offset)
                     .map(|timers| (timers, offset))
                     .or(restored.take());
             }
@@ -93,11 +93,12 @@ fn find_last_snapshot(
 }
 
 /// The offset ranges that `timers` has scanned, and that have neither a waiting delayed record nor an open half record (an uncommitted transactional message).
-fn unneeded_ranges_of(timers: &Timers) -> Vec<std::ops::Range<Offset>> {
-    let halves = timers.pending.newest_halves().map(|offset| offset..offset.next());
-    let waiting =
-        log::OffsetSet::from_iter(timers.ranges().filter(|range| !range.is_empty()).chain(halves));
-    let scanned = Offset::ZERO..timers.scanned();
+fn unneeded_ranges_of(timers: &DelayTimers) -> Vec<std::ops::Range<Offset>> {
+    let halves = timers.pending.half_offsets_newest_first().map(|offset| offset..offset.next());
+    let waiting = log::OffsetSet::from_iter(
+        timers.waiting_ranges().filter(|range| !range.is_empty()).chain(halves),
+    );
+    let scanned = Offset::ZERO..timers.scanned_end();
     if scanned.is_empty() { Vec::new() } else { waiting.gaps(&scanned).collect() }
 }
 
@@ -112,34 +113,34 @@ impl DelaySchedule {
         let log = partition.log()?;
         let start = log.log_start();
         let end = log.log_end();
-        let mut checkpoints = Timers::default();
+        let mut checkpoints = DelayTimers::default();
         // Deleted records count as delivered.
-        checkpoints.mark(Mark::all_below(start));
+        checkpoints.apply_checkpoint(TimerCheckpoint::all_below(start));
 
         let mut has_changes = false;
         let restored = find_last_snapshot(&partition, start..end, |hidden| match hidden {
-            Hidden::Mark(checkpoint) => checkpoints.mark(checkpoint),
-            Hidden::Note(..) => has_changes = true,
-            Hidden::Snapshot(..) | Hidden::Waiting(..) => {}
+            HiddenRecord::Checkpoint(checkpoint) => checkpoints.apply_checkpoint(checkpoint),
+            HiddenRecord::Change(..) => has_changes = true,
+            HiddenRecord::Snapshot(..) | HiddenRecord::Waiting(..) => {}
         })?;
 
         let snapshot = restored.as_ref().map(|(timers, _)| (timers.clone(), end));
-        let (mut timers, snapshot_offset) = restored.unwrap_or((Timers::default(), start));
+        let (mut timers, snapshot_offset) = restored.unwrap_or((DelayTimers::default(), start));
         if has_changes {
             // Unlike checkpoints, changes have to be applied in order, which takes a second pass.
             scan::for_each_broker_record(&partition, snapshot_offset..end, |hidden| {
-                if let Hidden::Note(change, offset) = hidden {
+                if let HiddenRecord::Change(change, offset) = hidden {
                     timers.pending.apply(change, offset);
                 }
             })?;
         }
 
-        timers.adopt_marks(&checkpoints);
+        timers.copy_checkpoints_from(&checkpoints);
         let mut schedule = DelaySchedule {
             partition,
             epoch,
             timers,
-            handled: 0,
+            handled_count: 0,
             checkpoints_end: end,
             in_flight: 0,
             first_delayed_offset: start,
@@ -155,26 +156,23 @@ impl DelaySchedule {
     }
 
     /// The offset below which no record waits any more, whichever replica leads next.
-    #[deprecated = "RN:pub:669854:floor:first_waiting_offset"]
-    pub fn floor(&self) -> Offset {
+    pub fn first_waiting_offset(&self) -> Offset {
         self.first_delayed_offset.min(self.first_half_offset)
     }
 
     /// The offset ranges that no leader will read again for delayed delivery. A new one begins at the last snapshot of the timers, and goes back only for the records that waited then.
     ///
     /// Empty until that snapshot is acknowledged.
-    #[deprecated = "RN:pub:8331923:gaps:unneeded_ranges"]
-    pub fn gaps(&self) -> Vec<std::ops::Range<Offset>> {
+    pub fn unneeded_ranges(&self) -> Vec<std::ops::Range<Offset>> {
         let acknowledged = self
             .snapshot
             .as_ref()
-            .filter(|(_, end)| self.partition.outcome(*end, self.epoch) == Some(Ok(())));
+            .filter(|(_, end)| self.partition.ack_outcome(*end, self.epoch) == Some(Ok(())));
         acknowledged.map_or_else(Vec::new, |(timers, _)| unneeded_ranges_of(timers))
     }
 
     /// The offset ranges of a mirrored partition that delayed delivery does not need. A mirror runs no timers, so this goes by the last snapshot of them that it has copied from its source.
-    #[deprecated = "RN:pub:5064088:gaps_of_mirror:unneeded_ranges_of_mirror"]
-    pub fn gaps_of_mirror(
+    pub fn unneeded_ranges_of_mirror(
         partition: &Arc<Partition>,
         start: Offset,
     ) -> Result<Vec<std::ops::Range<Offset>>, ScheduleError> {
@@ -185,8 +183,9 @@ impl DelaySchedule {
     /// Makes the next step write a snapshot of the timers, if that may let records below `end` be deleted: a waiting record holds the log start back, and the last snapshot does not cover them. Returns whether it will.
     pub fn plan_snapshot(&mut self, end: Offset) -> bool {
         let snapshot_end =
-            self.snapshot.as_ref().map_or(Offset::ZERO, |(timers, _)| timers.scanned());
-        let is_worth_it = self.floor() < end && snapshot_end < end.min(self.timers.scanned());
+            self.snapshot.as_ref().map_or(Offset::ZERO, |(timers, _)| timers.scanned_end());
+        let is_worth_it =
+            self.first_waiting_offset() < end && snapshot_end < end.min(self.timers.scanned_end());
         if is_worth_it {
             self.bytes_since_snapshot = SNAPSHOT_INTERVAL_BYTES;
         }
@@ -194,54 +193,56 @@ impl DelaySchedule {
     }
 
     /// All change records are below this offset.
-    #[deprecated = "RN:pub:2083565:noted:changes_end"]
-    pub fn noted(&self) -> Offset {
+    pub fn changes_end(&self) -> Offset {
         self.changes_end
     }
 
     /// Appends a hidden record that stores a change to a half record (an uncommitted transactional message) or a recall, and applies it to the timers. `record` is the message that goes with it, if any. Returns its offset.
-    #[deprecated = "RN:pub:1441121:note:append_change"]
-    pub fn note(
+    pub fn append_change(
         &mut self,
-        change: Note,
+        change: PendingMessageChange,
         record: Option<&Record<'_>>,
-    ) -> Result<Offset, PendingRefusal> {
+    ) -> Result<Offset, PendingMessageError> {
         let DelaySchedule { partition, timers, .. } = self;
-        if !timers.pending.has_room_for(change) {
-            return Err(PendingRefusal::Full);
+        if !timers.pending.has_capacity_for(change) {
+            return Err(PendingMessageError::PartitionLimitReached);
         }
 
-        let batch = note_batch(change, record, partition.stamp()).map_err(ScheduleError::from)?;
+        let batch = build_change_batch(change, record, partition.new_record_timestamp())
+            .map_err(ScheduleError::from)?;
         let appended = match change {
             // The limits of the topic and the disk apply to new records.
-            Note::Half(_) => partition.append(&batch, Origin::Client, partition.min_in_sync())?,
+            PendingMessageChange::Half(_) => {
+                partition.append(&batch, AppendOrigin::Client, partition.min_in_sync())?
+            }
             _ => partition.append_delayed(&batch, self.epoch)?,
         };
         if appended.epoch != self.epoch {
-            return Err(AppendRefusal::NotLeader.into());
+            return Err(PartitionAppendError::NotLeader.into());
         }
 
-        timers.pending.apply(change, appended.info.first);
-        self.changes_end = appended.acknowledged_at;
-        Ok(appended.info.first)
+        timers.pending.apply(change, appended.info.first_offset);
+        self.changes_end = appended.end_offset;
+        Ok(appended.info.first_offset)
     }
 
     /// Adds timers for the delayed records up to the last stable offset, and advances the offsets below which no record waits any more.
     ///
     /// Returns whether the replicas have acknowledged all checkpoints, which are the hidden records that say which timers have fired.
     pub fn catch_up(&mut self) -> Result<bool, ScheduleError> {
-        let DelaySchedule { partition, timers, handled: handled_count, .. } = self;
-        let is_acknowledged = partition.outcome(self.checkpoints_end, self.epoch) == Some(Ok(()));
-        let last_stable = partition.log()?.last_stable(partition.high_watermark());
-        let unread = timers.scanned()..last_stable;
+        let DelaySchedule { partition, timers, handled_count, .. } = self;
+        let is_acknowledged =
+            partition.ack_outcome(self.checkpoints_end, self.epoch) == Some(Ok(()));
+        let last_stable = partition.log()?.last_stable_offset(partition.high_watermark());
+        let unread = timers.scanned_end()..last_stable;
         self.bytes_since_snapshot +=
             scan::for_each_delayed_record(partition, unread, |timer, _, batch| {
                 timers.add(timer, batch.base_offset);
                 *handled_count += 1;
             })?;
-        timers.scanned_to(last_stable);
+        timers.advance_scanned_end(last_stable);
         if is_acknowledged {
-            self.first_delayed_offset = timers.floor();
+            self.first_delayed_offset = timers.first_waiting_offset();
             self.in_flight = 0;
         }
         // Only now have all moved copies of recalled records been scanned.
@@ -250,10 +251,12 @@ impl DelaySchedule {
         }
 
         // The offset of the first open half record (uncommitted transactional message) counts only once the changes that led to it are acknowledged. Under load the latest change never is, so the previous value is tried too.
-        let latest =
-            (timers.pending.floor().unwrap_or(last_stable).min(last_stable), self.changes_end);
+        let latest = (
+            timers.pending.oldest_half_offset().unwrap_or(last_stable).min(last_stable),
+            self.changes_end,
+        );
         for (first_half, changes_end) in [self.next_first_half_offset, latest] {
-            if partition.outcome(changes_end, self.epoch) == Some(Ok(())) {
+            if partition.ack_outcome(changes_end, self.epoch) == Some(Ok(())) {
                 self.first_half_offset = first_half;
                 self.next_first_half_offset = latest;
             }
@@ -262,10 +265,9 @@ impl DelaySchedule {
     }
 
     /// Counts the delayed records that consumers cannot read yet, including those whose delivery is not acknowledged, and estimates their size.
-    #[deprecated = "RN:pub:3165720:waiting:backlog"]
-    pub fn waiting(&mut self) -> Result<DelayedBacklog, ScheduleError> {
+    pub fn backlog(&mut self) -> Result<DelayedBacklog, ScheduleError> {
         self.catch_up()?;
-        let count = self.timers.count(|range, visit| {
+        let count = self.timers.count_waiting(|range, visit| {
             scan::for_each_delayed_record(&self.partition, range, |timer, _, _| visit(timer))
                 .map(drop)
         })?;
@@ -275,13 +277,16 @@ impl DelaySchedule {
 
     /// Discards all delayed records that are not due yet, by appending a checkpoint that says that they are done. Returns their count and size.
     pub fn discard(&mut self) -> Result<DelayedBacklog, ScheduleError> {
-        let mut backlog = self.waiting()?;
+        let mut backlog = self.backlog()?;
         // Records whose delivery is under way are not discarded.
         backlog.count -= i64::try_from(self.in_flight).unwrap_or(0);
         if backlog.count > 0 {
-            let checkpoint = Mark::all_below(self.timers.scanned());
-            self.append_checkpoint_batch(&mark_batch(checkpoint, self.partition.now())?)?;
-            self.timers.mark(checkpoint);
+            let checkpoint = TimerCheckpoint::all_below(self.timers.scanned_end());
+            self.append_checkpoint_batch(&build_checkpoint_batch(
+                checkpoint,
+                self.partition.now(),
+            )?)?;
+            self.timers.apply_checkpoint(checkpoint);
         }
         // The response then waits until the checkpoint is acknowledged.
         self.changes_end = self.changes_end.max(self.checkpoints_end);
@@ -293,13 +298,13 @@ impl DelaySchedule {
     /// A move has to free twice what it copies. Otherwise a log full of waiting records would be copied again for every upload.
     pub fn plan_move(&mut self, end: Offset, blocked_bytes: u64) -> bool {
         if self.timers.bytes_below(end) <= SMALL_MOVE_BYTES.max(blocked_bytes / 2) {
-            self.move_below = self.move_below.max(end.min(self.timers.scanned()));
+            self.move_below = self.move_below.max(end.min(self.timers.scanned_end()));
         }
         self.has_to_move()
     }
 
     fn has_to_move(&self) -> bool {
-        self.timers.floor() < self.move_below
+        self.timers.first_waiting_offset() < self.move_below
     }
 
     /// Delivers some of the delayed records that are due, and moves some that block an upload to the end of the log. Also writes a snapshot of the timers when enough was scanned.
@@ -317,15 +322,17 @@ impl DelaySchedule {
 
         let checkpoints_end_before = self.checkpoints_end;
         // A simulation may choose the tiny limit.
-        if self.bytes_since_snapshot >= env::scheduler::limit(SNAPSHOT_INTERVAL_BYTES, 2 << 10) {
-            self.append_checkpoint_batch(&snapshot_batch(&self.timers, now)?)?;
+        if self.bytes_since_snapshot
+            >= env::scheduler::limit_or_tiny(SNAPSHOT_INTERVAL_BYTES, 2 << 10)
+        {
+            self.append_checkpoint_batch(&build_snapshot_batch(&self.timers, now)?)?;
             self.snapshot = Some((self.timers.clone(), self.checkpoints_end));
             self.bytes_since_snapshot = 0;
         }
 
-        self.reappend_records(node, Purpose::Fire(now))?;
+        self.reappend_records(node, TimerAction::Fire(now))?;
         if self.has_to_move() {
-            self.reappend_records(node, Purpose::Move(self.move_below))?;
+            self.reappend_records(node, TimerAction::Move(self.move_below))?;
         }
         if self.checkpoints_end != checkpoints_end_before {
             // Something was appended, and its acknowledgement will move the high watermark.
@@ -333,51 +340,59 @@ impl DelaySchedule {
         }
 
         // The passes above may have dropped offset ranges of an old snapshot in which nothing waits any more.
-        self.first_delayed_offset = self.timers.floor();
+        self.first_delayed_offset = self.timers.first_waiting_offset();
         Ok(self.timers.next_due())
     }
 
     /// Reads up to `REAPPEND_BYTES_MAX` of the delayed records that `action` selects, and appends them again: as visible copies if they are due, or still hidden in order to move them to the end of the log.
-    fn reappend_records(&mut self, node: &Node, action: Purpose) -> Result<(), ScheduleError> {
-        let mut selection = Round::new(&mut self.timers, action, REAPPEND_BYTES_MAX);
+    fn reappend_records(&mut self, node: &Node, action: TimerAction) -> Result<(), ScheduleError> {
+        let mut selection = TimerSelection::new(&mut self.timers, action, REAPPEND_BYTES_MAX);
         let id = self.partition.id();
         let topic_partition = (&*id.topic, id.index);
         while let Some(range) = selection.next_range() {
             scan::for_each_delayed_record(&self.partition, range, |timer, record, batch| {
                 if selection.is_recalled(timer) {
                     // A recalled record gets no copy, but its timer still has to be checkpointed.
-                    selection.offer(timer, || (Content::RECALLED, 0));
+                    selection.offer(timer, || (RecordContent::RECALLED, 0));
                 } else {
-                    selection
-                        .offer(timer, || Content::of(record, batch, topic_partition, timer.offset));
+                    selection.offer(timer, || {
+                        RecordContent::copy_delayed(record, batch, topic_partition, timer.offset)
+                    });
                 }
             })?;
         }
 
         let mut selected = selection.finish();
-        if let Purpose::Fire(now) = action {
+        if let TimerAction::Fire(now) = action {
             self.postpone_denied(node, &mut selected, now);
         }
 
-        self.handled += selected.len();
+        self.handled_count += selected.len();
         self.in_flight += selected.len();
         let mut remaining = selected.as_slice();
-        while let Some(batch) = next_batch(&mut remaining, action, self.partition.stamp()) {
+        while let Some(batch) =
+            build_next_batch(&mut remaining, action, self.partition.new_record_timestamp())
+        {
             self.append_checkpoint_batch(&batch?)?;
         }
         Ok(())
     }
 
     /// Postpones each due record whose producer an ACL now denies writing to the topic. Such a record was acknowledged, so it is kept until the denial is removed. Reports the last such denial to operators.
-    fn postpone_denied(&self, node: &Node, due: &mut [SelectedTimer<Content>], now: Timestamp) {
+    fn postpone_denied(
+        &self,
+        node: &Node,
+        due: &mut [SelectedTimer<RecordContent>],
+        now: Timestamp,
+    ) {
         let config = node.config();
         let image = node.image();
         let topic = &self.partition.id().topic;
 
         let mut last_denial = None;
         for SelectedTimer { content, .. } in due {
-            let Some(author) = content.author().and_then(Author::decode) else { continue };
-            if let Some(denial) = author.denial(&config.security, image.policy(), topic) {
+            let Some(author) = content.author().and_then(RecordAuthor::decode) else { continue };
+            if let Some(denial) = author.denying_acl(&config.security, image.policy(), topic) {
                 content.postpone(now);
                 last_denial = Some(denial);
             }
@@ -386,13 +401,13 @@ impl DelaySchedule {
         if let Some(denial) = last_denial {
             let reason =
                 format!("a delayed message of {topic} waits, because of the ACL '{denial}'");
-            replicas::refusals::note("kafka", &reason);
+            replicas::refusals::record_limit_hit("kafka", &reason);
         }
     }
 
     /// Appends a batch with a checkpoint or a snapshot, and remembers the offset that has to be acknowledged.
     fn append_checkpoint_batch(&mut self, batch: &[u8]) -> Result<(), ScheduleError> {
-        self.checkpoints_end = self.partition.append_delayed(batch, self.epoch)?.acknowledged_at;
+        self.checkpoints_end = self.partition.append_delayed(batch, self.epoch)?.end_offset;
         Ok(())
     }
 }

@@ -15,13 +15,13 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::error::ScheduleError;
 use super::schedule::DelaySchedule;
-use crate::drops::Drops;
+use crate::drops::DropCounters;
 use replicas::Node;
 use replicas::Replicas;
 use replicas::Topic;
 use replicas::error::PartitionError;
-use replicas::offsets::{OffsetRefusal, delete_records};
-use replicas::read::wait_for_more;
+use replicas::offsets::{OffsetError, delete_records};
+use replicas::read::wait_for_records;
 
 /// How many steps may run at the same time, and how many loads. Each takes a thread and some megabytes.
 const CONCURRENCY_MAX: usize = 4;
@@ -43,7 +43,7 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Delays {
     pub(super) replicas: Arc<Replicas>,
-    pub(crate) drops: Arc<Drops>,
+    pub(crate) drops: Arc<DropCounters>,
     context: Arc<WorkerContext>,
     pub(super) workers: Mutex<HashMap<(TopicId, i32), WorkerHandle>>,
 }
@@ -81,7 +81,7 @@ pub(super) struct DelayWorker {
 }
 
 impl Delays {
-    pub(crate) fn new(replicas: Arc<Replicas>, drops: Arc<Drops>) -> Delays {
+    pub(crate) fn new(replicas: Arc<Replicas>, drops: Arc<DropCounters>) -> Delays {
         let env = replicas.node.env.clone();
         let context = WorkerContext {
             env,
@@ -99,7 +99,7 @@ impl Delays {
         }
         self.stop_outdated_workers();
         for partition in topic
-            .partitions()
+            .local_partitions()
             .into_iter()
             .filter(|partition| partition.is_leader() && !partition.is_mirror())
         {
@@ -133,7 +133,7 @@ impl Delays {
         partition: &Arc<Partition>,
         deletable: bool,
         before: Option<Offset>,
-    ) -> Result<Offset, OffsetRefusal> {
+    ) -> Result<Offset, OffsetError> {
         let old_start = partition.log_start();
         let check = |end| self.check_deletion(partition, end);
         let start = delete_records(&self.replicas.node, partition, deletable, before, check)?;
@@ -163,12 +163,12 @@ impl Delays {
         }
         if partition.is_mirror() {
             // The source cluster deletes no waiting record, so a mirror may delete what its source has.
-            return partition.source_start().max(log.log_start()).min(high_watermark);
+            return partition.mirror_source_start().max(log.log_start()).min(high_watermark);
         }
         // Without a loaded schedule, as on a follower, nothing may go. A follower deletes only what its leader has deleted.
         let first_waiting = self
             .worker_of(partition)
-            .and_then(|worker| Some(worker.schedule.lock().as_ref()?.floor()));
+            .and_then(|worker| Some(worker.schedule.lock().as_ref()?.first_waiting_offset()));
         first_waiting.map_or(log.log_start(), |first_waiting| first_waiting.min(high_watermark))
     }
 
@@ -185,17 +185,18 @@ impl Delays {
             OffsetSet::from_iter([self.first_undelivered_offset(partition, log)..Offset::MAX]);
         if partition.is_mirror() && partition.delays_delivery() {
             // After a failed read, everything stays claimed.
-            for gap in DelaySchedule::gaps_of_mirror(partition, log.log_start()).unwrap_or_default()
+            for gap in DelaySchedule::unneeded_ranges_of_mirror(partition, log.log_start())
+                .unwrap_or_default()
             {
                 claims.remove(gap);
             }
         } else if let Some(worker) = self.worker_of(partition)
             && let Some(schedule) = worker.schedule.lock().as_mut()
         {
-            for gap in schedule.gaps() {
+            for gap in schedule.unneeded_ranges() {
                 claims.remove(gap);
             }
-            if schedule.plan_snapshot(deletable_end.min(log.active_segment())) {
+            if schedule.plan_snapshot(deletable_end.min(log.active_base_offset())) {
                 worker.wakeup.notify_one();
             }
         }
@@ -215,12 +216,12 @@ impl Delays {
         let id = partition.id();
         // Records move only while all replicas are in sync. One that lacks the moved record could lose it in an unclean election.
         let metadata = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
-        let may_move = metadata.is_some_and(metadata::PartitionImage::is_whole)
+        let may_move = metadata.is_some_and(metadata::PartitionImage::is_fully_in_sync)
             && log.config().tiering.is_some_and(|tiering| tiering.is_uploading);
 
         if let Some(worker) = self.worker_of(partition).filter(|_| may_move) {
             let uploadable_end =
-                log.active_segment().max(log.expired(partition.high_watermark())?.0);
+                log.active_base_offset().max(log.preview_retention(partition.high_watermark())?.0);
             let blocked_bytes = log.size_of_segments(first_waiting..uploadable_end);
             if worker
                 .schedule
@@ -235,21 +236,21 @@ impl Delays {
     }
 
     /// Rejects the deletion of the records below `end` if a backup is being finished, or if one of them still waits for its delayed delivery.
-    fn check_deletion(&self, partition: &Partition, end: Offset) -> Result<(), OffsetRefusal> {
-        if self.replicas.holds_trims() {
-            return Err(OffsetRefusal::Unavailable("a backup is being finished".to_owned()));
+    fn check_deletion(&self, partition: &Partition, end: Offset) -> Result<(), OffsetError> {
+        if self.replicas.are_deletions_blocked() {
+            return Err(OffsetError::Unavailable("a backup is being finished".to_owned()));
         }
         if !partition.delays_delivery() {
             return Ok(());
         }
 
         // Without a loaded schedule, nobody knows which records wait. The client gets a retriable error.
-        let worker = self.worker_of(partition).ok_or(PartitionError::EndUnknown)?;
+        let worker = self.worker_of(partition).ok_or(PartitionError::HighWatermarkUnknown)?;
         let mut schedule = worker.schedule.lock();
-        let schedule = schedule.as_mut().ok_or(PartitionError::EndUnknown)?;
+        let schedule = schedule.as_mut().ok_or(PartitionError::HighWatermarkUnknown)?;
         schedule.catch_up().map_err(|_| PartitionError::Offline)?;
-        match schedule.floor() {
-            first if first < end => Err(OffsetRefusal::Undelivered { first }),
+        match schedule.first_waiting_offset() {
+            first if first < end => Err(OffsetError::Undelivered { first }),
             _ => Ok(()),
         }
     }
@@ -258,7 +259,7 @@ impl Delays {
 impl DelayWorker {
     /// Whether the partition still exists, and is in the worker's leader epoch.
     pub(super) fn is_current(&self) -> bool {
-        !self.partition.is_retired() && self.partition.leader_epoch() == self.epoch
+        !self.partition.is_stopped() && self.partition.leader_epoch() == self.epoch
     }
 
     fn now(&self) -> Timestamp {
@@ -269,16 +270,18 @@ impl DelayWorker {
     async fn run(self: Arc<DelayWorker>) {
         let mut last_error = String::new();
         // A closed, empty log need not be opened, so this waits for its first record or a request.
-        while let Some((_, end)) = self.partition.at_rest().filter(|(start, end)| start == end) {
+        while let Some((_, end)) =
+            self.partition.closed_log_offsets().filter(|(start, end)| start == end)
+        {
             let watched = [(self.partition.clone(), end)];
             tokio::select! {
-                () = wait_for_more(&watched) => {}
+                () = wait_for_records(&watched) => {}
                 () = self.wakeup.notified() => break,
             }
         }
         loop {
             let Err(error) = self.load_and_deliver().await;
-            if !self.is_current() || self.partition.fenced().is_some() {
+            if !self.is_current() || self.partition.log_dir_failure().is_some() {
                 return;
             }
 
@@ -313,7 +316,7 @@ impl DelayWorker {
             })
             .await;
             tokio::select! {
-                () = wait_for_more(&watched) => {}
+                () = wait_for_records(&watched) => {}
                 () = self.wakeup.notified() => {}
                 () = self.sleep_until(next_due) => {}
             }
@@ -335,7 +338,7 @@ impl DelayWorker {
         let mut schedule = slot.take().ok_or(ScheduleError::Interrupted)?;
         let next_due = schedule.step(&self.context.node, self.now())?;
         self.update_next_check(&schedule);
-        let record_count = std::mem::take(&mut schedule.handled);
+        let record_count = std::mem::take(&mut schedule.handled_count);
         *slot = Some(schedule);
         Ok((next_due, record_count))
     }
@@ -343,7 +346,7 @@ impl DelayWorker {
     /// Stores in `next_check_ms` when the next half record (an uncommitted transactional message) is due for a check with its producer.
     pub(super) fn update_next_check(&self, schedule: &DelaySchedule) {
         let next = schedule.timers.pending.next_check();
-        self.next_check_ms.store(next.map_or(i64::MAX, |key| key.due.0), Ordering::Relaxed);
+        self.next_check_ms.store(next.map_or(i64::MAX, |key| key.due_time.0), Ordering::Relaxed);
     }
 
     /// Runs `work` on a blocking thread, once one of `permits` is free. Those limit how many partitions do such work at a time.

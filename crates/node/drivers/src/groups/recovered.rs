@@ -6,7 +6,7 @@
 use coordinators::{CommittedOffset, FetchedPartition, FetchedTopic, GroupError, ShareChange};
 use metadata::{Image, TopicId};
 use records::LeaderEpoch;
-use replicas::positions::{LogPosition, Validation};
+use replicas::positions::{LogPosition, PositionValidation};
 
 use super::{Groups, OFFSETS_TOPIC};
 use crate::elections::{coordinator_partition, last_truncation_epoch, share_state_election_epoch};
@@ -51,7 +51,7 @@ impl Groups {
         // With too few replicas, storing a correction would fail and force a reload of the groups.
         let shard = coordinator
             .shard_of(group)
-            .filter(|shard| is_for_consumer && !shard.partition().lacks_replicas());
+            .filter(|shard| is_for_consumer && !shard.partition().is_under_min_isr());
         for FetchedTopic { topic, partitions, .. } in &mut topics {
             for fetched in partitions {
                 let Some(LogPosition { topic: topic_id, partition: index, .. }) =
@@ -60,7 +60,7 @@ impl Groups {
                     continue;
                 };
                 // `validations` has one entry for each suspect offset, in the same order.
-                let valid_position = validations.next().and_then(Validation::position);
+                let valid_position = validations.next().and_then(PositionValidation::position);
                 let Some(stored) = &mut fetched.offset else { continue };
                 let Some(LogPosition { offset: valid_offset, .. }) = valid_position else {
                     if is_for_consumer {
@@ -76,12 +76,12 @@ impl Groups {
                     } else {
                         stored.leader_epoch
                     },
-                    committed_in: last_truncation_epoch(&image, topic_id, index),
+                    commit_leader_epoch: last_truncation_epoch(&image, topic_id, index),
                     ..stored.clone()
                 };
 
                 if let Some(shard) = &shard {
-                    coordinator.change(shard, |machine, _, _| {
+                    coordinator.update_machine(shard, |machine, _, _| {
                         machine.correct_offset(group, topic, index, stored, &corrected).into()
                     });
                 }
@@ -126,7 +126,8 @@ impl Groups {
             result => result.map_err(|error| error.to_string())?.topics,
         };
         Ok(used_topics.iter().any(|used_topic| {
-            used_topic.id == topic.0.into_bytes() && used_topic.state_recovery.0 < recovery_epoch
+            used_topic.id == topic.0.into_bytes()
+                && used_topic.state_recovery_epoch.0 < recovery_epoch
         }))
     }
 }
@@ -140,7 +141,7 @@ fn position_to_validate(
     let stored = fetched.offset.as_ref()?;
     let topic = image.topic(topic)?;
     let safety = &topic.partition(fetched.partition)?.safety;
-    let epoch = super::commit_epoch_if_truncated(safety, stored.committed_in)?;
+    let epoch = super::commit_epoch_if_truncated(safety, stored.commit_leader_epoch)?;
     Some(LogPosition {
         topic: topic.id,
         partition: fetched.partition,

@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use metadata::topology::Queue;
 use records::Offset;
-use records::delivery::{Progress, QueueId, QueueState, StateOperation};
+use records::delivery::{QueueId, QueueState, RecordDeliveryState, StateOperation};
 use replication::Partition;
 
 use super::direct::DirectQueue;
@@ -28,9 +28,12 @@ const CONCURRENT_TRIM_CHECKS: usize = 16;
 
 /// The names under which an AMQP queue's progress is stored, one for each priority level. A stream queue has none.
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
-    let level_count =
-        if queue.rules.is_stream() { 0 } else { u64::from(queue.rules.level_of(u8::MAX)) + 1 };
-    (0..level_count).map(|level| anchored::name(queue.id.wrapping_add(level), 0))
+    let level_count = if queue.arguments.is_stream() {
+        0
+    } else {
+        u64::from(queue.arguments.priority_level(u8::MAX)) + 1
+    };
+    (0..level_count).map(|level| anchored::queue_name(queue.id.wrapping_add(level), 0))
 }
 
 impl Queues {
@@ -42,7 +45,7 @@ impl Queues {
     ) -> Option<log::OffsetSet> {
         let queue =
             self.find_open_queue(name, queue_id(partition)).filter(|queue| queue.is_current())?;
-        queue.with_machine(|machine| machine.unfinished().collect())
+        queue.with_machine(|machine| machine.unfinished_ranges().collect())
     }
 
     /// The offsets of a partition that an AMQP queue is done with, in order, according to its stored progress. Acknowledgements that are not stored yet are missing.
@@ -52,12 +55,12 @@ impl Queues {
         queue: &Queue,
         partition: i32,
     ) -> Result<Vec<Range<Offset>>, GroupError> {
-        if queue.rules.is_stream() {
+        if queue.arguments.is_stream() {
             // A stream queue stores no progress.
             return Ok(Vec::new());
         }
 
-        let request = [QueueState::of(QueueId { topic: queue.topic.0.into_bytes(), partition })];
+        let request = [QueueState::empty(QueueId { topic: queue.topic.0.into_bytes(), partition })];
         // Each priority level has its own progress, and skips the records of the others. So a record is done once it is done in all.
         let mut done_in_all = Vec::from([Offset::ZERO..Offset(i64::MAX)]);
         for name in progress_names(queue) {
@@ -78,11 +81,13 @@ impl Queues {
             let image = self.node.image();
             let metadata =
                 image.topic_by_id(queue.topic).and_then(|topic| topic.partition(partition));
-            if metadata.is_some_and(|metadata| metadata.safety.may_be_cut_after(leader_epoch)) {
+            if metadata.is_some_and(|metadata| metadata.safety.may_be_truncated_after(leader_epoch))
+            {
                 return Ok(Vec::new());
             }
 
-            let done_ranges = ranges.into_iter().filter(|range| range.progress == Progress::Done);
+            let done_ranges =
+                ranges.into_iter().filter(|range| range.progress == RecordDeliveryState::Done);
             let done = start
                 .map(|start| Offset::ZERO..start)
                 .into_iter()
@@ -118,7 +123,7 @@ impl Queues {
         let queue = self.node.image().topology().queue_of(partition.id().topic_id)?.clone();
         let open = |name| DirectQueue::open(self.clone(), name, &partition);
         let levels = try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await.ok()?;
-        DirectQueue::pass_deleted(&levels);
+        DirectQueue::skip_deleted(&levels);
 
         Some(())
     }

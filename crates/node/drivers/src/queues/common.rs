@@ -10,7 +10,7 @@ use env::clock::{Deadline, Timer};
 use metadata::TopicId;
 use uuid::Uuid;
 
-use crate::drops::Reader;
+use crate::drops::ConsumerKind;
 use crate::requests::PartitionOffsets;
 
 /// How often a subscription stores new leases, and checks for a reset that its node was not told of. It ends after `IDLE_SWEEPS_MAX`
@@ -50,9 +50,13 @@ pub(super) struct DeletedTopic {
 }
 
 /// The kind of consumer that the queue `name` serves, for the counts of dropped messages. The queue must not be one of AMQP.
-pub(super) fn consumer_kind_of(name: &str) -> Reader {
+pub(super) fn consumer_kind_of(name: &str) -> ConsumerKind {
     // Only the name of a shared subscription's queue contains a start offset then.
-    if anchored::start_of(name).is_some() { Reader::Share } else { Reader::Group }
+    if anchored::start_offset_of(name).is_some() {
+        ConsumerKind::Share
+    } else {
+        ConsumerKind::Group
+    }
 }
 
 pub(super) async fn sleep_until(deadline: Deadline) {

@@ -5,7 +5,9 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use coordinators::queue::{Holder, NotHeld, Rules, Settlement, Verdict};
+use coordinators::queue::{
+    AcknowledgeType, AcknowledgedRange, ConsumerId, NotAcquired, QueueConfig,
+};
 use env::clock::Deadline;
 use parking_lot::Mutex;
 use records::Offset;
@@ -21,11 +23,10 @@ use replicas::error::PartitionError;
 
 /// A consumer of a share group, or of another kind of queue. Dropping it releases its records.
 #[derive(Debug)]
-#[deprecated = "RN:pub:1706107:Consumer:QueueConsumer"]
-pub struct Consumer {
+pub struct QueueConsumer {
     pub(super) driver: Arc<Queues>,
     pub(super) group: Arc<str>,
-    pub(super) name: Holder,
+    pub(super) name: ConsumerId,
     pub(super) style: ConsumerStyle,
     /// Notified when a queue may have more to offer.
     pub(super) wakeup: Arc<Notify>,
@@ -58,11 +59,10 @@ pub enum SettleError {
     Partition(#[from] PartitionError),
     /// None of the acknowledgements counts.
     #[error(transparent)]
-    NotHeld(#[from] NotHeld),
+    NotHeld(#[from] NotAcquired),
     /// The group does not allow to renew locks.
     #[error("share.renew.acknowledge.enable is off for this group")]
-    #[deprecated = "RN:pub:7730120:NoRenewal:RenewalDisabled"]
-    NoRenewal,
+    RenewalDisabled,
     /// The acknowledgements count, unless the leader changes before they are stored.
     #[error("the acknowledgements were not stored in time")]
     TimedOut,
@@ -72,11 +72,11 @@ pub enum SettleError {
 type OpenOutcome = Result<Option<Arc<LeaderQueue>>, PartitionError>;
 pub(super) type OpenedQueue = (QueueId, OpenOutcome);
 
-impl Consumer {
+impl QueueConsumer {
     /// Creates a consumer that reads no queue (share partition) yet. No other consumer of the group may have its name.
     #[must_use]
-    pub fn new(driver: Arc<Queues>, group: Arc<str>, name: Holder) -> Consumer {
-        Consumer {
+    pub fn new(driver: Arc<Queues>, group: Arc<str>, name: ConsumerId) -> QueueConsumer {
+        QueueConsumer {
             driver,
             group,
             name,
@@ -138,22 +138,21 @@ impl Consumer {
         let config = self.queue_config();
         let slots = std::mem::take(&mut *self.slots.lock());
         for queue in slots.into_values().filter_map(|slot| slot.queue) {
-            queue.update_machine(&config, |machine| machine.abandon(&self.name, now, &config));
+            queue.update_machine(&config, |machine| machine.release_all(&self.name, now, &config));
             queue.remove_consumer(&self.wakeup);
         }
     }
 
     /// Applies acknowledgements to a queue at once. The future waits until they are stored, and may be dropped.
-    #[deprecated = "RN:pub:2431815:settle:acknowledge"]
-    pub fn settle(
+    pub fn acknowledge(
         &self,
         id: QueueId,
-        acknowledgements: &[Settlement],
+        acknowledgements: &[AcknowledgedRange],
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
         self.driver.await_stored(self.apply_acknowledgements(id, acknowledgements))
     }
 
-    pub(super) fn queue_config(&self) -> Rules {
+    pub(super) fn queue_config(&self) -> QueueConfig {
         self.driver.queue_config(&self.group, self.style)
     }
 
@@ -161,26 +160,28 @@ impl Consumer {
     fn apply_acknowledgements(
         &self,
         id: QueueId,
-        acknowledgements: &[Settlement],
+        acknowledgements: &[AcknowledgedRange],
     ) -> Result<(Arc<LeaderQueue>, u64), SettleError> {
         // Fails unless this broker leads the partition.
         self.leader_partition(id)?;
-        if acknowledgements.iter().any(|(_, kind)| *kind == Verdict::Renew)
+        if acknowledgements.iter().any(|(_, kind)| *kind == AcknowledgeType::Renew)
             && !self.driver.node.group_settings(&self.group).queue.renew_enabled
         {
-            return Err(SettleError::NoRenewal);
+            return Err(SettleError::RenewalDisabled);
         }
 
         let first_offset =
             acknowledgements.first().map_or(Offset::ZERO, |(offsets, _)| offsets.start);
-        let not_acquired = NotHeld(first_offset);
+        let not_acquired = NotAcquired(first_offset);
         let queue = self.slots.lock().get(&id).and_then(|slot| slot.queue.clone());
         let queue = queue.filter(|queue| queue.is_current()).ok_or(not_acquired)?;
 
         let now = self.driver.node.env.clock.monotonic();
         let config = self.queue_config();
         let result = queue.update_machine(&config, |machine| {
-            machine.settle(&self.name, acknowledgements, (now, &config)).map(|()| machine.version())
+            machine
+                .acknowledge(&self.name, acknowledgements, (now, &config))
+                .map(|()| machine.version())
         });
         // A queue that is still loading has no acquired records.
         let version = result.unwrap_or(Err(not_acquired))?;
@@ -227,10 +228,10 @@ impl Consumer {
     /// The partition of a queue. Fails unless this broker leads it and is in contact with the quorum.
     fn leader_partition(&self, id: QueueId) -> Result<Arc<Partition>, PartitionError> {
         // Another leader may be delivering the same records.
-        if self.driver.node.is_cut_off() {
+        if self.driver.node.is_cut_off_from_quorum() {
             return Err(PartitionError::NotLeader);
         }
-        self.driver.replicas.topic(TopicRef::Id(topic_id(id.topic)))?.partition(id.partition)
+        self.driver.replicas.topic(TopicRef::Id(topic_id(id.topic)))?.leader_partition(id.partition)
     }
 }
 
@@ -256,7 +257,7 @@ impl Queues {
     }
 }
 
-impl Drop for Consumer {
+impl Drop for QueueConsumer {
     fn drop(&mut self) {
         self.close();
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coordinators::queue::{DeadLetterBatch, DeadRange};
-use log::Wait;
+use log::DiskWait;
 use records::Timestamp;
 use replication::Partition;
 
@@ -15,9 +15,11 @@ use super::common::ConsumerStyle;
 use super::group::{Backoff, QueueGroup};
 use super::leader_queue::LeaderQueue;
 use super::table::Queues;
-use replicas::EarlierLetters;
-use replicas::error::ReadRefusal;
-use replicas::read::{BUCKET_WAIT, Cache, Isolation, downloaded, read};
+use replicas::DuplicateSearch;
+use replicas::error::PartitionReadError;
+use replicas::read::{
+    DOWNLOAD_TIMEOUT, Isolation, RemoteLogCache, read_for_consumer, read_with_download,
+};
 
 /// Ranges of one queue that are looked at for one batch of dead letters.
 const DEAD_RANGES_PER_BATCH_MAX: usize = 1_024;
@@ -45,7 +47,7 @@ impl QueueGroup {
             let mut has_written = false;
             for queue in self.current_queues() {
                 let dead_ranges = queue.with_machine(|machine| {
-                    machine.dead().take(DEAD_RANGES_PER_BATCH_MAX).collect::<Vec<_>>()
+                    machine.dead_ranges().take(DEAD_RANGES_PER_BATCH_MAX).collect::<Vec<_>>()
                 });
                 let Some(dead_ranges) = dead_ranges.filter(|dead_ranges| !dead_ranges.is_empty())
                 else {
@@ -89,7 +91,7 @@ impl QueueGroup {
         let would_leak_records = settings.dead_letter_topic.as_ref().is_some_and(|configured| {
             let config = driver.node.config();
             let image = driver.node.image();
-            security::Decision::reveals_letters(
+            security::AccessDecision::dead_letters_leak_source(
                 &config.security,
                 image.policy().acls(),
                 group,
@@ -110,9 +112,9 @@ impl QueueGroup {
             let topic = driver.replicas.dead_letter_topic(&name, uses_leases).await?;
             // Each source partition has a fixed partition in the dead-letter topic.
             let partition = queue.id.partition % i32::try_from(topic.partition_count())?.max(1);
-            let end = driver.replicas.letters_end(&topic, partition).await?;
+            let end = driver.replicas.dead_letter_end_offset(&topic, partition).await?;
             // If this attempt fails with an unknown outcome, the next looks for its duplicates from this end offset on.
-            target = Some((topic, partition, EarlierLetters::Since(end)));
+            target = Some((topic, partition, DuplicateSearch::Since(end)));
         }
         // Forces a write of the queue's state, which proves that this broker is still its leader. That comes after the end offset was found, so the dead letters of a later leader follow that offset.
         if !queue.await_stored(queue.force_write()).await {
@@ -138,29 +140,34 @@ impl QueueGroup {
 
             let downloads = driver.replicas.downloads.clone();
             let requested_ranges = dead_ranges;
-            let building = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
-                let builder =
-                    DeadLetterBatch::new(origin.clone(), requested_ranges.clone(), now, bytes_max)
-                        .with_topic_id(source.id().topic_id.0.to_string());
-                build_dead_letter_batch(builder, &downloads, includes_copies.then_some(&source))
-            });
+            let building =
+                read_with_download(&driver.replicas.cold_reads, DOWNLOAD_TIMEOUT, move || {
+                    let builder = DeadLetterBatch::new(
+                        origin.clone(),
+                        requested_ranges.clone(),
+                        now,
+                        bytes_max,
+                    )
+                    .with_topic_id(source.id().topic_id.0.to_string());
+                    build_dead_letter_batch(builder, &downloads, includes_copies.then_some(&source))
+                });
             let (batch, covered_ranges) = building.await?;
             dead_ranges = covered_ranges;
 
             let earlier = *queue.possible_dead_letters.lock().get_or_insert(since_current_end);
-            driver.replicas.write_letters(&topic, partition, batch, earlier).await?;
+            driver.replicas.write_dead_letters(&topic, partition, batch, earlier).await?;
         }
 
         queue.update_machine(&driver.queue_config(&self.id, self.consumer_style()), |machine| {
             for range in &dead_ranges {
-                machine.dead_lettered(&range.offsets);
+                machine.mark_dead_lettered(&range.offsets);
             }
             // The search for duplicates ends with a successful write. But an earlier leader may have written any of the dead letters that this one has found waiting, so for those it goes on until none is left.
-            let is_drained = machine.dead().next().is_none();
+            let is_drained = machine.dead_ranges().next().is_none();
             queue
                 .possible_dead_letters
                 .lock()
-                .take_if(|earlier| is_drained || matches!(earlier, EarlierLetters::Since(_)));
+                .take_if(|earlier| is_drained || matches!(earlier, DuplicateSearch::Since(_)));
         });
         Ok(())
     }
@@ -171,12 +178,13 @@ impl QueueGroup {
 /// Returns the batch, and the ranges of records that it covers.
 fn build_dead_letter_batch(
     mut builder: DeadLetterBatch,
-    downloads: &Cache,
+    downloads: &RemoteLogCache,
     source: Option<&Arc<Partition>>,
-) -> Result<(Bytes, Vec<DeadRange>), ReadRefusal> {
-    let storage_error = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
-    let first_offset = builder.wanted();
-    while let Some(offset) = builder.wanted() {
+) -> Result<(Bytes, Vec<DeadRange>), PartitionReadError> {
+    let storage_error =
+        |error: &dyn std::error::Error| PartitionReadError::Storage(error.to_string());
+    let first_offset = builder.next_offset();
+    while let Some(offset) = builder.next_offset() {
         let Some(source) = source else {
             builder.add_reference();
             continue;
@@ -185,18 +193,20 @@ fn build_dead_letter_batch(
         // Reads exactly one batch.
         let bytes_max = 0;
         let at_least_one = true;
-        match read(
+        match read_for_consumer(
             downloads,
             source,
             offset,
             bytes_max,
             at_least_one,
-            Wait::ForDisk,
+            DiskWait::Allowed,
             Isolation::Uncommitted,
         ) {
-            Err(ReadRefusal::OutOfRange { start, .. }) if offset < start => builder.add_reference(),
+            Err(PartitionReadError::OutOfRange { start, .. }) if offset < start => {
+                builder.add_reference()
+            }
             // Does not wait for tiered storage once the batch has something. The next batch has the rest.
-            Err(ReadRefusal::Downloading(_)) if Some(offset) != first_offset => break,
+            Err(PartitionReadError::Downloading(_)) if Some(offset) != first_offset => break,
             // A new leader may not serve the offset yet. Then there is no batch, which is a failure.
             fetched => {
                 let records = fetched?.slice.load().map_err(|error| storage_error(&error))?;

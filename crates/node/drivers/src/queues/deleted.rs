@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use coordinators::queue::{Queue, keyed};
+use coordinators::queue::{SharePartition, keyed};
 use env::JoinSet;
 use futures_util::future::join_all;
 use metadata::{TopicId, topology};
@@ -17,7 +17,7 @@ use replicas::topics::SHARE_STATE_TOPIC;
 use super::amqp_queues::progress_names;
 use super::common::{DeletedTopic, consumer_kind_of};
 use super::table::Queues;
-use crate::drops::{DropReason, Reader};
+use crate::drops::{ConsumerKind, DropReason};
 use crate::requests::{CountStoredBacklogs, NODE_TIMEOUT, PartitionOffsets};
 
 impl Queues {
@@ -25,12 +25,12 @@ impl Queues {
     pub(crate) fn record_deleted_topic(&self, topic: &Topic) {
         let id = topic.id.0.into_bytes();
         let leader_partitions =
-            topic.partitions().into_iter().filter(|partition| partition.is_leader());
+            topic.local_partitions().into_iter().filter(|partition| partition.is_leader());
         let log_ranges = leader_partitions.map(|partition| {
             (
                 partition.id().index,
                 partition.log_start().0,
-                partition.high_watermark().max(partition.committed()).0,
+                partition.high_watermark().max(partition.high_watermark_to_checkpoint()).0,
             )
         });
         let log_ranges = Vec::from_iter(log_ranges.filter(|(_, start, end)| start < end));
@@ -43,13 +43,13 @@ impl Queues {
         for group in self.open_groups.lock().values() {
             for queue in group.queues.lock().values().filter(|queue| queue.id.topic == id) {
                 let Some(offsets) = log_range_of(&log_ranges, queue.id.partition) else { continue };
-                let count_backlog = |machine: &Queue| {
-                    let in_flight = machine.tally(offsets.start);
-                    let unread = (offsets.end - machine.end().max(offsets.start)).max(0);
+                let count_backlog = |machine: &SharePartition| {
+                    let in_flight = machine.count_in_flight(offsets.start);
+                    let unread = (offsets.end - machine.end_offset().max(offsets.start)).max(0);
                     // A keyed queue takes only the records of one key, so most of the unread ones are not its own.
                     let is_keyed = keyed::key_of(&group.id).is_some();
                     in_flight.ready
-                        + in_flight.held
+                        + in_flight.acquired
                         + in_flight.waiting
                         + if is_keyed { 0 } else { unread }
                 };
@@ -77,9 +77,9 @@ impl Queues {
     ) -> Vec<(Arc<str>, i32, i64)> {
         let mut backlogs = Vec::new();
         for shard in self.coordinator.shards() {
-            shard.look(|machine| {
-                let queues = machine
-                    .waiting_in(topic.0.into_bytes(), |index| log_range_of(log_ranges, index));
+            shard.with_machine(|machine| {
+                let queues =
+                    machine.backlogs(topic.0.into_bytes(), |index| log_range_of(log_ranges, index));
                 // A group may have a queue for each record key. Those without a backlog are left out.
                 let reported =
                     queues.filter(|&(name, _, count)| count > 0 || keyed::key_of(name).is_none());
@@ -94,7 +94,7 @@ impl Queues {
     /// Reports the undelivered messages of each deleted topic as dropped, as long as the broker runs.
     pub(super) async fn run_deletion_reports(self: Arc<Queues>) {
         // Only the metadata from before a deletion tells whether the topic had an AMQP queue.
-        let mut applied = self.node.applied.subscribe();
+        let mut applied = self.node.applied_version.subscribe();
         let mut previous_image = self.node.image();
         let mut reports = JoinSet::new();
         while applied.changed().await.is_ok() {
@@ -145,7 +145,7 @@ impl Queues {
         // An exclusive or auto-delete queue, whose topic ends with it.
         let is_temporary = amqp_queue.as_deref().is_some_and(|amqp_queue| {
             amqp_queue.owns_topic
-                && (amqp_queue.declared.owner.is_some() || amqp_queue.was_consumed)
+                && (amqp_queue.declaration.owner.is_some() || amqp_queue.was_consumed)
         });
         for &(partition, start, end) in &deleted.log_ranges {
             // An AMQP queue has one progress for each priority level. Each covers all offsets, so the largest count is reported. A level that was never opened has finished nothing.
@@ -156,7 +156,7 @@ impl Queues {
             if is_temporary {
                 record_temporary_queue_drop(&deleted.name, count);
             } else {
-                report(Reader::Queue, "", partition, count);
+                report(ConsumerKind::Queue, "", partition, count);
             }
         }
 
@@ -171,8 +171,9 @@ impl Queues {
 /// alert.
 fn record_temporary_queue_drop(topic: &str, message_count: i64) {
     let detail = "an exclusive or auto-delete queue has ended";
-    let details = activity::drops::DropDetails { topic: Some(topic), place: None, detail };
-    activity::drops::note("", "queue_ended", message_count.try_into().unwrap_or(0), details);
+    let details =
+        activity::drops::DropDetails { topic: Some(topic), partition_offset: None, detail };
+    activity::drops::record("", "queue_ended", message_count.try_into().unwrap_or(0), details);
 }
 
 /// The offsets that a partition of a deleted topic had.

@@ -3,23 +3,23 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use coordinators::queue::{Holder, Queue, Rules};
+use coordinators::queue::{ConsumerId, QueueConfig, SharePartition};
 use records::Offset;
 use records::delivery::QueueId;
 use replicas::error::PartitionError;
 use replication::Partition;
 
 use super::common::ConsumerStyle;
-use super::consumer::Consumer;
+use super::consumer::QueueConsumer;
 use super::leader_queue::LeaderQueue;
 use super::table::Queues;
 
 /// A queue (share partition) whose caller delivers the records itself, as AMQP does. It stays open until this is dropped. The caller has to release the records that it holds before that.
 #[derive(Debug)]
 pub struct DirectQueue {
-    consumer: Consumer,
+    consumer: QueueConsumer,
     queue: Arc<LeaderQueue>,
-    config: Rules,
+    config: QueueConfig,
 }
 
 impl DirectQueue {
@@ -36,7 +36,7 @@ impl DirectQueue {
             topic: partition.id().topic_id.0.into_bytes(),
             partition: partition.id().index,
         };
-        let mut consumer = Consumer::new(driver, name, Holder::default());
+        let mut consumer = QueueConsumer::new(driver, name, ConsumerId::default());
         consumer.style = ConsumerStyle::Direct;
         consumer.subscribe(id).map_err(|_| PartitionError::NotLeader)?;
 
@@ -51,28 +51,25 @@ impl DirectQueue {
     /// Whether this node may still deliver from the queue.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        self.queue.is_current() && !self.consumer.driver.node.is_cut_off()
+        self.queue.is_current() && !self.consumer.driver.node.is_cut_off_from_quorum()
     }
 
     /// Calls `change` with the queue's state machine, and returns its result. Changes are stored soon.
-    #[deprecated = "RN:pub:3155122:with:update"]
-    pub fn with<T: Default>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+    pub fn update<T: Default>(&self, change: impl FnOnce(&mut SharePartition) -> T) -> T {
         self.queue.update_machine(&self.config, change).unwrap_or_default()
     }
 
-    /// Skips offsets at which the log has no record, and counts those that were deleted as dropped. For a caller inside [`DirectQueue::with`].
-    #[deprecated = "RN:pub:3325075:pass:skip_missing"]
-    pub fn pass(&self, machine: &mut Queue, offsets: Range<Offset>) {
+    /// Skips offsets at which the log has no record, and counts those that were deleted as dropped. For a caller inside [`DirectQueue::update`].
+    pub fn skip_missing(&self, machine: &mut SharePartition, offsets: Range<Offset>) {
         self.queue.skip_missing(machine, offsets);
     }
 
     /// Skips the offsets below the log start offset in all priority levels of one AMQP queue, and counts the unfinished ones as dropped. Each level covers all offsets, so only the largest count is reported.
-    #[deprecated = "RN:pub:6294172:pass_deleted:skip_deleted"]
-    pub fn pass_deleted<'a>(levels: impl IntoIterator<Item = &'a DirectQueue>) {
+    pub fn skip_deleted<'a>(levels: impl IntoIterator<Item = &'a DirectQueue>) {
         let mut reported_count = 0;
         for level in levels {
             let log_start = level.queue.partition.log_start();
-            level.with(|machine| {
+            level.update(|machine| {
                 let count = machine.skip(Offset::ZERO..log_start);
                 level.queue.count_deleted(count - reported_count, log_start);
                 reported_count = reported_count.max(count);
@@ -81,10 +78,9 @@ impl DirectQueue {
     }
 
     /// Waits until all changes so far are stored. Returns false if the queue is closed instead.
-    #[deprecated = "RN:pub:1333705:stored:await_stored"]
-    pub fn stored(&self) -> impl Future<Output = bool> + Send + use<> {
+    pub fn await_stored(&self) -> impl Future<Output = bool> + Send + use<> {
         let queue = self.queue.clone();
-        let version = self.with(|machine| machine.version());
+        let version = self.update(|machine| machine.version());
         async move { queue.await_stored(version).await }
     }
 }

@@ -8,7 +8,7 @@ use super::common::consumer_kind_of;
 use super::group::QueueGroup;
 use super::leader_queue::LeaderQueue;
 use super::table::Queues;
-use crate::drops::{DropReason, Reader};
+use crate::drops::{ConsumerKind, DropReason};
 
 /// The shortest time between two log lines about a queue's drops by compaction or by its delivery limit.
 const DROP_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ impl QueueGroup {
     }
 
     /// The kind of consumer that this group serves, for the counts of dropped messages.
-    fn consumer_kind(&self) -> Reader {
-        if self.is_amqp_queue { Reader::Queue } else { consumer_kind_of(&self.id) }
+    fn consumer_kind(&self) -> ConsumerKind {
+        if self.is_amqp_queue { ConsumerKind::Queue } else { consumer_kind_of(&self.id) }
     }
 }

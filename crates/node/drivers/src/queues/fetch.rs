@@ -6,45 +6,42 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coordinators::queue::{Allowance, Delivery, Queue, Rules};
+use coordinators::queue::{Delivery, FetchBudget, QueueConfig, SharePartition};
 use env::clock::Deadline;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use log::{Region, Wait};
+use log::{DiskWait, Region};
 use records::Offset;
 use records::delivery::QueueId;
 use replication::Partition;
 
 use super::common::sleep_until;
-use super::consumer::{Consumer, OpenedQueue};
+use super::consumer::{OpenedQueue, QueueConsumer};
 use super::leader_queue::LeaderQueue;
 use super::scan::{BatchScan, ScannedBatch};
 use config::QueueSettings;
-use replicas::error::ReadRefusal;
-use replicas::read::{Isolation, downloaded, read, wait_for_more};
+use replicas::error::PartitionReadError;
+use replicas::read::{Isolation, read_for_consumer, read_with_download, wait_for_records};
 
 /// The most scans of one queue in one pass. Retries may be scattered over the log, and other connections need the worker thread.
 const SCANS_MAX: usize = 32;
 
 /// What a consumer asks for.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:501772:Demand:FetchLimits"]
-pub struct Demand {
+pub struct FetchLimits {
     /// How many records the consumer takes.
-    pub allowance: Allowance,
+    pub allowance: FetchBudget,
     /// The fetch waits until so many bytes are available.
     pub bytes_min: usize,
     /// The fetch returns at most so many bytes, or one larger batch.
     pub bytes_max: usize,
     /// The longest wait.
-    #[deprecated = "RN:pub:104596:wait:wait_max"]
-    pub wait: Duration,
+    pub wait_max: Duration,
 }
 
 /// Records of one queue that a consumer holds now.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:4514079:Acquired:AcquiredBatches"]
-pub struct Acquired {
+pub struct AcquiredBatches {
     /// Whole batches, in order. They may have other records too.
     pub regions: Vec<Region>,
     /// The records, in order.
@@ -52,15 +49,14 @@ pub struct Acquired {
 }
 
 /// The queues that had records or failed.
-#[deprecated = "RN:pub:6468045:Fetched:FetchResults"]
-pub type Fetched = Vec<(QueueId, Result<Acquired, ReadRefusal>)>;
+pub type FetchResults = Vec<(QueueId, Result<AcquiredBatches, PartitionReadError>)>;
 
 /// One attempt to acquire records from all queues of a consumer.
 struct FetchAttempt<'a> {
-    consumer: &'a Consumer,
-    config: Rules,
+    consumer: &'a QueueConsumer,
+    config: QueueConfig,
     isolation: Isolation,
-    limits: Demand,
+    limits: FetchLimits,
     acquired_bytes: usize,
 }
 
@@ -68,14 +64,14 @@ pub(super) fn isolation_of(settings: &QueueSettings) -> Isolation {
     if settings.read_committed { Isolation::Committed } else { Isolation::ClientUncommitted }
 }
 
-impl Consumer {
+impl QueueConsumer {
     /// Serves a ShareFetch: acquires records from the consumer's queues (share partitions), and waits up to `limits.wait_max` for enough of them.
     ///
     /// A newer fetch ends this one with an empty result. If the future is dropped, the locks of its records expire.
-    pub async fn fetch(&self, limits: Demand) -> Fetched {
+    pub async fn fetch(&self, limits: FetchLimits) -> FetchResults {
         let driver = &self.driver;
         let sequence = self.begin_fetch();
-        let deadline = Deadline::after(limits.wait);
+        let deadline = Deadline::after(limits.wait_max);
         while self.fetch_sequence.load(Ordering::Acquire) == sequence {
             let is_last_attempt = deadline.has_passed();
             let mut queues = self.open_subscribed_queues();
@@ -100,13 +96,13 @@ impl Consumer {
             // A read that waits for a download from tiered storage is no failure. The download ends the wait below.
             let downloading: Vec<_> = fetched
                 .extract_if(.., |(_, outcome)| {
-                    outcome.as_ref().is_err_and(ReadRefusal::awaits_bucket)
+                    outcome.as_ref().is_err_and(PartitionReadError::is_waiting_for_bucket)
                 })
                 .collect();
             let downloads: FuturesUnordered<_> = downloading
                 .iter()
                 .filter_map(|(_, outcome)| outcome.as_ref().err())
-                .map(|error| error.retry())
+                .map(|error| error.wait_before_retry())
                 .collect();
 
             // As in a plain fetch, a partition that does not exist does not end the wait.
@@ -117,7 +113,7 @@ impl Consumer {
 
             tokio::select! {
                 () = self.wakeup.notified() => {}
-                () = wait_for_more(&high_watermarks) => {}
+                () = wait_for_records(&high_watermarks) => {}
                 (Some(()), _) = downloads.into_future() => {}
                 () = sleep_until(deadline) => {}
             }
@@ -125,12 +121,12 @@ impl Consumer {
 
         // A newer fetch has begun. Pass on the notification that this one may have consumed.
         self.wakeup.notify_one();
-        Fetched::new()
+        FetchResults::new()
     }
 }
 
-fn is_unknown_partition(outcome: &Result<Acquired, ReadRefusal>) -> bool {
-    matches!(outcome, Err(ReadRefusal::Partition(error)) if error.is_unknown())
+fn is_unknown_partition(outcome: &Result<AcquiredBatches, PartitionReadError>) -> bool {
+    matches!(outcome, Err(PartitionReadError::Partition(error)) if error.is_unknown())
 }
 
 /// The queues among these that are loaded and verified.
@@ -145,13 +141,13 @@ impl FetchAttempt<'_> {
         let available_bytes = |queue: &Arc<LeaderQueue>| {
             let from = self.next_offset(queue, Offset::ZERO)?;
             let at_least_one_batch = false;
-            let fetched = read(
+            let fetched = read_for_consumer(
                 &self.consumer.driver.replicas.downloads,
                 &queue.partition,
                 from,
                 bytes_min,
                 at_least_one_batch,
-                Wait::Never,
+                DiskWait::Never,
                 self.isolation,
             );
             Some(fetched.map_or(bytes_min, |fetched| fetched.bytes_available))
@@ -162,14 +158,16 @@ impl FetchAttempt<'_> {
 
     /// The first offset at or after `from` that the queue can offer this consumer.
     fn next_offset(&self, queue: &LeaderQueue, from: Offset) -> Option<Offset> {
-        queue.with_machine(|machine| machine.next(from, &self.limits.allowance, &self.config))?
+        queue.with_machine(|machine| {
+            machine.next_acquirable_offset(from, &self.limits.allowance, &self.config)
+        })?
     }
 
     /// Acquires records from each queue (share partition) in turn, until the fetch's limits are reached. Returns the queues that had records or failed.
-    async fn acquire_from_all(&mut self, queues: Vec<OpenedQueue>) -> Fetched {
-        let mut fetched = Fetched::new();
+    async fn acquire_from_all(&mut self, queues: Vec<OpenedQueue>) -> FetchResults {
+        let mut fetched = FetchResults::new();
         for (id, queue_result) in queues {
-            let mut acquired = Acquired::default();
+            let mut acquired = AcquiredBatches::default();
             let outcome = match queue_result {
                 Ok(Some(queue)) => self.acquire_from_queue(&queue, &mut acquired).await,
                 // The queue is still loading.
@@ -190,19 +188,19 @@ impl FetchAttempt<'_> {
     async fn acquire_from_queue(
         &mut self,
         queue: &LeaderQueue,
-        acquired: &mut Acquired,
-    ) -> Result<(), ReadRefusal> {
+        acquired: &mut AcquiredBatches,
+    ) -> Result<(), PartitionReadError> {
         let read_guard = queue.read_lock.lock().await;
         let mut cursor = Offset::ZERO;
         for _ in 0..SCANS_MAX {
             let Some(from) = self.next_offset(queue, cursor) else { return Ok(()) };
             let batches = match self.scan_batches(&queue.partition, from).await {
                 // The records were deleted. An empty batch at the log start makes the queue skip them.
-                Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
+                Err(PartitionReadError::OutOfRange { start, .. }) if from < start => {
                     vec![ScannedBatch { offsets: start..start, region: None, missing_records: 0 }]
                 }
                 // This broker has become a follower, and truncated its log.
-                Err(ReadRefusal::OutOfRange { .. }) => return Ok(()),
+                Err(PartitionReadError::OutOfRange { .. }) => return Ok(()),
                 other => other?,
             };
 
@@ -218,7 +216,7 @@ impl FetchAttempt<'_> {
                 self.acquire_batches(queue, machine, from, batches, acquired);
             });
             // Counts the bytes in the partition's metrics.
-            queue.partition.count_out(self.acquired_bytes - bytes_before);
+            queue.partition.count_consumed(self.acquired_bytes - bytes_before);
         }
 
         drop(read_guard);
@@ -233,22 +231,22 @@ impl FetchAttempt<'_> {
         &self,
         partition: &Arc<Partition>,
         from: Offset,
-    ) -> Result<Vec<ScannedBatch>, ReadRefusal> {
+    ) -> Result<Vec<ScannedBatch>, PartitionReadError> {
         let scan = BatchScan {
             from,
-            records_max: self.limits.allowance.left().min(self.config.held_max),
+            records_max: self.limits.allowance.remaining().min(self.config.acquired_max),
             bytes_max: self.limits.bytes_max.saturating_sub(self.acquired_bytes),
             at_least_one: self.acquired_bytes == 0,
             isolation: self.isolation,
         };
         let replicas = &self.consumer.driver.replicas;
-        match scan.run(&replicas.downloads, partition, Wait::Never) {
-            Err(ReadRefusal::NotInMemory) => {
+        match scan.run(&replicas.downloads, partition, DiskWait::Never) {
+            Err(PartitionReadError::NotInMemory) => {
                 let downloads = replicas.downloads.clone();
                 let partition = partition.clone();
                 // Does not wait for a download from tiered storage, because the locks of the records already in this response would expire meanwhile.
-                downloaded(&replicas.cold_reads, Duration::ZERO, move || {
-                    scan.run(&downloads, &partition, Wait::ForDisk)
+                read_with_download(&replicas.cold_reads, Duration::ZERO, move || {
+                    scan.run(&downloads, &partition, DiskWait::Allowed)
                 })
                 .await
             }
@@ -262,10 +260,10 @@ impl FetchAttempt<'_> {
     fn acquire_batches(
         &mut self,
         queue: &LeaderQueue,
-        machine: &mut Queue,
+        machine: &mut SharePartition,
         mut offset: Offset,
         batches: Vec<ScannedBatch>,
-        acquired: &mut Acquired,
+        acquired: &mut AcquiredBatches,
     ) {
         let time_and_config = (self.consumer.driver.node.env.clock.monotonic(), &self.config);
         let consumer_id = &self.consumer.name;
@@ -274,7 +272,7 @@ impl FetchAttempt<'_> {
             // Compaction leaves gaps between batches.
             queue.skip_missing(machine, offset..offsets.start);
             offset = offsets.end;
-            let is_new = machine.end() < offset;
+            let is_new = machine.end_offset() < offset;
             let is_acquired = match region {
                 Some(_) => machine.acquire(
                     consumer_id,
@@ -291,7 +289,7 @@ impl FetchAttempt<'_> {
             };
 
             // Count the records that compaction has removed from a batch once, when the queue first passes the batch.
-            let is_first_pass = is_new && machine.end() >= offset;
+            let is_first_pass = is_new && machine.end_offset() >= offset;
             if missing_records > 0 && is_first_pass && queue.partition.config().cleanup.compact {
                 queue.drop_counts.lock().compacted += missing_records;
             }

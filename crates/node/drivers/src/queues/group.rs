@@ -59,7 +59,12 @@ impl Backoff {
         if self.failures % FAILURES_BETWEEN_WARNINGS == FAILURES_UNTIL_WARNING {
             tracing::warn!(group, error, "cannot {action}; trying again");
         }
-        env::clock::sleep(env::doubled(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX, self.failures)).await;
+        env::clock::sleep(env::exponential_backoff(
+            RETRY_BACKOFF_MIN,
+            RETRY_BACKOFF_MAX,
+            self.failures,
+        ))
+        .await;
         self.failures = self.failures.wrapping_add(1);
     }
 }

@@ -69,8 +69,7 @@ impl Queues {
 
     /// Counts the resets and deletions of queues that this node has heard of.
     #[must_use]
-    #[deprecated = "RN:pub:1324961:queues_forgotten:invalidation_count"]
-    pub fn queues_forgotten(&self) -> u64 {
+    pub fn invalidation_count(&self) -> u64 {
         self.invalidation_count.load(Ordering::Acquire)
     }
 }

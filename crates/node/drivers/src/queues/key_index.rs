@@ -49,7 +49,7 @@ impl KeyIndexes {
         from: Offset,
     ) -> Option<Offset> {
         let index = self.0.lock().get(&(queue.id, queue.epoch))?.clone();
-        index.keys.lock().next(key, from)
+        index.keys.lock().next_candidate_offset(key, from)
     }
 
     /// Forgets which keys a group has finished.

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use coordinators::queue::Queue;
+use coordinators::queue::SharePartition;
 use coordinators::queue::keyed::{self};
 use metadata::TopicId;
 use records::Offset;
@@ -17,20 +17,19 @@ use super::common::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
 use super::key_index::{FINISHED_KEYS_MAX, INDEX_SPANS_MAX, PartitionKeyIndex, queue_id};
 use super::table::Queues;
 use crate::groups::GroupError;
-use replicas::error::ReadRefusal;
+use replicas::error::PartitionReadError;
 use replicas::read::Isolation;
 
 impl Queues {
     /// Finds the `keys` for which a group may have unfinished records in a partition. Such a group has one queue for each record key, as for RocketMQ's lite topics. Returns the names of those queues, the one with the oldest record first.
     ///
     /// The first call reads the whole partition. It may be cancelled, and the next one goes on from there.
-    #[deprecated = "RN:pub:4539310:unfinished_queues:keyed_queues_with_backlog"]
-    pub async fn unfinished_queues(
+    pub async fn keyed_queues_with_backlog(
         &self,
         group: &Arc<str>,
         partition: &Arc<Partition>,
         keys: impl IntoIterator<Item = &Arc<str>>,
-    ) -> Result<Vec<Arc<str>>, ReadRefusal> {
+    ) -> Result<Vec<Arc<str>>, PartitionReadError> {
         let (index, index_count) = self.update_key_index(group, partition).await?;
         let mut groups = index.groups.lock();
         let key_index = index.keys.lock();
@@ -45,13 +44,15 @@ impl Queues {
         let log_start = partition.log_start();
         let mut unfinished = Vec::new();
         for key in keys {
-            let next_record = |from: Offset| key_index.next(key, from.max(log_start));
+            let next_record =
+                |from: Offset| key_index.next_candidate_offset(key, from.max(log_start));
             if next_record(finished_keys.get(key).copied().unwrap_or_default()).is_none() {
                 continue;
             }
-            let name = keyed::name(group, key);
-            let start =
-                self.find_open_queue(&name, id).and_then(|queue| queue.with_machine(Queue::start));
+            let name = keyed::queue_name(group, key);
+            let start = self
+                .find_open_queue(&name, id)
+                .and_then(|queue| queue.with_machine(SharePartition::start_offset));
             match next_record(start.unwrap_or_default()) {
                 Some(offset) => unfinished.push((offset, name)),
                 None => _ = finished_keys.insert(key.clone(), key_index.end()),
@@ -64,20 +65,20 @@ impl Queues {
 
     /// The offset at which the last `count` records with this key begin in a partition. It is the last stable offset if there are none.
     #[env::boxed]
-    #[deprecated = "RN:pub:1196572:tail_of_key:offset_of_last_records"]
-    pub async fn tail_of_key(
+    pub async fn offset_of_last_records(
         &self,
         group: &Arc<str>,
         key: &str,
         partition: &Arc<Partition>,
         count: usize,
-    ) -> Result<Offset, ReadRefusal> {
+    ) -> Result<Offset, PartitionReadError> {
         let (index, _) = self.update_key_index(group, partition).await?;
         let mut last_offsets = VecDeque::new();
         let mut cursor = Offset::ZERO;
-        let end = partition.last_stable();
-        let next_candidate =
-            |from| index.keys.lock().next(key, from).filter(|offset| *offset < end);
+        let end = partition.last_stable_offset();
+        let next_candidate = |from| {
+            index.keys.lock().next_candidate_offset(key, from).filter(|offset| *offset < end)
+        };
 
         while let Some(from) = next_candidate(cursor) {
             let window = self.replicas.read_entries(partition, from, Isolation::Committed).await?;
@@ -93,15 +94,14 @@ impl Queues {
 
     /// Resets the queue in which a group reads the records of one key: sets its start offset, and forgets its progress. This node has to lead the partition.
     #[env::boxed]
-    #[deprecated = "RN:pub:5989497:reset_key:reset_keyed_queue"]
-    pub async fn reset_key(
+    pub async fn reset_keyed_queue(
         &self,
         group: &str,
         key: &str,
         partition: &Arc<Partition>,
         start: Offset,
     ) -> Result<(), GroupError> {
-        let name = keyed::name(group, key);
+        let name = keyed::queue_name(group, key);
         let id = queue_id(partition);
         let outcome = self.reset_start_offset(&name, id, start).await;
         // Closed even after a failure, because the reset may still have been stored.
@@ -119,7 +119,7 @@ impl Queues {
     /// Stores that a group reads a topic by key. The marker is the state of a queue with an empty key.
     pub async fn mark_keyed(&self, group: &str, topic: TopicId) -> Result<(), GroupError> {
         self.reset_start_offset(
-            &keyed::name(group, ""),
+            &keyed::queue_name(group, ""),
             queue_of_first_partition(topic),
             Offset::ZERO,
         )
@@ -128,8 +128,8 @@ impl Queues {
 
     /// Whether a group reads a topic by key, with one queue for each record key. That is stored as the state of a marker queue with an empty key.
     pub async fn is_keyed(&self, group: &str, topic: TopicId) -> Result<bool, GroupError> {
-        let marker_name = keyed::name(group, "");
-        let request = [QueueState::of(queue_of_first_partition(topic))];
+        let marker_name = keyed::queue_name(group, "");
+        let request = [QueueState::empty(queue_of_first_partition(topic))];
         let states = self
             .call_coordinator_with_retries(&marker_name, StateOperation::Summarize, &request)
             .await?;
@@ -151,7 +151,7 @@ impl Queues {
                     let previous_log_start =
                         std::mem::replace(&mut progress.stored_log_start, log_start);
                     if previous_log_start < log_start {
-                        marker_updates.push((keyed::name(group, ""), id, log_start));
+                        marker_updates.push((keyed::queue_name(group, ""), id, log_start));
                     }
                     progress.idle_sweeps += 1;
                     progress.idle_sweeps <= IDLE_SWEEPS_MAX
@@ -173,7 +173,7 @@ impl Queues {
         &self,
         group: &Arc<str>,
         partition: &Arc<Partition>,
-    ) -> Result<(Arc<PartitionKeyIndex>, usize), ReadRefusal> {
+    ) -> Result<(Arc<PartitionKeyIndex>, usize), PartitionReadError> {
         let (index, index_count) = self.key_indexes.get_or_create(partition);
         let end = partition.high_watermark();
         index.groups.lock().entry(group.clone()).or_default().idle_sweeps = 0;
@@ -189,12 +189,12 @@ impl Queues {
             let records =
                 window.entries.iter().filter_map(|entry| Some((entry.offset, entry.record().key?)));
             index.keys.lock().extend(records, window.offsets.end);
-            index.keys.lock().limit(INDEX_SPANS_MAX / index_count);
+            index.keys.lock().shrink_to(INDEX_SPANS_MAX / index_count);
             tokio::task::coop::consume_budget().await;
         }
 
         // Other indexes may have been created since this one last grew, which lowers its part of the limit.
-        index.keys.lock().limit(INDEX_SPANS_MAX / index_count);
+        index.keys.lock().shrink_to(INDEX_SPANS_MAX / index_count);
         drop(update_guard);
         Ok((index, index_count))
     }
@@ -206,7 +206,7 @@ impl Queues {
         id: QueueId,
         start: Offset,
     ) -> Result<(), GroupError> {
-        let request = [QueueState { start: Some(start), ..QueueState::of(id) }];
+        let request = [QueueState { start: Some(start), ..QueueState::empty(id) }];
         // The node with the state may not have heard of a new topic yet.
         let states =
             self.call_coordinator_with_retries(name, StateOperation::Reset, &request).await?;

@@ -7,17 +7,17 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinators::queue::{Allowance, Queue, Rules, keyed};
+use coordinators::queue::{FetchBudget, QueueConfig, SharePartition, keyed};
 use parking_lot::Mutex;
 use records::delivery::{QueueId, QueueState};
 use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 
-use replicas::entries::Window;
+use replicas::entries::RecordWindow;
 
 /// The records that a queue has read last, with their reservation in the cache of leases.
-pub(super) type CachedWindow = Option<(Window, OwnedSemaphorePermit)>;
+pub(super) type CachedWindow = Option<(RecordWindow, OwnedSemaphorePermit)>;
 
 /// Wakes the loops of a group's task.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ pub(super) struct LeaderQueue {
     /// Locked after `state`.
     pub(super) drop_counts: Mutex<DropCounts>,
     /// Set while an attempt with an unknown outcome may have written some of the dead letters. Locked after `state`.
-    pub(super) possible_dead_letters: Mutex<Option<replicas::EarlierLetters>>,
+    pub(super) possible_dead_letters: Mutex<Option<replicas::DuplicateSearch>>,
     state: Mutex<LeaderQueueState>,
     /// The version that the coordinator has. `None` once the queue is closed.
     stored_version: watch::Sender<Option<u64>>,
@@ -70,7 +70,7 @@ pub(super) struct LeaderQueue {
 #[derive(Debug, Default)]
 struct LeaderQueueState {
     /// `None` while the queue is loading.
-    machine: Option<Queue>,
+    machine: Option<SharePartition>,
     state_epoch: i32,
     consumers: Vec<Arc<Notify>>,
     /// New consumers wait until this version is stored.
@@ -117,16 +117,16 @@ impl LeaderQueue {
         // Only a closed queue lacks version 0.
         self.has_stored(0)
             && partition.is_leader()
-            && !partition.is_retired()
+            && !partition.is_stopped()
             && partition.leader_epoch() == self.epoch
     }
 
     /// Installs the loaded state of the queue (share partition), and wakes the loops of its group's task. The first write stores the start offset, and nothing is delivered before that.
-    pub(super) fn finish_loading(&self, mut machine: Queue, state_epoch: i32) {
-        machine.touch();
+    pub(super) fn finish_loading(&self, mut machine: SharePartition, state_epoch: i32) {
+        machine.force_write();
         // The previous leader may have written dead letters for the records that still wait for one.
         *self.possible_dead_letters.lock() =
-            machine.dead().next().map(|_| replicas::EarlierLetters::Recent);
+            machine.dead_ranges().next().map(|_| replicas::DuplicateSearch::Recent);
         let mut state = self.state.lock();
         state.machine = Some(machine);
         state.state_epoch = state_epoch;
@@ -151,7 +151,7 @@ impl LeaderQueue {
         let mut state = self.state.lock();
         state.awaited_version = match &mut state.machine {
             Some(machine) => {
-                machine.touch();
+                machine.force_write();
                 machine.version()
             }
             // This is the version of the first write after loading.
@@ -172,28 +172,29 @@ impl LeaderQueue {
     /// Whether closing the queue (share partition) would disturb nobody and lose nothing: it has no consumers, no unstored changes, no running timer, and no dead letter to write.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.state.lock();
-        let has_no_work = |machine: &Queue| {
+        let has_no_work = |machine: &SharePartition| {
             self.has_stored(machine.version())
                 && machine.deadline().is_none()
-                && machine.dead().next().is_none()
+                && machine.dead_ranges().next().is_none()
         };
         state.consumers.is_empty() && state.machine.as_ref().is_none_or(has_no_work)
     }
 
     /// Calls `read` with the queue's state machine. `None` while the queue is loading.
-    pub(super) fn with_machine<T>(&self, read: impl FnOnce(&Queue) -> T) -> Option<T> {
+    pub(super) fn with_machine<T>(&self, read: impl FnOnce(&SharePartition) -> T) -> Option<T> {
         self.state.lock().machine.as_ref().map(read)
     }
 
     /// Changes the state machine of the queue (share partition), and wakes each task for which the change brings work: the loops that store, write dead letters and run timers, and the consumers. Returns the result of `change`, or `None` while the queue is loading.
     pub(super) fn update_machine<T>(
         &self,
-        config: &Rules,
-        change: impl FnOnce(&mut Queue) -> T,
+        config: &QueueConfig,
+        change: impl FnOnce(&mut SharePartition) -> T,
     ) -> Option<T> {
         let is_strict = true;
-        let next_available =
-            |machine: &Queue| machine.next(Offset::ZERO, &Allowance::new(1, is_strict), config);
+        let next_available = |machine: &SharePartition| {
+            machine.next_acquirable_offset(Offset::ZERO, &FetchBudget::new(1, is_strict), config)
+        };
         let mut state = self.state.lock();
         let has_no_consumers = state.consumers.is_empty();
         let machine = state.machine.as_mut()?;
@@ -208,7 +209,7 @@ impl LeaderQueue {
         if has_changed || has_no_consumers {
             self.signals.store.notify_one();
         }
-        if has_changed && machine.dead().next().is_some() {
+        if has_changed && machine.dead_ranges().next().is_some() {
             self.signals.dead_letters.notify_one();
         }
         if is_sooner(machine.deadline(), old_deadline) {
@@ -221,7 +222,7 @@ impl LeaderQueue {
     }
 
     /// Skips offsets at which the log has nothing to deliver, in `machine`, the state of this queue (share partition). Counts those whose records were deleted or compacted away as dropped.
-    pub(super) fn skip_missing(&self, machine: &mut Queue, offsets: Range<Offset>) {
+    pub(super) fn skip_missing(&self, machine: &mut SharePartition, offsets: Range<Offset>) {
         if offsets.is_empty() {
             return;
         }
@@ -229,10 +230,10 @@ impl LeaderQueue {
         // The offsets fall into three parts: deleted ones up to `log_start`, compacted ones up to `cleaned_end`, and the rest.
         let clamp = |offset: Offset| offset.clamp(offsets.start, offsets.end);
         // A queue for one key cannot tell whether the records that it never reached had that key, so it does not count them.
-        let counted_end = if self.is_keyed { clamp(machine.end()) } else { offsets.end };
+        let counted_end = if self.is_keyed { clamp(machine.end_offset()) } else { offsets.end };
         let log_start = clamp(self.partition.log_start()).min(counted_end);
         let cleaned_end = if self.partition.config().cleanup.compact {
-            self.partition.open_log().and_then(|log| log.cleaned_end()).unwrap_or(counted_end)
+            self.partition.log_if_open().and_then(|log| log.cleaned_end()).unwrap_or(counted_end)
         } else {
             log_start
         };
@@ -240,9 +241,9 @@ impl LeaderQueue {
 
         self.count_deleted(machine.skip(offsets.start..log_start), log_start);
         self.drop_counts.lock().compacted += machine.skip(log_start..cleaned_end);
-        let log = self.partition.open_log();
+        let log = self.partition.log_if_open();
         // Retention can also free records in the middle of the log.
-        for freed in log.iter().flat_map(|log| log.freed_among(&(cleaned_end..counted_end))) {
+        for freed in log.iter().flat_map(|log| log.removed_ranges_in(&(cleaned_end..counted_end))) {
             self.count_deleted(machine.skip(freed.clone()), freed.end);
         }
         machine.skip(cleaned_end..offsets.end);
@@ -267,7 +268,7 @@ impl LeaderQueue {
         }
 
         let (start, ranges) = machine.take_changes();
-        self.drop_counts.lock().over_delivery_limit += machine.take_exhausted();
+        self.drop_counts.lock().over_delivery_limit += machine.take_exhausted_count();
         let changes = QueueState {
             id: self.id,
             state_epoch,

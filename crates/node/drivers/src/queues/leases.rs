@@ -1,6 +1,6 @@
 //! Leases single records to consumers that have no session. A consumer settles a record with its lease's token.
 //!
-//! All such consumers of one group and topic share a [`Subscription`], which keeps the queues open between their
+//! All such consumers of one group and topic share a [`LeaseSubscription`], which keeps the queues open between their
 //! requests. Unlike a fetch, a lease looks into each record, for filters and ordering keys.
 
 use std::collections::HashMap;
@@ -9,7 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use coordinators::queue::{Extension, Holder, Lease, Line, Queue, Rules, Verdict, keyed};
+use coordinators::queue::{
+    AcknowledgeType, ConsumerId, Lease, LeaseExtension, OrderingKeyHash, QueueConfig,
+    SharePartition, keyed,
+};
 use metadata::TopicId;
 use parking_lot::Mutex;
 use records::Offset;
@@ -18,13 +21,13 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::common::{ConsumerStyle, topic_id};
 use super::common::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
-use super::consumer::{Consumer, SettleError, TooManyQueues};
+use super::consumer::{QueueConsumer, SettleError, TooManyQueues};
 use super::fetch::isolation_of;
 use super::leader_queue::LeaderQueue;
 use super::table::Queues;
-use replicas::entries::{Entry, Window};
-use replicas::error::{PartitionError, ReadRefusal};
-use replicas::read::{Isolation, wait_for_more};
+use replicas::entries::{Entry, RecordWindow};
+use replicas::error::{PartitionError, PartitionReadError};
+use replicas::read::{Isolation, wait_for_records};
 
 /// The most reads of one queue for one response. A filter may match nothing, and other connections need the worker thread.
 const READS_MAX: usize = 32;
@@ -32,13 +35,12 @@ const READS_MAX: usize = 32;
 const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
 
 /// A response takes no further record once it has this size.
-#[deprecated = "RN:pub:2887766:ANSWER_BYTES:LEASE_RESPONSE_BYTES"]
-pub const ANSWER_BYTES: usize = 1 << 20;
+pub const LEASE_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The size of the cache of unpacked records that all queues hold for their next responses. It is also limited to a quarter of the memory budget.
 const CACHE_BYTES: usize = 64 << 20;
 
-type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<Subscription>>;
+type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<LeaseSubscription>>;
 
 /// The subscriptions of this broker. Each counts at least once against the node's limit on queues of consumers.
 #[derive(Debug)]
@@ -50,9 +52,8 @@ pub struct Leases {
 
 /// One group's view of one topic on this broker.
 #[derive(Debug)]
-#[deprecated = "RN:pub:4876432:Subscription:LeaseSubscription"]
-pub struct Subscription {
-    consumer: Consumer,
+pub struct LeaseSubscription {
+    consumer: QueueConsumer,
     topic: TopicId,
     cache_permits: Arc<Semaphore>,
     /// A queue wakes only one task of a consumer. That task wakes the others here.
@@ -61,48 +62,43 @@ pub struct Subscription {
 }
 
 /// Decides about records by their content.
-#[deprecated = "RN:pub:2583054:Selector:RecordSelector"]
-pub trait Selector: Sync {
+pub trait RecordSelector: Sync {
     /// Whether the group wants a record. Otherwise the record is done without a delivery.
     fn matches(&self, partition: i32, entry: &Entry) -> bool;
     /// The hash of the record's ordering key. Records with the same one are delivered in order. `None` if it has no ordering key.
-    #[deprecated = "RN:pub:6857360:line:ordering_key"]
-    fn line(&self, entry: &Entry) -> Option<Line>;
+    fn ordering_key(&self, entry: &Entry) -> Option<OrderingKeyHash>;
 }
 
 /// A record that was leased to a consumer.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7299416:Leased:LeasedRecord"]
-pub struct Leased {
+pub struct LeasedRecord {
     /// Its partition.
     pub partition: i32,
     /// How often it was delivered, including this time.
-    #[deprecated = "RN:pub:9474482:count:delivery_count"]
-    pub count: i16,
+    pub delivery_count: i16,
     /// The record.
     pub entry: Entry,
 }
 
 /// What becomes of a leased record.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:7440439:Disposal:LeaseUpdate"]
-pub enum Disposal {
+pub enum LeaseUpdate {
     /// The lease ends.
-    Settle(Verdict),
+    Settle(AcknowledgeType),
     /// The lease lasts for this long from now.
-    Extend(Extension, Duration),
+    Extend(LeaseExtension, Duration),
 }
 
 /// A response that is being filled.
 struct LeaseBatch<'a> {
     lease: &'a Lease,
-    selector: &'a dyn Selector,
+    selector: &'a dyn RecordSelector,
     /// The key of a keyed queue.
     key: Option<&'a [u8]>,
-    config: Rules,
+    config: QueueConfig,
     records_max: usize,
     bytes: usize,
-    leased: Vec<Leased>,
+    leased: Vec<LeasedRecord>,
 }
 
 impl Leases {
@@ -118,25 +114,24 @@ impl Leases {
 
     /// Reserves `bytes` of the cache for records that another kind of queue keeps for its next deliveries. `None` if it is full.
     #[must_use]
-    #[deprecated = "RN:pub:6290507:keep_read:reserve_cache"]
-    pub fn keep_read(&self, bytes: usize) -> Option<tokio::sync::OwnedSemaphorePermit> {
+    pub fn reserve_cache(&self, bytes: usize) -> Option<tokio::sync::OwnedSemaphorePermit> {
         self.cache_permits.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
     /// Returns the subscription that all consumers of a group share for leasing a topic's records, with these partitions added. Creates it if necessary, and restarts its idle time. A new one without partitions is not kept.
-    #[deprecated = "RN:pub:6722003:subscription:subscribe"]
-    pub fn subscription(
+    pub fn subscribe(
         &self,
         group: &Arc<str>,
         topic: TopicId,
         partitions: &[i32],
-    ) -> Result<Arc<Subscription>, TooManyQueues> {
+    ) -> Result<Arc<LeaseSubscription>, TooManyQueues> {
         let mut subscriptions = self.subscriptions.lock();
         let key = (group.clone(), topic);
         let subscription = subscriptions.get(&key).cloned().unwrap_or_else(|| {
-            let mut consumer = Consumer::new(self.queues.clone(), group.clone(), Holder::default());
+            let mut consumer =
+                QueueConsumer::new(self.queues.clone(), group.clone(), ConsumerId::default());
             consumer.style = ConsumerStyle::Leases;
-            Arc::new(Subscription {
+            Arc::new(LeaseSubscription {
                 consumer,
                 topic,
                 cache_permits: self.cache_permits.clone(),
@@ -170,23 +165,22 @@ impl Leases {
     /// Ends or extends the lease of the record at `offset` in a group's queue (share partition). `token` identifies the lease. The change takes effect at once. The future waits until it is stored, and may be dropped.
     ///
     /// A new leader fails with `NotLeader` until it has loaded the leases.
-    #[deprecated = "RN:pub:1592677:dispose:update_lease"]
-    pub fn dispose(
+    pub fn update_lease(
         &self,
         group: &Arc<str>,
         id: QueueId,
         offset: Offset,
         token: i64,
-        update: Disposal,
+        update: LeaseUpdate,
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
         let now = self.queues.node.env.clock.monotonic();
         let config = self.queues.queue_config(group, ConsumerStyle::Leases);
-        let change = |machine: &mut Queue| {
+        let change = |machine: &mut SharePartition| {
             let outcome = match update {
-                Disposal::Settle(acknowledgement) => {
-                    machine.settle_lease((offset, token), acknowledgement, (now, &config))
+                LeaseUpdate::Settle(acknowledgement) => {
+                    machine.acknowledge_lease((offset, token), acknowledgement, (now, &config))
                 }
-                Disposal::Extend(extension, duration) => machine.extend(
+                LeaseUpdate::Extend(extension, duration) => machine.extend_lease(
                     (offset, token),
                     (extension, now.saturating_add(duration)),
                     &config,
@@ -195,8 +189,7 @@ impl Leases {
             outcome.map(|()| machine.version())
         };
         let open_queue = || {
-            let subscription =
-                self.subscription(group, topic_id(id.topic), &[id.partition]).ok()?;
+            let subscription = self.subscribe(group, topic_id(id.topic), &[id.partition]).ok()?;
             subscription.consumer.open_subscribed_queue(id).ok()?
         };
 
@@ -212,7 +205,7 @@ impl Leases {
     }
 }
 
-impl Subscription {
+impl LeaseSubscription {
     /// Leases up to `records_max` records to a consumer, from the partitions in their order. `selector` filters the records and finds their ordering keys. Does not wait for records.
     ///
     /// With `is_strict`, a partition that is still loading or downloading holds back the partitions after it. The result is `None` if that happens before any record is leased.
@@ -223,18 +216,20 @@ impl Subscription {
         is_strict: bool,
         lease: &Lease,
         records_max: usize,
-        selector: &dyn Selector,
-    ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
+        selector: &dyn RecordSelector,
+    ) -> Result<Option<Vec<LeasedRecord>>, PartitionReadError> {
         // Only an empty response waits for tiered storage, because the leases of other records would run out meanwhile.
         let started = env::clock::Deadline::after(Duration::ZERO);
         loop {
             match self.try_lease(partitions, is_strict, lease, records_max, selector).await {
-                Err(error) if error.awaits_bucket() && started.elapsed() < DOWNLOAD_WAIT => {
+                Err(error)
+                    if error.is_waiting_for_bucket() && started.elapsed() < DOWNLOAD_WAIT =>
+                {
                     let time_left = DOWNLOAD_WAIT.saturating_sub(started.elapsed());
-                    env::clock::timeout(time_left, error.retry()).await;
+                    env::clock::timeout(time_left, error.wait_before_retry()).await;
                 }
-                Err(ReadRefusal::Downloading(_)) if is_strict => return Ok(None),
-                Err(ReadRefusal::Downloading(_)) => return Ok(Some(Vec::new())),
+                Err(PartitionReadError::Downloading(_)) if is_strict => return Ok(None),
+                Err(PartitionReadError::Downloading(_)) => return Ok(Some(Vec::new())),
                 outcome => return outcome,
             }
         }
@@ -249,8 +244,8 @@ impl Subscription {
         is_strict: bool,
         lease: &Lease,
         records_max: usize,
-        selector: &dyn Selector,
-    ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
+        selector: &dyn RecordSelector,
+    ) -> Result<Option<Vec<LeasedRecord>>, PartitionReadError> {
         let config = self.consumer.queue_config();
         let key = self.record_key().map(str::as_bytes);
         let mut batch =
@@ -271,7 +266,7 @@ impl Subscription {
                     if let Err(read_error) = self.lease_from_queue(&queue, &mut batch).await {
                         failure = Some(read_error);
                     }
-                    if is_strict && matches!(failure, Some(ReadRefusal::Downloading(_))) {
+                    if is_strict && matches!(failure, Some(PartitionReadError::Downloading(_))) {
                         break;
                     }
                 }
@@ -299,12 +294,11 @@ impl Subscription {
 
     /// Reads the records that are still leased to `holder` from the log again, so that its retried request gets the same records.
     #[env::boxed]
-    #[deprecated = "RN:pub:3187101:repeat:reread_leased"]
-    pub async fn repeat(
+    pub async fn reread_leased(
         &self,
         partitions: &[i32],
-        holder: &Holder,
-    ) -> Result<Vec<Leased>, ReadRefusal> {
+        holder: &ConsumerId,
+    ) -> Result<Vec<LeasedRecord>, PartitionReadError> {
         let mut leased = Vec::new();
         let driver = &self.consumer.driver;
         for &partition in partitions {
@@ -313,7 +307,7 @@ impl Subscription {
             else {
                 continue;
             };
-            let mut window = Window::default();
+            let mut window = RecordWindow::default();
             for (offset, delivery_count) in
                 queue.with_machine(|machine| machine.leased_to(holder)).unwrap_or_default()
             {
@@ -324,10 +318,10 @@ impl Subscription {
                         .await?;
                 }
                 // The record may have been deleted since.
-                if let Some(entry) = window.since(offset)
+                if let Some(entry) = window.first_at_or_after(offset)
                     && entry.offset == offset
                 {
-                    leased.push(Leased::copy_from(partition, delivery_count, entry));
+                    leased.push(LeasedRecord::copy_from(partition, delivery_count, entry));
                 }
             }
         }
@@ -359,7 +353,7 @@ impl Subscription {
                 // A queue wakes only one of the tasks that share this subscription, so that one wakes the others.
                 () = self.consumer.wakeup.notified() => self.wakeup.notify_waiters(),
                 () = woken_by_other_task => {}
-                () = wait_for_more(&high_watermarks) => {}
+                () = wait_for_records(&high_watermarks) => {}
             }
         }
     }
@@ -369,7 +363,7 @@ impl Subscription {
         &self,
         queue: &LeaderQueue,
         batch: &mut LeaseBatch<'_>,
-    ) -> Result<(), ReadRefusal> {
+    ) -> Result<(), PartitionReadError> {
         let driver = &self.consumer.driver;
         let config = batch.config;
         let isolation = self.isolation();
@@ -386,7 +380,8 @@ impl Subscription {
 
             // A trim or retention may have deleted what the window holds.
             if !window.offsets.contains(&from) || from < queue.partition.log_start() {
-                window = driver.replicas.try_entries(&queue.partition, from, isolation).await?;
+                window =
+                    driver.replicas.try_read_entries(&queue.partition, from, isolation).await?;
             }
             if window.offsets.is_empty() || !queue.is_current() {
                 return Ok(());
@@ -396,7 +391,7 @@ impl Subscription {
             });
         }
 
-        let bytes = u32::try_from(window.bytes).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(window.retained_bytes).unwrap_or(u32::MAX);
         let permit = self.cache_permits.clone().try_acquire_many_owned(bytes);
         *cached = permit.ok().map(|permit| (window, permit));
         Ok(())
@@ -406,10 +401,10 @@ impl Subscription {
     fn next_leasable_offset(
         &self,
         queue: &LeaderQueue,
-        config: &Rules,
+        config: &QueueConfig,
         isolation: Isolation,
     ) -> Option<Offset> {
-        let mut offset = queue.with_machine(|machine| machine.candidate(config))??;
+        let mut offset = queue.with_machine(|machine| machine.next_lease_candidate(config))??;
         if let Some(key) = self.record_key() {
             let other_keys =
                 offset..self.consumer.driver.key_indexes.next_offset_of_key(queue, key, offset)?;
@@ -417,10 +412,10 @@ impl Subscription {
                 let deleted_end = other_keys.end.min(queue.partition.log_start());
                 queue.skip_missing(machine, other_keys.start..deleted_end);
                 machine.skip(other_keys);
-                machine.candidate(config)
+                machine.next_lease_candidate(config)
             })??;
         }
-        (offset < isolation.end(&queue.partition)).then_some(offset)
+        (offset < isolation.readable_end(&queue.partition)).then_some(offset)
     }
 
     /// The record key that a keyed queue is limited to.
@@ -437,12 +432,12 @@ impl Subscription {
     }
 }
 
-impl Leased {
+impl LeasedRecord {
     /// Copies the record, so that a small response does not keep large batches in memory.
-    fn copy_from(partition: i32, delivery_count: i16, entry: &Entry) -> Leased {
-        Leased {
+    fn copy_from(partition: i32, delivery_count: i16, entry: &Entry) -> LeasedRecord {
+        LeasedRecord {
             partition,
-            count: delivery_count,
+            delivery_count,
             entry: Entry { bytes: entry.bytes.to_vec().into(), ..*entry },
         }
     }
@@ -450,17 +445,23 @@ impl Leased {
 
 impl LeaseBatch<'_> {
     fn is_full(&self) -> bool {
-        self.leased.len() >= self.records_max || self.bytes >= ANSWER_BYTES
+        self.leased.len() >= self.records_max || self.bytes >= LEASE_RESPONSE_BYTES
     }
 
     /// Leases records from `window`, a range of the log that was just read, until this batch is full. `machine` is the state of `queue` (a share partition). Skips gaps, the records of other keys, and what the filter rejects.
-    fn lease_from_window(&mut self, queue: &LeaderQueue, machine: &mut Queue, window: &Window) {
+    fn lease_from_window(
+        &mut self,
+        queue: &LeaderQueue,
+        machine: &mut SharePartition,
+        window: &RecordWindow,
+    ) {
         let partition = queue.id.partition;
         while !self.is_full()
-            && let Some(offset) =
-                machine.candidate(&self.config).filter(|offset| window.offsets.contains(offset))
+            && let Some(offset) = machine
+                .next_lease_candidate(&self.config)
+                .filter(|offset| window.offsets.contains(offset))
         {
-            match window.since(offset) {
+            match window.first_at_or_after(offset) {
                 None => queue.skip_missing(machine, offset..window.offsets.end),
                 Some(entry) if entry.offset > offset => {
                     queue.skip_missing(machine, offset..entry.offset);
@@ -470,18 +471,19 @@ impl LeaseBatch<'_> {
                 }
                 // A record below the queue's end has passed a filter before, so a new filter does not drop it.
                 Some(entry)
-                    if offset >= machine.end() && !self.selector.matches(partition, entry) =>
+                    if offset >= machine.end_offset()
+                        && !self.selector.matches(partition, entry) =>
                 {
                     machine.skip(offset..offset.next());
                 }
                 Some(entry) => {
-                    let ordering_key = self.selector.line(entry);
+                    let ordering_key = self.selector.ordering_key(entry);
                     // A record that has to wait behind an earlier one of its ordering key gets no lease.
                     if let Some(delivery_count) =
                         machine.lease(ordering_key, self.lease, &self.config)
                     {
                         self.bytes += entry.bytes.len();
-                        self.leased.push(Leased::copy_from(partition, delivery_count, entry));
+                        self.leased.push(LeasedRecord::copy_from(partition, delivery_count, entry));
                     }
                 }
             }

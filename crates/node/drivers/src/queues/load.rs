@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use config::OffsetReset;
-use coordinators::queue::{Queue, anchored, keyed, unfinished};
+use coordinators::queue::{SharePartition, anchored, count_unfinished, keyed};
 use records::delivery::{QueueState, StateOperation, StateRange};
 use records::{LeaderEpoch, Offset, Timestamp};
 use replicas::Replicas;
-use replicas::offsets::{OffsetAt, OffsetRefusal};
+use replicas::offsets::{OffsetError, OffsetSpec};
 use replicas::read::Isolation;
 use replication::Partition;
 
@@ -55,7 +55,7 @@ impl QueueGroup {
         // Each queue, with the offset up to which its stored progress is valid.
         let mut checked = Vec::from_iter(intact.into_iter().map(|queue| (queue, Offset::MAX)));
         let mut failure = None;
-        let request = Vec::from_iter(suspect.iter().map(|queue| QueueState::of(queue.id)));
+        let request = Vec::from_iter(suspect.iter().map(|queue| QueueState::empty(queue.id)));
         let summaries =
             driver.call_coordinator(&self.id, StateOperation::Summarize, &request).await;
 
@@ -72,7 +72,7 @@ impl QueueGroup {
 
         let request = Vec::from_iter(checked.iter().map(|(queue, _)| QueueState {
             leader_epoch: queue.epoch,
-            ..QueueState::of(queue.id)
+            ..QueueState::empty(queue.id)
         }));
         let outcomes = driver.call_coordinator(&self.id, StateOperation::Open, &request).await;
         for ((queue, valid_end), outcome) in checked.into_iter().zip(outcomes) {
@@ -100,11 +100,12 @@ impl QueueGroup {
             return Ok(Offset::MAX);
         }
 
-        let valid_end = driver.replicas.end_of_epoch(&queue.partition, epoch).await;
+        let valid_end = driver.replicas.end_offset_for_epoch(&queue.partition, epoch).await;
         let valid_end = valid_end.map_err(|error| error.to_string())?;
         // An open without a leader epoch only reads the state, and does not fence the queue's leader.
-        let state =
-            self.call_coordinator(driver, StateOperation::Open, QueueState::of(queue.id)).await?;
+        let state = self
+            .call_coordinator(driver, StateOperation::Open, QueueState::empty(queue.id))
+            .await?;
         if let Some(start) = state.start {
             let end = state.ranges.last().map_or(start, |range| range.offsets.end);
             if end > valid_end {
@@ -127,7 +128,7 @@ impl QueueGroup {
         let settings = driver.node.group_settings(&self.id);
         let settings = self.consumer_style().settings(&settings);
         // The name of an AMQP queue or an MQTT shared subscription contains its first start offset.
-        let start = state.start.or_else(|| anchored::start_of(&self.id));
+        let start = state.start.or_else(|| anchored::start_offset_of(&self.id));
 
         // A group whose state an unclean election has lost starts at the earliest offset, and repeats records. Treated as new, it would skip those that wait.
         let has_lost_state = start.is_none()
@@ -140,13 +141,13 @@ impl QueueGroup {
             .await?;
 
         let reset_to = match settings.offset_reset {
-            _ if has_lost_state => OffsetAt::Earliest,
-            OffsetReset::Earliest => OffsetAt::Earliest,
-            OffsetReset::Latest => OffsetAt::Latest,
+            _ if has_lost_state => OffsetSpec::Earliest,
+            OffsetReset::Earliest => OffsetSpec::Earliest,
+            OffsetReset::Latest => OffsetSpec::Latest,
             OffsetReset::ByDuration(age) => {
                 let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
                 let since_ms = driver.node.env.clock.wall_ms().saturating_sub(age_ms).max(0);
-                OffsetAt::Time(Timestamp(since_ms))
+                OffsetSpec::Time(Timestamp(since_ms))
             }
         };
 
@@ -161,8 +162,8 @@ impl QueueGroup {
 
         let now = driver.node.env.clock.monotonic();
         let config = driver.queue_config(&self.id, self.consumer_style());
-        let machine = Queue::restore(start, &state.ranges, now, &config);
-        if machine.end() <= valid_end.min(log_end) {
+        let machine = SharePartition::restore(start, &state.ranges, now, &config);
+        if machine.end_offset() <= valid_end.min(log_end) {
             queue.finish_loading(machine, state.state_epoch);
             return Ok(());
         }
@@ -187,8 +188,9 @@ impl QueueGroup {
         let start = start.max(self.end_of_deleted_queue(&image, queue));
         let election_epoch = unclean_election_epoch(&image, topic, queue.id.partition);
         if start > log_end && election_epoch > LeaderEpoch::ZERO {
-            let truncation_point =
-                driver.replicas.end_of_epoch(&queue.partition, LeaderEpoch(election_epoch.0 - 1));
+            let truncation_point = driver
+                .replicas
+                .end_offset_for_epoch(&queue.partition, LeaderEpoch(election_epoch.0 - 1));
             return truncation_point.await.map_err(|error| error.to_string());
         }
 
@@ -232,7 +234,7 @@ impl QueueGroup {
         let state = QueueState {
             start: Some(start.min(valid_end)),
             ranges: valid_ranges.collect(),
-            ..QueueState::of(queue.id)
+            ..QueueState::empty(queue.id)
         };
         self.replace_stored_progress(driver, queue, state).await?;
 
@@ -242,7 +244,7 @@ impl QueueGroup {
             driver,
             queue,
             DropReason::Recovery,
-            unfinished(start, ranges, valid_end..end),
+            count_unfinished(start, ranges, valid_end..end),
         );
         tracing::info!(
             topic = &*queue.partition.id().topic, partition = queue.id.partition, queue = &*self.id, from = %end, to = %valid_end,
@@ -261,7 +263,7 @@ impl QueueGroup {
         if !queue.is_current() {
             return Err("the queue is closed".to_owned());
         }
-        let reset = QueueState { start: state.start, ..QueueState::of(queue.id) };
+        let reset = QueueState { start: state.start, ..QueueState::empty(queue.id) };
         self.call_coordinator(driver, StateOperation::Reset, reset.clone()).await?;
         let progress = QueueState { leader_epoch: queue.epoch, ranges: state.ranges, ..reset };
         self.call_coordinator(driver, StateOperation::Write, progress).await.map(drop)
@@ -292,23 +294,23 @@ async fn find_start_and_log_end(
     replicas: &Replicas,
     partition: Arc<Partition>,
     stored_start: Option<Offset>,
-    reset_to: OffsetAt,
+    reset_to: OffsetSpec,
     isolation: Isolation,
-) -> Result<(Offset, Offset), OffsetRefusal> {
+) -> Result<(Offset, Offset), OffsetError> {
     let start = match stored_start {
         Some(start) => start,
         None => {
             let latest =
-                replicas.find_offset(&partition, OffsetAt::Latest, isolation).await?.offset;
+                replicas.find_offset(&partition, OffsetSpec::Latest, isolation).await?.offset;
             let reset_offset = replicas.find_offset(&partition, reset_to, isolation).await?.offset;
             reset_offset.or(latest).unwrap_or_default()
         }
     };
 
     // `at_rest` has the offsets of a closed log, which then need not be opened.
-    let lookup = replicas.cold_reads.run(move || match partition.at_rest() {
+    let lookup = replicas.cold_reads.run(move || match partition.closed_log_offsets() {
         Some((_, end)) => Ok((start, end)),
         None => Ok((start, partition.log()?.log_end())),
     });
-    lookup.await.map_err(|error| OffsetRefusal::Unavailable(error.to_string()))?
+    lookup.await.map_err(|error| OffsetError::Unavailable(error.to_string()))?
 }

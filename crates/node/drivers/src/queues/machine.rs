@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinators::Token;
-use coordinators::queue::{StateEffects, StateRequest, StateShard};
+use coordinators::RequestToken;
+use coordinators::queue::{ShareStateShard, StateEffects, StateRequest};
 use records::delivery::{StateError, StateOperation, StateOutcome};
 use records::{ProducerId, Timestamp};
 
 use crate::accounts::NodeAccounts;
-use crate::coordinator::{Machine, Step, Unavailable};
+use crate::coordinator::{Machine, ShardError, Step};
 use replicas::Node;
 use replicas::topics::SHARE_STATE_TOPIC;
 
@@ -17,9 +17,9 @@ use replicas::topics::SHARE_STATE_TOPIC;
 #[derive(Debug)]
 pub struct Checkpoint(pub(super) i64);
 
-impl Machine for StateShard {
+impl Machine for ShareStateShard {
     const TOPIC: &'static str = SHARE_STATE_TOPIC;
-    const HAS_FULL_RECORDS: bool = true;
+    const HAS_LARGE_RECORDS: bool = true;
     type Config = (usize, Arc<Node>);
     type Request = StateRequest;
     type Reply = Vec<StateOutcome>;
@@ -27,42 +27,42 @@ impl Machine for StateShard {
 
     /// Reports, for each requested partition, the offsets that the stored queues (share partitions) have not finished (their claims).
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
-        for (name, id, epoch, unfinished) in self.claims() {
+        for (name, id, epoch, unfinished) in self.unfinished_offsets() {
             let partition = (metadata::TopicId(uuid::Uuid::from_bytes(id.topic)), id.partition);
-            if report.wants(partition) {
+            if report.is_requested(partition) {
                 let claimant = crate::claims::Claimant::Queue(name.clone());
                 report.add(partition, claimant, Some(epoch), unfinished);
             }
         }
     }
 
-    fn create(config: Self::Config) -> StateShard {
+    fn create(config: Self::Config) -> ShareStateShard {
         let (checkpoint_bytes_min, node) = config;
-        StateShard::new(checkpoint_bytes_min).with_shares(Arc::new(NodeAccounts(node)))
+        ShareStateShard::new(checkpoint_bytes_min).with_acl_limits(Arc::new(NodeAccounts(node)))
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
-        StateShard::replay(self, key, value);
+        ShareStateShard::replay(self, key, value);
     }
 
     /// The shard has no transactions, no timers and no parked requests.
     fn end_transaction(&mut self, _: ProducerId, _: bool) {}
 
-    fn begin(&mut self, _: Duration) {}
+    fn finish_replay(&mut self, _: Duration) {}
 
     /// Applies an operation to the stored state of queues (share partitions). Tells operators if that has met a size limit.
-    fn take(
+    fn handle_request(
         &mut self,
         _: Duration,
         wall_time: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: StateRequest,
     ) -> Step<Self> {
         let effects = self.handle(wall_time, request);
         if effects.has_met_limit {
             let message =
                 "a partition of __share_group_state is full, or a group has its share of it";
-            replicas::refusals::note("kafka", &message);
+            replicas::refusals::record_limit_hit("kafka", &message);
         }
         to_step(effects, Some(token))
     }
@@ -75,7 +75,7 @@ impl Machine for StateShard {
         to_step(StateEffects::default(), None)
     }
 
-    fn end(&mut self, _: Unavailable) -> Vec<(Token, Self::Reply)> {
+    fn shut_down(&mut self, _: ShardError) -> Vec<(RequestToken, Self::Reply)> {
         Vec::new()
     }
 
@@ -83,27 +83,33 @@ impl Machine for StateShard {
         request.operation != StateOperation::Summarize
     }
 
-    fn refuse(request: &StateRequest, cause: Unavailable) -> Self::Reply {
+    fn reject_request(request: &StateRequest, cause: ShardError) -> Self::Reply {
         vec![Err(to_state_error(cause)); request.queues.len()]
     }
 
-    fn replace(reply: Self::Reply, cause: Unavailable) -> Self::Reply {
+    fn fail_reply(reply: Self::Reply, cause: ShardError) -> Self::Reply {
         reply.into_iter().map(|outcome| outcome.and(Err(to_state_error(cause)))).collect()
     }
 }
 
 /// Converts the effects of the state machine into a step for the coordinator. With `token`, the outcomes are the reply to that request.
-pub(super) fn to_step(effects: StateEffects, token: Option<Token>) -> Step<StateShard> {
+pub(super) fn to_step(effects: StateEffects, token: Option<RequestToken>) -> Step<ShareStateShard> {
     let StateEffects { records, outcomes, checkpoint, .. } = effects;
     let checkpoint = checkpoint.and_then(|count| i64::try_from(count).ok()).map(Checkpoint);
     let replies = Vec::from_iter(token.map(|token| (token, outcomes)));
-    Step { records, transaction: None, replies, barrier: true, tasks: Vec::from_iter(checkpoint) }
+    Step {
+        records,
+        transaction: None,
+        replies,
+        awaits_earlier_appends: true,
+        tasks: Vec::from_iter(checkpoint),
+    }
 }
 
-fn to_state_error(error: Unavailable) -> StateError {
+fn to_state_error(error: ShardError) -> StateError {
     match error {
-        Unavailable::NotCoordinator => StateError::NotCoordinator,
-        Unavailable::Loading => StateError::Loading,
-        Unavailable::NotAvailable => StateError::Unavailable,
+        ShardError::NotCoordinator => StateError::NotCoordinator,
+        ShardError::Loading => StateError::Loading,
+        ShardError::NotAvailable => StateError::Unavailable,
     }
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 use env::clock::Deadline;
 use metadata::NodeId;
 use records::Offset;
-use records::delivery::{Progress, QueueId, QueueState, StateError, StateOperation};
+use records::delivery::{QueueId, QueueState, RecordDeliveryState, StateError, StateOperation};
 
 use super::common::topic_id;
 use super::table::Queues;
 use crate::groups::{GroupError, ShareChange, ShareTopic};
 use replicas::TopicRef;
-use replicas::offsets::{OffsetAt, find};
+use replicas::offsets::{OffsetSpec, find_local_offset};
 use replicas::read::Isolation;
 
 /// The pause while the shard with the state is loading or moving.
@@ -36,7 +36,7 @@ impl Queues {
             other => other?.topics,
         };
         let request = match queues {
-            Some(queues) => queues.into_iter().map(QueueState::of).collect(),
+            Some(queues) => queues.into_iter().map(QueueState::empty).collect(),
             None => self.all_queues_of(&topics),
         };
         let states =
@@ -51,7 +51,7 @@ impl Queues {
                     .is_some_and(|offsets| Some(offsets.start) > state.start)
         };
         let trimmed: Vec<_> =
-            states.iter().filter(is_trimmed).map(|state| QueueState::of(state.id)).collect();
+            states.iter().filter(is_trimmed).map(|state| QueueState::empty(state.id)).collect();
         let full_states = if trimmed.is_empty() {
             Vec::new()
         } else {
@@ -117,7 +117,7 @@ impl Queues {
 
     /// Deletes the stored progress of a queue that belongs to no group, such as that of an AMQP queue or an MQTT shared subscription.
     pub async fn delete_anchored(&self, name: &str, id: QueueId) -> Result<(), GroupError> {
-        self.overwrite_queue_state(name, StateOperation::Delete, &[QueueState::of(id)])
+        self.overwrite_queue_state(name, StateOperation::Delete, &[QueueState::empty(id)])
             .await
             .map(drop)
     }
@@ -138,7 +138,7 @@ impl Queues {
                 image.topic_by_id(topic_id(topic.id)).map_or(0, |topic| topic.partitions.len());
             (0..)
                 .take(count)
-                .map(|partition| QueueState::of(QueueId { topic: topic.id, partition }))
+                .map(|partition| QueueState::empty(QueueId { topic: topic.id, partition }))
         });
         queues.collect()
     }
@@ -198,15 +198,18 @@ impl Queues {
         &self,
         (topic, index): &TopicPartition,
     ) -> Option<Range<Offset>> {
-        let partition = self.replicas.topic(TopicRef::Name(topic)).ok()?.partition(*index).ok()?;
-        let end = find(&partition, OffsetAt::Latest, Isolation::Uncommitted).ok()?.offset?;
+        let partition =
+            self.replicas.topic(TopicRef::Name(topic)).ok()?.leader_partition(*index).ok()?;
+        let end = find_local_offset(&partition, OffsetSpec::Latest, Isolation::Uncommitted)
+            .ok()?
+            .offset?;
         Some(partition.log_start()..end)
     }
 }
 
 /// Counts the records from an offset on that are done in a queue's stored state.
 fn count_done_from(state: &QueueState, from: Offset) -> i64 {
-    let done = state.ranges.iter().filter(|range| range.progress == Progress::Done);
+    let done = state.ranges.iter().filter(|range| range.progress == RecordDeliveryState::Done);
     let below_start = state.start.map_or(0, |start| (start - from).max(0));
     below_start
         + done.map(|range| (range.offsets.end - range.offsets.start.max(from)).max(0)).sum::<i64>()

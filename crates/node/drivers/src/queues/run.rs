@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use coordinators::queue::Queue;
+use coordinators::queue::SharePartition;
 use env::JoinSet;
 use records::delivery::{QueueState, StateError, StateOperation};
 
@@ -95,7 +95,8 @@ impl QueueGroup {
                 }
                 Err(error) => {
                     let config = driver.queue_config(&self.id, self.consumer_style());
-                    queue.update_machine(&config, |machine| machine.keep_changes(&change.ranges));
+                    queue
+                        .update_machine(&config, |machine| machine.restore_changes(&change.ranges));
                     failure = Some(error.to_string());
                 }
             }
@@ -132,7 +133,7 @@ impl QueueGroup {
         loop {
             let now = driver.node.env.clock.monotonic();
             let config = driver.queue_config(&self.id, self.consumer_style());
-            let tick = |machine: &mut Queue| {
+            let tick = |machine: &mut SharePartition| {
                 machine.tick(now, &config);
                 machine.deadline()
             };
@@ -171,7 +172,7 @@ impl Queues {
 
         tokio::join!(
             spawn_tasks,
-            self.coordinator.clone().keep_time(),
+            self.coordinator.clone().run_timer_loop(),
             self.sweep_deleted_topics(),
             self.sweep_indexes(),
             self.clone().run_deletion_reports(),

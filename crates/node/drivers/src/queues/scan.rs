@@ -5,13 +5,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use log::{Region, Wait};
+use log::{DiskWait, Region};
 use records::batch::HEADER_LEN;
 use records::{BatchHeader, Offset};
 use replication::Partition;
 
-use replicas::error::ReadRefusal;
-use replicas::read::{Cache, Fetched, Isolation, is_aborted, load, read};
+use replicas::error::PartitionReadError;
+use replicas::read::{
+    FetchResult, Isolation, RemoteLogCache, is_aborted, load_region, read_for_consumer,
+};
 
 /// After a batch up to this size, one read of [`WINDOW_BYTES`] costs less than a read for each header.
 const SMALL_BATCH_BYTES: usize = 2 * 1024;
@@ -48,10 +50,10 @@ impl BatchScan {
     /// Finds the batches of a partition from `self.from` on, in order, up to the scan's limits. The log has no other record between that offset and the last of them. `downloads` caches reads from tiered storage.
     pub(super) fn run(
         self,
-        downloads: &Cache,
+        downloads: &RemoteLogCache,
         partition: &Arc<Partition>,
-        wait: Wait,
-    ) -> Result<Vec<ScannedBatch>, ReadRefusal> {
+        wait: DiskWait,
+    ) -> Result<Vec<ScannedBatch>, PartitionReadError> {
         let mut batches = Vec::new();
         let mut record_count = 0;
         let mut from = self.from;
@@ -60,18 +62,27 @@ impl BatchScan {
         loop {
             let bytes_max = read_bytes.min(bytes_left);
             let at_least_one = self.at_least_one && batches.is_empty();
-            let outcome =
-                read(downloads, partition, from, bytes_max, at_least_one, wait, self.isolation);
+            let outcome = read_for_consumer(
+                downloads,
+                partition,
+                from,
+                bytes_max,
+                at_least_one,
+                wait,
+                self.isolation,
+            );
             let fetched = match outcome {
                 Ok(fetched) => fetched,
-                Err(ReadRefusal::NotInMemory) => return Err(ReadRefusal::NotInMemory),
+                Err(PartitionReadError::NotInMemory) => {
+                    return Err(PartitionReadError::NotInMemory);
+                }
                 // The next scan reports a failure that came after these batches.
                 Err(_) if !batches.is_empty() => return Ok(batches),
                 Err(error) => return Err(error),
             };
 
-            let is_last_read = !fetched.is_cut || bytes_max == bytes_left;
-            from = from.max(fetched.slice.next);
+            let is_last_read = !fetched.is_size_limited || bytes_max == bytes_left;
+            from = from.max(fetched.slice.next_offset);
             bytes_left = bytes_left.saturating_sub(fetched.slice.len());
             self.collect_batches(fetched, wait, &mut batches, &mut record_count)?;
             if is_last_read || record_count >= self.records_max {
@@ -85,13 +96,15 @@ impl BatchScan {
     /// Adds the batches of one read to `batches`, and their records to `record_count`, until there are enough. Loads only the batch headers, so that the records are not copied.
     fn collect_batches(
         self,
-        mut fetched: Fetched,
-        wait: Wait,
+        mut fetched: FetchResult,
+        wait: DiskWait,
         batches: &mut Vec<ScannedBatch>,
         record_count: &mut i64,
-    ) -> Result<(), ReadRefusal> {
+    ) -> Result<(), PartitionReadError> {
         // The order that `is_aborted` needs.
-        fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
+        fetched
+            .aborted
+            .sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker_offset));
         for mut remaining in fetched.slice.regions {
             let mut buffer = Bytes::new();
             let mut previous_batch_len = usize::MAX;
@@ -103,16 +116,16 @@ impl BatchScan {
                     } else {
                         HEADER_LEN
                     };
-                    buffer = load(&remaining.prefix(load_bytes), wait)?;
+                    buffer = load_region(&remaining.prefix(load_bytes), wait)?;
                 }
 
                 let header = BatchHeader::parse(&buffer).ok().filter(|header| {
                     header.size_in_bytes() <= remaining.len
-                        && header.next_offset() <= fetched.slice.next
+                        && header.next_offset() <= fetched.slice.next_offset
                 });
                 let Some(header) = header else {
                     let message = format!("a batch at or after offset {} is damaged", self.from);
-                    return Err(ReadRefusal::Damaged(message));
+                    return Err(PartitionReadError::Damaged(message));
                 };
 
                 let len = header.size_in_bytes();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinators::queue::{Queue, QueueExcerpt, anchored};
+use coordinators::queue::{InFlightSnapshot, SharePartition, anchored};
 use env::JoinSet;
 use records::Offset;
 use records::delivery::{QueueId, QueueState, StateOperation};
@@ -24,13 +24,11 @@ const READ_BYTES_MAX: usize = 64 << 20;
 
 /// The records of one queue that are not done.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6351316:Census:QueueStats"]
-pub struct Census {
+pub struct QueueStats {
     /// Records that wait for a consumer.
     pub ready: i64,
     /// Records that a consumer holds.
-    #[deprecated = "RN:pub:1314575:held:acquired"]
-    pub held: i64,
+    pub acquired: i64,
     /// Records that wait for their next delivery attempt.
     pub retrying: i64,
     /// Records that are not due yet.
@@ -47,39 +45,38 @@ pub(crate) struct CountQueues {
     pub(crate) queues: Vec<(TopicPartition, i64, i64)>,
 }
 
-link::request!(CountQueues, "queues.count", Read, Data => Vec<(TopicPartition, Census)>);
+link::request!(CountQueues, "queues.count", Read, Data => Vec<(TopicPartition, QueueStats)>);
 
 impl Queues {
     /// Describes the unfinished records of a queue (a share partition) from an offset on, in at most `ranges_max` ranges. `None` unless the queue is open on this node.
     #[must_use]
-    #[deprecated = "RN:pub:7521211:open_excerpt:describe_open_queue"]
-    pub fn open_excerpt(
+    pub fn describe_open_queue(
         &self,
         name: &str,
         id: QueueId,
         from: Offset,
         ranges_max: usize,
-    ) -> Option<QueueExcerpt> {
-        self.find_open_queue(name, id)?.with_machine(|machine| machine.excerpt(from, ranges_max))
+    ) -> Option<InFlightSnapshot> {
+        self.find_open_queue(name, id)?
+            .with_machine(|machine| machine.describe_in_flight(from, ranges_max))
     }
 
     /// Describes the unfinished records of a queue (a share partition) from an offset on, in at most `ranges_max` ranges, for operators. If the queue is not open on this node, reads its stored state without opening it.
     ///
     /// Returns `None` if the queue has no start offset yet.
     #[env::boxed]
-    #[deprecated = "RN:pub:7748076:excerpt:describe_in_flight"]
-    pub async fn excerpt(
+    pub async fn describe_in_flight(
         &self,
         name: &str,
         id: QueueId,
         from: Offset,
         ranges_max: usize,
-    ) -> Result<Option<QueueExcerpt>, GroupError> {
-        if let snapshot @ Some(_) = self.open_excerpt(name, id, from, ranges_max) {
+    ) -> Result<Option<InFlightSnapshot>, GroupError> {
+        if let snapshot @ Some(_) = self.describe_open_queue(name, id, from, ranges_max) {
             return Ok(snapshot);
         }
 
-        let request = [QueueState::of(id)];
+        let request = [QueueState::empty(id)];
         let mut state = None;
         // The request would create the state topic, which a look at a queue should not.
         if self.node.image().topic(SHARE_STATE_TOPIC).is_some() {
@@ -99,10 +96,12 @@ impl Queues {
         let QueueState { start, ranges, .. } = state.unwrap_or_default();
         let now = self.node.env.clock.monotonic();
         let config = self.queue_config(name, ConsumerStyle::Batches);
-        let restore =
-            |start| Queue::restore(start, &ranges, now, &config).excerpt(from, ranges_max);
+        let restore = |start| {
+            SharePartition::restore(start, &ranges, now, &config)
+                .describe_in_flight(from, ranges_max)
+        };
         // The name of an AMQP queue or an MQTT shared subscription contains its first start offset.
-        Ok(start.or(anchored::start_of(name)).map(restore))
+        Ok(start.or(anchored::start_offset_of(name)).map(restore))
     }
 
     /// Asks the partition leaders to count the records of a group's queues (share partitions) by delivery state. Each queue comes with its stored start offset and its lag. Leaves out the queues whose leader does not respond.
@@ -110,7 +109,7 @@ impl Queues {
         self: &Arc<Queues>,
         group: &str,
         queues: Vec<(TopicPartition, (Offset, i64))>,
-    ) -> BTreeMap<TopicPartition, Census> {
+    ) -> BTreeMap<TopicPartition, QueueStats> {
         let image = self.node.image();
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for (topic_partition, (start, lag)) in queues {
@@ -138,7 +137,7 @@ impl Queues {
     pub(crate) async fn count_leader_queues(
         self: Arc<Queues>,
         request: CountQueues,
-    ) -> Vec<(TopicPartition, Census)> {
+    ) -> Vec<(TopicPartition, QueueStats)> {
         let driver = self.clone();
         let counting = self.replicas.cold_reads.run(move || {
             let mut bytes_left = READ_BYTES_MAX;
@@ -167,37 +166,41 @@ impl Queues {
         start: Offset,
         lag: i64,
         bytes_left: &mut usize,
-    ) -> Option<Census> {
+    ) -> Option<QueueStats> {
         let (name, index) = topic_partition;
         let topic = self.replicas.topic(TopicRef::Name(name)).ok()?;
-        let partition = topic.partition(*index).ok().filter(|partition| partition.is_leader())?;
+        let partition =
+            topic.leader_partition(*index).ok().filter(|partition| partition.is_leader())?;
         let queue = self
             .find_open_queue(group, QueueId { topic: topic.id.0.into_bytes(), partition: *index });
 
         // An open queue counts the records below its end itself. The rest is counted in the log.
         let log_start = partition.log_start();
         let in_flight = queue.and_then(|queue| {
-            queue.with_machine(|machine| (machine.end(), machine.tally(log_start)))
+            queue.with_machine(|machine| (machine.end_offset(), machine.count_in_flight(log_start)))
         });
         let end = partition.high_watermark();
         let from = in_flight.map_or(start, |(queue_end, _)| queue_end).max(log_start).min(end);
         let hidden = self.delays.count_hidden(&partition, from..end, bytes_left);
-        let visible = end - from - hidden.offsets;
+        let visible = end - from - hidden.hidden_offsets;
 
-        let stats =
-            Census { delayed: hidden.waiting, is_estimate: hidden.is_partial, ..Census::default() };
+        let stats = QueueStats {
+            delayed: hidden.waiting,
+            is_estimate: hidden.is_partial,
+            ..QueueStats::default()
+        };
         Some(match in_flight {
-            Some((_, counts)) => Census {
+            Some((_, counts)) => QueueStats {
                 ready: visible + counts.ready,
-                held: counts.held,
+                acquired: counts.acquired,
                 retrying: counts.waiting,
                 ..stats
             },
             // The queue is not open. Its stored state does not tell which of the finished records were hidden, so this may be an
             // estimate.
-            None => Census {
+            None => QueueStats {
                 ready: visible.min(lag),
-                is_estimate: hidden.is_partial || (hidden.offsets > 0 && lag < end - from),
+                is_estimate: hidden.is_partial || (hidden.hidden_offsets > 0 && lag < end - from),
                 ..stats
             },
         })

@@ -16,7 +16,7 @@ use super::table::Queues;
 use crate::coordinator::DueTask;
 use crate::elections::share_state_election_epoch;
 use crate::requests::{AccessQueueState, REPLICATED_WRITE_TIMEOUT};
-use replicas::append::acknowledged;
+use replicas::append::wait_for_acks;
 use replicas::offsets::delete_records;
 use replicas::topics::SHARE_STATE_TOPIC;
 
@@ -30,8 +30,7 @@ const SWEEP_DELAY: Duration = Duration::from_secs(10);
 impl Queues {
     /// A group's partition of the state topic; `None` if the topic does not exist yet.
     #[must_use]
-    #[deprecated = "RN:pub:6757613:queue_shard_of:state_partition_of"]
-    pub fn queue_shard_of(&self, group: &str) -> Option<i32> {
+    pub fn state_partition_of(&self, group: &str) -> Option<i32> {
         self.coordinator.partition_of(keyed::group_of(group))
     }
 
@@ -42,8 +41,7 @@ impl Queues {
 
     /// Runs an operation on the stored state of a group's queues (share partitions) at this broker's share coordinator, and waits until it is committed. Returns an outcome for each queue, in order.
     #[env::boxed]
-    #[deprecated = "RN:pub:1874958:queue_state_here:call_local_coordinator"]
-    pub async fn queue_state_here(
+    pub async fn call_local_coordinator(
         &self,
         group: &str,
         operation: StateOperation,
@@ -69,7 +67,7 @@ impl Queues {
             (queue, partition_count.unwrap_or(0))
         });
         let request = StateRequest { group: group.into(), operation, queues: queues.collect() };
-        self.coordinator.ask(&shard, request, None).await
+        self.coordinator.submit(&shard, request, None).await
     }
 
     /// Runs an operation on the stored state of a group's queues (share partitions), on whichever broker is their share coordinator. Returns an outcome for each queue, in order. Creates `__share_group_state` if it is missing.
@@ -94,12 +92,12 @@ impl Queues {
         }
 
         let leader = self
-            .queue_shard_of(group)
+            .state_partition_of(group)
             .and_then(|index| self.node.image().topic(SHARE_STATE_TOPIC)?.partition(index)?.leader);
         let response = match leader {
             // A local write skips the link between nodes, because it is the path of every acknowledgement. It needs no protection against lateness, since it names its leader epoch.
             Some(leader) if leader == self.node.id && operation == StateOperation::Write => {
-                return self.queue_state_here(group, operation, queues).await;
+                return self.call_local_coordinator(group, operation, queues).await;
             }
             Some(leader) => {
                 let request = AccessQueueState {
@@ -142,10 +140,14 @@ impl Queues {
 
     /// How many of `offsets`, which begin at the queue's first offset, the queue `name` has not finished according to its stored state. `None` if its coordinator does not respond.
     #[env::boxed]
-    #[deprecated = "RN:pub:1288332:unfinished:count_unfinished"]
-    pub async fn unfinished(&self, name: &str, id: QueueId, offsets: Range<i64>) -> Option<u64> {
+    pub async fn count_unfinished(
+        &self,
+        name: &str,
+        id: QueueId,
+        offsets: Range<i64>,
+    ) -> Option<u64> {
         let mut outcomes =
-            self.call_coordinator(name, StateOperation::Summarize, &[QueueState::of(id)]).await;
+            self.call_coordinator(name, StateOperation::Summarize, &[QueueState::empty(id)]).await;
         let summary = outcomes.pop()?.ok()?;
         let finished_end =
             summary.start.map_or(offsets.start, |start| start.0 + i64::from(summary.done));
@@ -159,7 +161,7 @@ impl Queues {
     ) {
         let Some(shard) = self.coordinator.shard(checkpoint.shard) else { return };
         let partition = shard.partition().clone();
-        if acknowledged(&partition, checkpoint.after, checkpoint.epoch).await.is_err() {
+        if wait_for_acks(&partition, checkpoint.after_offset, checkpoint.epoch).await.is_err() {
             return;
         }
 
@@ -168,7 +170,7 @@ impl Queues {
             // With `durability=relaxed`, the checkpoint may not be on disk yet.
             partition.log()?.sync()?;
             let Checkpoint(record_count) = checkpoint.task;
-            let checkpoint_start = checkpoint.after - record_count;
+            let checkpoint_start = checkpoint.after_offset - record_count;
             let is_deletable = true;
             delete_records(&node, &partition, is_deletable, Some(checkpoint_start), |_| Ok(()))
         });
@@ -185,10 +187,10 @@ impl Queues {
 
             for shard in self.coordinator.shards() {
                 // Skips a shard that cannot append, because it would have to be replayed after a rejected append.
-                if shard.partition().lacks_replicas() {
+                if shard.partition().is_under_min_isr() {
                     continue;
                 }
-                self.coordinator.change(&shard, |machine, _, wall_time| {
+                self.coordinator.update_machine(&shard, |machine, _, wall_time| {
                     // The image is taken under the shard's lock, so it has every topic that the shard has seen.
                     let image = self.node.image();
                     to_step(

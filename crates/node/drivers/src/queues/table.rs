@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use coordinators::queue::limits::{CHECKPOINT_BYTES_MIN, OPEN_RECORDS_MAX};
-use coordinators::queue::{Rules, StateShard, anchored};
+use coordinators::queue::{QueueConfig, ShareStateShard, anchored};
 use metadata::Feature;
 use parking_lot::Mutex;
 use records::Timestamp;
@@ -44,7 +44,7 @@ pub struct Queues {
     pub(super) replicas: Arc<Replicas>,
     pub(super) groups: Arc<Groups>,
     pub(super) delays: Arc<Delays>,
-    pub(crate) coordinator: Arc<Coordinator<StateShard>>,
+    pub(crate) coordinator: Arc<Coordinator<ShareStateShard>>,
     /// The groups with open queues.
     pub(super) open_groups: Mutex<HashMap<Arc<str>, Arc<QueueGroup>>>,
     /// Groups that need their task.
@@ -72,7 +72,7 @@ impl Queues {
         let coordinator = Coordinator::new(
             env,
             // A simulation may choose the tiny limit.
-            (env::scheduler::limit(CHECKPOINT_BYTES_MIN, 2 << 10), node.clone()),
+            (env::scheduler::limit_or_tiny(CHECKPOINT_BYTES_MIN, 2 << 10), node.clone()),
             commit_timeout,
             quorum,
             tasks,
@@ -95,32 +95,32 @@ impl Queues {
     }
 
     /// Builds the configuration of a group's queues (share partitions), from the group's settings and the way in which its consumers take records.
-    pub(super) fn queue_config(&self, group: &str, style: ConsumerStyle) -> Rules {
+    pub(super) fn queue_config(&self, group: &str, style: ConsumerStyle) -> QueueConfig {
         let settings = self.node.group_settings(group);
         let settings = style.settings(&settings);
         let uptime_ms = i64::try_from(self.node.env.clock.monotonic().as_millis()).unwrap_or(0);
-        let config = Rules {
-            origin: Timestamp(self.node.env.clock.wall_ms() - uptime_ms),
-            lock: settings.record_lock_duration,
+        let config = QueueConfig {
+            clock_origin: Timestamp(self.node.env.clock.wall_ms() - uptime_ms),
+            lock_duration: settings.record_lock_duration,
             deliveries_max: settings.delivery_count_limit,
-            held_max: settings.record_locks_max.into(),
+            acquired_max: settings.record_locks_max.into(),
             backoff: settings.retry_backoff,
             backoff_max: settings.retry_backoff_max,
-            has_dead_letters: settings.dead_letter_topic.is_some()
-                && self.node.feature(Feature::Share) >= DEAD_LETTERS_SINCE_SHARE_VERSION,
+            has_dead_letter_topic: settings.dead_letter_topic.is_some()
+                && self.node.feature_level(Feature::Share) >= DEAD_LETTERS_SINCE_SHARE_VERSION,
         };
 
         // AMQP queues and MQTT's shared subscriptions, whose names contain their start offset, never discard a record.
-        let is_anchored = anchored::start_of(group).is_some();
+        let is_anchored = anchored::start_offset_of(group).is_some();
         let deliveries_max = if is_anchored { i16::MAX } else { config.deliveries_max };
         match style {
             ConsumerStyle::Batches => config,
             // No backoff, because a lease already includes the wait before the retry.
-            ConsumerStyle::Leases | ConsumerStyle::Direct => Rules {
+            ConsumerStyle::Leases | ConsumerStyle::Direct => QueueConfig {
                 backoff: Duration::ZERO,
                 deliveries_max,
-                held_max: OPEN_RECORDS_MAX,
-                has_dead_letters: true,
+                acquired_max: OPEN_RECORDS_MAX,
+                has_dead_letter_topic: true,
                 ..config
             },
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use env::clock::Deadline;
 use log::AppendError;
-use replication::{AppendRefusal, Partition};
+use replication::{Partition, PartitionAppendError};
 use serde::{Deserialize, Serialize};
 
 use crate::requests::REPLICATED_WRITE_TIMEOUT;
@@ -19,7 +19,7 @@ use coordinators::transactions::{
     AddPartitionsRequest, Producer, TopicPartition, TransactionError, TransactionReply,
     TransactionRequest,
 };
-use replicas::append::Admission;
+use replicas::append::TransactionVerification;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
 /// The first and the longest pause before the coordinator is asked again, while the previous transaction is still ending. It doubles.
@@ -34,8 +34,7 @@ const LEADER_ADDS_PARTITIONS_SINCE_VERSION: i8 = 2;
 
 /// A producer that appends in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:5663374:Participant:TransactionalProducer"]
-pub struct Participant {
+pub struct TransactionalProducer {
     /// The transactional id.
     pub transactional_id: String,
     /// The producer.
@@ -46,8 +45,7 @@ pub struct Participant {
 
 /// Why a partition does not belong to a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[deprecated = "RN:pub:4220082:NotInTransaction:VerificationError"]
-pub enum NotInTransaction {
+pub enum VerificationError {
     /// The last transaction is still being ended. The coordinator can be asked again in a moment.
     Concurrent,
     /// The coordinator cannot answer now, or another node coordinates the transaction.
@@ -67,18 +65,18 @@ pub enum NotInTransaction {
 /// Asks a coordinator to add partitions to a transaction, or whether the client has added them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct JoinTransaction {
-    pub(crate) participant: Participant,
+    pub(crate) participant: TransactionalProducer,
     pub(crate) partitions: Vec<TopicPartition>,
 }
 
 // A late one would begin a transaction that its producer has given up.
-link::request!(JoinTransaction, "transactions.join", IdempotentWrite, Data => Vec<Result<(), NotInTransaction>>);
+link::request!(JoinTransaction, "transactions.join", IdempotentWrite, Data => Vec<Result<(), VerificationError>>);
 
 impl Transactions {
     /// Whether records of a transaction can be appended to a partition without asking anybody.
     #[must_use]
     pub fn is_transaction_open(&self, partition: &Arc<Partition>, producer: Producer) -> bool {
-        matches!(partition.verification(producer.id, producer.epoch), Ok(None))
+        matches!(partition.required_verification(producer.id, producer.epoch), Ok(None))
             && !self.spans_unclean_election(partition, producer.id)
     }
 
@@ -88,17 +86,22 @@ impl Transactions {
     #[env::boxed]
     pub async fn join_transaction(
         &self,
-        txn_producer: &Participant,
+        txn_producer: &TransactionalProducer,
         partitions: &[Arc<Partition>],
-    ) -> Vec<Result<Admission, NotInTransaction>> {
+    ) -> Vec<Result<TransactionVerification, VerificationError>> {
         let deadline = Deadline::after(RETRY_TIMEOUT);
         let mut failures = 0;
         loop {
             let outcomes = self.try_to_join(txn_producer, partitions).await;
-            if !outcomes.contains(&Err(NotInTransaction::Concurrent)) || deadline.has_passed() {
+            if !outcomes.contains(&Err(VerificationError::Concurrent)) || deadline.has_passed() {
                 return outcomes;
             }
-            env::clock::sleep(env::doubled(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX, failures)).await;
+            env::clock::sleep(env::exponential_backoff(
+                RETRY_BACKOFF_MIN,
+                RETRY_BACKOFF_MAX,
+                failures,
+            ))
+            .await;
             failures += 1;
         }
     }
@@ -108,24 +111,24 @@ impl Transactions {
     /// Returns for each partition the verification that its first batch needs, or `None` if it needs none.
     async fn try_to_join(
         &self,
-        txn_producer: &Participant,
+        txn_producer: &TransactionalProducer,
         partitions: &[Arc<Partition>],
-    ) -> Vec<Result<Admission, NotInTransaction>> {
+    ) -> Vec<Result<TransactionVerification, VerificationError>> {
         let Producer { id, epoch } = txn_producer.producer;
         // The verifications are taken before the coordinator is asked, so that a marker in between invalidates them.
         let admissions: Vec<_> = partitions
             .iter()
-            .map(|partition| match partition.verification(id, epoch) {
+            .map(|partition| match partition.required_verification(id, epoch) {
                 // The transaction was open during an unclean election, and may have lost records. This error makes its client abort it.
                 Ok(None) if self.spans_unclean_election(partition, id) => {
-                    Err(NotInTransaction::Missing)
+                    Err(VerificationError::Missing)
                 }
                 Ok(admission) => Ok(admission),
-                Err(AppendRefusal::Log(AppendError::ConcurrentTransactions { .. })) => {
-                    Err(NotInTransaction::Concurrent)
+                Err(PartitionAppendError::Log(AppendError::ConcurrentTransactions { .. })) => {
+                    Err(VerificationError::Concurrent)
                 }
-                Err(AppendRefusal::Log(AppendError::ProducerFenced { .. })) => {
-                    Err(NotInTransaction::Fenced)
+                Err(PartitionAppendError::Log(AppendError::ProducerFenced { .. })) => {
+                    Err(VerificationError::Fenced)
                 }
                 // The append will fail too, and report the cause.
                 Err(_) => Ok(None),
@@ -142,13 +145,15 @@ impl Transactions {
         }
 
         let mut results = self.verify_at_coordinator(txn_producer, &unverified).await.into_iter();
-        let combine = |admission: Result<Admission, NotInTransaction>| match admission {
-            Ok(Some(verification)) => {
-                let result = results.next().unwrap_or(Err(NotInTransaction::Refused));
-                result.map(|()| Some(verification.of_version(txn_producer.version)))
-            }
-            other => other,
-        };
+        let combine =
+            |admission: Result<TransactionVerification, VerificationError>| match admission {
+                Ok(Some(verification)) => {
+                    let result = results.next().unwrap_or(Err(VerificationError::Refused));
+                    result
+                        .map(|()| Some(verification.with_transaction_version(txn_producer.version)))
+                }
+                other => other,
+            };
         admissions.into_iter().map(combine).collect()
     }
 
@@ -156,21 +161,21 @@ impl Transactions {
     /// coordinator only verifies that. Returns an outcome for each partition.
     async fn verify_at_coordinator(
         &self,
-        txn_producer: &Participant,
+        txn_producer: &TransactionalProducer,
         partitions: &[TopicPartition],
-    ) -> Vec<Result<(), NotInTransaction>> {
+    ) -> Vec<Result<(), VerificationError>> {
         let fail_all = |reason| partitions.iter().map(|_| Err(reason)).collect();
         let index = self.partition_of(&txn_producer.transactional_id);
         let image = self.node.image();
         let leader =
             index.and_then(|index| image.topic(TRANSACTION_STATE_TOPIC)?.partition(index)?.leader);
-        let Some(leader) = leader else { return fail_all(NotInTransaction::Unavailable) };
+        let Some(leader) = leader else { return fail_all(VerificationError::Unavailable) };
         let request =
             JoinTransaction { participant: txn_producer.clone(), partitions: partitions.to_vec() };
         let outcomes = self.node.link().call(leader, &request, REPLICATED_WRITE_TIMEOUT).await;
         outcomes.unwrap_or_else(|error| {
             tracing::debug!(%leader, %error, "the coordinator of a transaction does not answer");
-            fail_all(NotInTransaction::Unavailable)
+            fail_all(VerificationError::Unavailable)
         })
     }
 
@@ -178,9 +183,9 @@ impl Transactions {
     pub(crate) async fn handle_join_request(
         &self,
         JoinTransaction { participant, partitions }: JoinTransaction,
-    ) -> Vec<Result<(), NotInTransaction>> {
+    ) -> Vec<Result<(), VerificationError>> {
         let fail_all = |reason| partitions.iter().map(|_| Err(reason)).collect();
-        let Participant { transactional_id, producer, version } = participant;
+        let TransactionalProducer { transactional_id, producer, version } = participant;
         let verify_only = version < LEADER_ADDS_PARTITIONS_SINCE_VERSION;
 
         let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
@@ -189,14 +194,14 @@ impl Transactions {
             partitions: partitions.clone(),
             version,
             verify_only,
-            losses: Vec::new(),
+            unclean_elections: Vec::new(),
         });
 
-        match self.transaction(request).await {
+        match self.handle_client_request(request).await {
             TransactionReply::AddPartitions(Ok(missing)) => {
                 let outcome = |partition| {
                     if missing.contains(partition) {
-                        Err(NotInTransaction::Missing)
+                        Err(VerificationError::Missing)
                     } else {
                         Ok(())
                     }
@@ -212,35 +217,35 @@ impl Transactions {
     #[env::boxed]
     pub async fn commit_in_transaction(
         &self,
-        txn_producer: &Participant,
+        txn_producer: &TransactionalProducer,
         commit: CommitOffsets,
-    ) -> Result<GroupReply, NotInTransaction> {
+    ) -> Result<GroupReply, VerificationError> {
         let request = GroupRequest::CommitOffsets(commit);
         let Some(replica) = request.group_id().and_then(|group| self.groups.replica_of(group))
         else {
-            return Ok(request.refuse(GroupError::NotCoordinator));
+            return Ok(request.error_reply(GroupError::NotCoordinator));
         };
         let outcomes = self.join_transaction(txn_producer, &[replica]).await;
-        let admission = outcomes.into_iter().next().unwrap_or(Err(NotInTransaction::Refused))?;
+        let admission = outcomes.into_iter().next().unwrap_or(Err(VerificationError::Refused))?;
         Ok(self.groups.request_in_transaction(request, admission).await)
     }
 }
 
 /// Converts the coordinator's error into the reason why a partition could not be verified as part of a transaction.
-fn to_verification_error(error: TransactionError) -> NotInTransaction {
+fn to_verification_error(error: TransactionError) -> VerificationError {
     match error {
         TransactionError::CoordinatorNotAvailable
         | TransactionError::CoordinatorLoadInProgress
-        | TransactionError::NotCoordinator => NotInTransaction::Unavailable,
-        TransactionError::ConcurrentTransactions => NotInTransaction::Concurrent,
-        TransactionError::ProducerFenced => NotInTransaction::Fenced,
+        | TransactionError::NotCoordinator => VerificationError::Unavailable,
+        TransactionError::ConcurrentTransactions => VerificationError::Concurrent,
+        TransactionError::ProducerFenced => VerificationError::Fenced,
         TransactionError::InvalidProducerIdMapping | TransactionError::Abortable => {
-            NotInTransaction::InvalidMapping
+            VerificationError::InvalidMapping
         }
-        TransactionError::InvalidTxnState => NotInTransaction::InvalidState,
+        TransactionError::InvalidTxnState => VerificationError::InvalidState,
         TransactionError::InvalidRequest
         | TransactionError::InvalidTransactionTimeout
         | TransactionError::TransactionalIdNotFound
-        | TransactionError::UnknownServerError => NotInTransaction::Refused,
+        | TransactionError::UnknownServerError => VerificationError::Refused,
     }
 }

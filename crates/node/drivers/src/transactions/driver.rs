@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use config::BrokerConfig;
 use coordinators::transactions::*;
-use coordinators::{Token, partition_for};
+use coordinators::{RequestToken, partition_for};
 use parking_lot::Mutex;
 use records::{ProducerId, Timestamp};
 use replicas::{Node, Replicas};
 use tokio::sync::{Notify, mpsc};
 
-use crate::coordinator::{Coordinator, DueTask, Machine, Step, Unavailable};
-use crate::elections::fresh_recovery;
+use crate::coordinator::{Coordinator, DueTask, Machine, ShardError, Step};
+use crate::elections::unhandled_unclean_election;
 use crate::groups::{Groups, duration_from_ms};
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
 /// The token for requests of the broker itself, which need no reply.
-const NO_REPLY_TOKEN: Token = Token(u64::MAX);
+const NO_REPLY_TOKEN: RequestToken = RequestToken(u64::MAX);
 
 /// All transactional ids that this broker coordinates.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Transactions {
     pub(super) groups: Arc<Groups>,
     pub(crate) coordinator: Arc<Coordinator<TransactionMachine>>,
     /// Taken by the task that writes the markers.
-    pub(super) marker_writes: Mutex<Option<mpsc::UnboundedReceiver<DueTask<Ending>>>>,
+    pub(super) marker_writes: Mutex<Option<mpsc::UnboundedReceiver<DueTask<MarkerWrite>>>>,
     /// Notified when a shard learns of written markers. Several shards share each entry.
     pub(super) markers_written: [Notify; 32],
     /// `transaction.max.timeout.ms`, as the shards have it.
@@ -76,13 +76,13 @@ impl Transactions {
         let mut list = TransactionList::default();
         for shard in self.coordinator.shards() {
             let request = TransactionRequest::List(filter.clone());
-            match self.coordinator.ask(&shard, request, None).await {
+            match self.coordinator.submit(&shard, request, None).await {
                 TransactionReply::List(listed) => {
                     let listed = listed?;
                     let listed_ids = listed.transactions.into_iter();
                     list.transactions.extend(
                         listed_ids
-                            .filter(|transaction| !is_of_gateway(&transaction.transactional_id)),
+                            .filter(|transaction| !is_gateway_id(&transaction.transactional_id)),
                     );
                     list.unknown_states = listed.unknown_states;
                 }
@@ -95,7 +95,7 @@ impl Transactions {
     /// Tells the coordinator's state machine for a partition of the state topic (a shard) that some partitions have their end marker, and wakes those who wait for that. A shard that is loading misses this, and has the markers written again.
     pub(super) fn report_markers_written(&self, shard: i32, written: MarkersWritten) {
         if let Some(shard) = self.coordinator.shard(shard) {
-            self.coordinator.change(&shard, |machine, now, wall_time| {
+            self.coordinator.update_machine(&shard, |machine, now, wall_time| {
                 let request = TransactionRequest::MarkersWritten(written);
                 machine.shard.handle(now, wall_time, NO_REPLY_TOKEN, request).into()
             });
@@ -106,8 +106,8 @@ impl Transactions {
     async fn submit(&self, request: TransactionRequest) -> TransactionReply {
         let id = request.transactional_id();
         match id.and_then(|id| self.coordinator.shard_of(id)) {
-            Some(shard) => self.coordinator.ask(&shard, request, None).await,
-            None => request.refuse(TransactionError::NotCoordinator),
+            Some(shard) => self.coordinator.submit(&shard, request, None).await,
+            None => request.error_reply(TransactionError::NotCoordinator),
         }
     }
 }
@@ -115,10 +115,9 @@ impl Transactions {
 impl Transactions {
     /// Passes a client's request to the transaction coordinator on this broker, and returns the reply once its records are committed. Rejects the transactional ids that the broker uses itself for AMQP and STOMP.
     #[env::boxed]
-    #[deprecated = "RN:pub:2886226:transaction:handle_client_request"]
-    pub async fn transaction(&self, request: TransactionRequest) -> TransactionReply {
-        if request.transactional_id().is_some_and(is_of_gateway) {
-            return request.refuse(TransactionError::InvalidRequest);
+    pub async fn handle_client_request(&self, request: TransactionRequest) -> TransactionReply {
+        if request.transactional_id().is_some_and(is_gateway_id) {
+            return request.error_reply(TransactionError::InvalidRequest);
         }
         self.handle_request(request).await
     }
@@ -131,13 +130,13 @@ impl Transactions {
         if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &mut request
             && let Err(error) = self.prepare_commit(end).await
         {
-            return request.refuse(error);
+            return request.error_reply(error);
         }
 
         if let TransactionRequest::AddPartitions(add) = &mut request
             && !add.verify_only
         {
-            add.losses = self.election_checksums(&add.partitions);
+            add.unclean_elections = self.election_checksums(&add.partitions);
         }
 
         loop {
@@ -150,12 +149,12 @@ impl Transactions {
                 Ok(id) => Some(id),
                 Err(error) => {
                     tracing::warn!(%error, "cannot allocate a producer id");
-                    return request.refuse(TransactionError::CoordinatorNotAvailable);
+                    return request.error_reply(TransactionError::CoordinatorNotAvailable);
                 }
             };
             match &mut request {
-                TransactionRequest::Init(request) => request.fresh = new_producer_id,
-                TransactionRequest::End(request) => request.fresh = new_producer_id,
+                TransactionRequest::Init(request) => request.unused_producer_id = new_producer_id,
+                TransactionRequest::End(request) => request.unused_producer_id = new_producer_id,
                 other => unreachable!("{other:?} needs no producer id"),
             }
         }
@@ -167,7 +166,7 @@ impl Machine for TransactionMachine {
     type Config = (TransactionConfig, Arc<Replicas>);
     type Request = TransactionRequest;
     type Reply = TransactionReply;
-    type Task = Ending;
+    type Task = MarkerWrite;
 
     fn create(config: Self::Config) -> TransactionMachine {
         let (config, replicas) = config;
@@ -182,7 +181,7 @@ impl Machine for TransactionMachine {
     fn end_transaction(&mut self, _: ProducerId, _: bool) {}
 
     /// Ends the replay. If an unclean election has just truncated this partition's log, tells the state machine, which then fences all producers.
-    fn begin(&mut self, now: Duration) {
+    fn finish_replay(&mut self, now: Duration) {
         let TransactionMachine { shard, replicas } = self;
         let topic = TRANSACTION_STATE_TOPIC;
         let count = replicas
@@ -193,33 +192,34 @@ impl Machine for TransactionMachine {
         // The state machine does not know its partition, so that is derived from one of its ids.
         let partition_index = shard.any_id().zip(count).map(|(id, count)| partition_for(id, count));
         if partition_index
-            .and_then(|index| fresh_recovery(replicas, topic, index.try_into().ok()?))
+            .and_then(|index| unhandled_unclean_election(replicas, topic, index.try_into().ok()?))
             .is_some()
         {
-            shard.recovered();
+            shard.mark_log_truncated();
         }
-        shard.loaded(now);
+        shard.finish_loading(now);
     }
 
     /// Handles a request. Rejects a new transactional id if the coordinator has too many, in total or within the scope of the ACL that allows it.
-    fn take(
+    fn handle_request(
         &mut self,
         now: Duration,
         wall_time: Timestamp,
-        token: Token,
+        token: RequestToken,
         request: TransactionRequest,
     ) -> Step<TransactionMachine> {
         if let TransactionRequest::Init(init) = &request
             && let id = access::Resource::transactional_id(&init.transactional_id)
-            && !self
-                .shard
-                .has_room_for(id.name, self.replicas.node.image().policy().acls().scope(id))
+            && !self.shard.has_capacity_for(
+                id.name,
+                self.replicas.node.image().policy().acls().longest_allowed_prefix(id),
+            )
         {
-            replicas::refusals::note(
+            replicas::refusals::record_limit_hit(
                 "kafka",
                 &"a coordinator has too many transactional ids, in total or among those that the same ACL allows",
             );
-            let replies = vec![(token, request.refuse(TransactionError::UnknownServerError))];
+            let replies = vec![(token, request.error_reply(TransactionError::UnknownServerError))];
             return coordinators::transactions::TransactionEffects {
                 replies,
                 ..Default::default()
@@ -237,7 +237,7 @@ impl Machine for TransactionMachine {
         self.shard.tick(now, wall_time).into()
     }
 
-    fn end(&mut self, cause: Unavailable) -> Vec<(Token, TransactionReply)> {
+    fn shut_down(&mut self, cause: ShardError) -> Vec<(RequestToken, TransactionReply)> {
         self.shard.close(to_transaction_error(cause));
         Vec::new()
     }
@@ -252,27 +252,38 @@ impl Machine for TransactionMachine {
         }
     }
 
-    fn refuse(request: &TransactionRequest, cause: Unavailable) -> TransactionReply {
-        request.refuse(to_transaction_error(cause))
+    fn reject_request(request: &TransactionRequest, cause: ShardError) -> TransactionReply {
+        request.error_reply(to_transaction_error(cause))
     }
 
-    fn replace(reply: TransactionReply, cause: Unavailable) -> TransactionReply {
-        reply.replaced_by(to_transaction_error(cause))
+    fn fail_reply(reply: TransactionReply, cause: ShardError) -> TransactionReply {
+        reply.into_error(to_transaction_error(cause))
     }
 }
 
 impl From<TransactionEffects> for Step<TransactionMachine> {
     fn from(effects: TransactionEffects) -> Step<TransactionMachine> {
-        let TransactionEffects { records, replies, barrier, endings } = effects;
-        Step { records, transaction: None, replies, barrier, tasks: endings }
+        let TransactionEffects {
+            records,
+            replies,
+            awaits_earlier_appends: barrier,
+            marker_writes: endings,
+        } = effects;
+        Step {
+            records,
+            transaction: None,
+            replies,
+            awaits_earlier_appends: barrier,
+            tasks: endings,
+        }
     }
 }
 
-fn to_transaction_error(error: Unavailable) -> TransactionError {
+fn to_transaction_error(error: ShardError) -> TransactionError {
     match error {
-        Unavailable::NotCoordinator => TransactionError::NotCoordinator,
-        Unavailable::Loading => TransactionError::CoordinatorLoadInProgress,
-        Unavailable::NotAvailable => TransactionError::CoordinatorNotAvailable,
+        ShardError::NotCoordinator => TransactionError::NotCoordinator,
+        ShardError::Loading => TransactionError::CoordinatorLoadInProgress,
+        ShardError::NotAvailable => TransactionError::CoordinatorNotAvailable,
     }
 }
 

@@ -15,8 +15,7 @@ use tokio::sync::Notify;
 use super::driver::Transactions;
 
 /// The transaction version of gateways. Each transaction has an epoch of its own.
-#[deprecated = "RN:pub:1513173:GATEWAY_VERSION:GATEWAY_TRANSACTION_VERSION"]
-pub const GATEWAY_VERSION: i8 = 2;
+pub const GATEWAY_TRANSACTION_VERSION: i8 = 2;
 
 fn transactional_id_of(producer: ProducerId) -> String {
     format!("{GATEWAY_PREFIX}{:x}", producer.0)
@@ -45,8 +44,8 @@ impl Transactions {
                 transactional_id: transactional_id_of(producer.id),
                 timeout_ms: timeout_ms.min(self.timeout_max_ms),
                 // Name a previous epoch that never existed, so that a late repetition of this call cannot take the id over.
-                known: Some(Producer { epoch: ProducerEpoch(i16::MAX), ..producer }),
-                fresh: Some(producer.id),
+                current_producer: Some(Producer { epoch: ProducerEpoch(i16::MAX), ..producer }),
+                unused_producer_id: Some(producer.id),
             };
             match self.submit_for_gateway(TransactionRequest::Init(init)).await {
                 // `ProducerFenced` means that an earlier call has already initialized the id.
@@ -59,9 +58,9 @@ impl Transactions {
             transactional_id: transactional_id_of(producer.id),
             producer,
             partitions,
-            version: GATEWAY_VERSION,
+            version: GATEWAY_TRANSACTION_VERSION,
             verify_only: false,
-            losses: Vec::new(),
+            unclean_elections: Vec::new(),
         }))
         .await
     }
@@ -80,10 +79,10 @@ impl Transactions {
                 transactional_id: transactional_id_of(producer.id),
                 producer,
                 commit,
-                version: GATEWAY_VERSION,
+                version: GATEWAY_TRANSACTION_VERSION,
                 starts: <_>::default(),
-                checked: None,
-                fresh: None,
+                checked_transaction: None,
+                unused_producer_id: None,
             }))
         };
 
@@ -109,7 +108,7 @@ impl Transactions {
             markers_written.as_mut().enable();
             let shard = self.coordinator.shard(index).ok_or(TransactionError::NotCoordinator)?;
             let mut is_open = None;
-            shard.look(|machine| is_open = Some(machine.shard.is_open(&id)));
+            shard.with_machine(|machine| is_open = Some(machine.shard.is_open(&id)));
             if !is_open.ok_or(TransactionError::CoordinatorLoadInProgress)? {
                 return Ok(());
             }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use coordinators::transactions::{
     ListRequest, TransactionReply, TransactionRequest, TransactionState,
 };
-use log::{Marker, ProducerEntry};
+use log::{ProducerEntry, TransactionMarker};
 use metadata::{Image, NodeId};
 use records::ProducerId;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
@@ -71,12 +71,12 @@ impl Transactions {
         };
 
         let coordinator_may_have_lost =
-            state_topic.partitions.iter().any(|partition| partition.safety.forced_epoch().0 > 0);
+            state_topic.partitions.iter().any(|partition| partition.safety.unclean_epoch().0 > 0);
         let topics = self.replicas.topics.topics();
-        let partitions = topics.iter().flat_map(|topic| topic.partitions());
+        let partitions = topics.iter().flat_map(|topic| topic.local_partitions());
         let mut suspects = Vec::new();
         for partition in partitions.filter(|partition| {
-            partition.last_stable() < partition.high_watermark()
+            partition.last_stable_offset() < partition.high_watermark()
                 && partition.is_leader()
                 && !partition.is_mirror()
         }) {
@@ -136,7 +136,8 @@ impl Transactions {
         for index in shards {
             let shard = self.coordinator.shard(*index).ok_or("another node is the coordinator")?;
             let list = TransactionRequest::List(filter.clone());
-            let TransactionReply::List(Ok(listed)) = self.coordinator.ask(&shard, list, None).await
+            let TransactionReply::List(Ok(listed)) =
+                self.coordinator.submit(&shard, list, None).await
             else {
                 return Err("the coordinator is not ready".to_owned());
             };
@@ -146,7 +147,7 @@ impl Transactions {
                     transactional_id: transaction.transactional_id.to_string(),
                 };
                 let TransactionReply::Describe(Ok(described)) =
-                    self.coordinator.ask(&shard, describe, None).await
+                    self.coordinator.submit(&shard, describe, None).await
                 else {
                     return Err("the coordinator is not ready".to_owned());
                 };
@@ -163,7 +164,7 @@ impl Transactions {
 
     /// Writes an abort marker for a hanging transaction. After a failure, a later check finds the transaction again.
     async fn abort_hanging(&self, topic_partition: TopicPartition, entry: &ProducerEntry) {
-        let marker = Marker {
+        let marker = TransactionMarker {
             producer_id: entry.producer_id,
             epoch: entry.epoch,
             committed: false,
@@ -188,7 +189,8 @@ impl Transactions {
 /// The producers with an open transaction in a partition. Empty while its log is closed: the first reader opens the log, and the
 /// transaction then keeps it open.
 fn producers_in_transaction(partition: &Partition) -> Vec<ProducerEntry> {
-    let mut producers = partition.open_log().map(|log| log.active_producers()).unwrap_or_default();
+    let mut producers =
+        partition.log_if_open().map(|log| log.active_producers()).unwrap_or_default();
     producers.retain(|entry| entry.txn_start.is_some());
     producers
 }

@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::JoinSet;
-use log::{AppendError, Durability, Marker};
+use log::{AppendError, Durability, TransactionMarker};
 use metadata::NodeId;
 use records::LeaderEpoch;
-use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
+use replication::{AckError, AppendedBatches, Partition, PartitionAppendError};
 
 use super::driver::Transactions;
 use crate::coordinator::DueTask;
 use crate::groups::OFFSETS_TOPIC;
 use crate::requests::{REPLICATED_WRITE_TIMEOUT, WriteMarkers};
-use coordinators::transactions::{Ending, MarkersWritten, TopicPartition};
+use coordinators::transactions::{MarkerWrite, MarkersWritten, TopicPartition};
 use replicas::TopicRef;
-use replicas::append::acknowledged;
+use replicas::append::wait_for_acks;
 use replicas::error::PartitionError;
 
 /// The first wait before markers are repeated. It doubles.
@@ -29,29 +29,28 @@ const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Why a marker was not written.
 #[derive(Debug, thiserror::Error)]
-#[deprecated = "RN:pub:6405588:MarkerFault:MarkerError"]
-pub enum MarkerFault {
+pub enum MarkerError {
     /// The partition cannot be used here.
     #[error(transparent)]
     Partition(#[from] PartitionError),
     /// The log rejected the marker.
     #[error(transparent)]
-    Append(#[from] AppendRefusal),
+    Append(#[from] PartitionAppendError),
     /// The marker is in the log, but not on all replicas that have to store it.
     #[error(transparent)]
-    Unacknowledged(#[from] Unacknowledged),
+    Unacknowledged(#[from] AckError),
     /// The groups whose offsets the transaction commits are being loaded.
     #[error("the groups of this partition are being loaded")]
     Loading,
 }
 
-impl MarkerFault {
+impl MarkerError {
     /// Whether the partition needs the marker no more: its producer has gone on, or another coordinator has
     /// ended the transaction.
     pub(crate) fn is_outdated(&self) -> bool {
         matches!(
             self,
-            MarkerFault::Append(AppendRefusal::Log(
+            MarkerError::Append(PartitionAppendError::Log(
                 AppendError::ProducerFenced { .. } | AppendError::CoordinatorFenced { .. }
             ))
         )
@@ -63,17 +62,18 @@ impl Transactions {
     #[env::boxed]
     pub async fn write_markers(
         &self,
-        marker: &Marker,
+        marker: &TransactionMarker,
         partitions: &[TopicPartition],
-    ) -> Vec<Result<(), MarkerFault>> {
+    ) -> Vec<Result<(), MarkerError>> {
         // All markers are appended first, so that they are replicated at the same time.
         let appended: Vec<_> = partitions
             .iter()
             .map(|(topic, index)| {
-                if self.node.is_cut_off() {
+                if self.node.is_cut_off_from_quorum() {
                     return Err(PartitionError::NotLeader.into());
                 }
-                let replica = self.replicas.topic(TopicRef::Name(topic))?.partition(*index)?;
+                let replica =
+                    self.replicas.topic(TopicRef::Name(topic))?.leader_partition(*index)?;
                 // A mirrored partition is read-only, so it has no records of this cluster's transactions.
                 if replica.is_mirror() {
                     return Ok(None);
@@ -87,13 +87,13 @@ impl Transactions {
         for appended in appended {
             outcomes.push(match appended {
                 Ok(None) => Ok(()),
-                Ok(Some((replica, Appended { acknowledged_at, epoch, .. }))) => {
+                Ok(Some((replica, AppendedBatches { end_offset: acknowledged_at, epoch, .. }))) => {
                     let synced =
                         if marker.committed { Ok(()) } else { self.sync_abort(&replica).await };
                     synced.and(
-                        acknowledged(&replica, acknowledged_at, epoch)
+                        wait_for_acks(&replica, acknowledged_at, epoch)
                             .await
-                            .map_err(MarkerFault::from),
+                            .map_err(MarkerError::from),
                     )
                 }
                 Err(error) => Err(error),
@@ -103,28 +103,28 @@ impl Transactions {
     }
 
     /// Syncs the log after an abort marker, if the topic has `durability=relaxed`. If a power loss took only that marker, the producer's next commit would cover the aborted records.
-    async fn sync_abort(&self, replica: &Partition) -> Result<(), MarkerFault> {
+    async fn sync_abort(&self, replica: &Partition) -> Result<(), MarkerError> {
         let is_relaxed = replica.config().durability == Durability::Relaxed;
-        let Some(log) = replica.open_log().filter(|_| is_relaxed) else { return Ok(()) };
+        let Some(log) = replica.log_if_open().filter(|_| is_relaxed) else { return Ok(()) };
         let synced = self.replicas.cold_reads.run(move || log.sync().map(drop)).await;
         synced
             .unwrap_or(Err(log::LogError::Closed))
-            .map_err(|error| AppendRefusal::Log(AppendError::Storage(error)).into())
+            .map_err(|error| PartitionAppendError::Log(AppendError::Storage(error)).into())
     }
 
     /// Appends a marker to one partition. On the offsets topic it goes through the group coordinator.
     fn append_marker(
         &self,
         replica: &Arc<Partition>,
-        marker: &Marker,
-    ) -> Result<Appended, MarkerFault> {
+        marker: &TransactionMarker,
+    ) -> Result<AppendedBatches, MarkerError> {
         if &*replica.id().topic != OFFSETS_TOPIC {
             return Ok(replica.append_marker(marker)?);
         }
         // The groups have to learn that the transaction's offsets are now committed or aborted.
         match self.groups.write_marker(replica.id().index, marker) {
             Some(appended) => Ok(appended?),
-            None => Err(MarkerFault::Loading),
+            None => Err(MarkerError::Loading),
         }
     }
 
@@ -145,19 +145,19 @@ impl Transactions {
     }
 
     /// Writes the markers of one decided transaction to all its partitions, once the decision is committed, and reports them to the coordinator's state machine. Retries until all are written, or this broker no longer coordinates that partition of the state topic (the shard).
-    async fn write_transaction_markers(self: Arc<Transactions>, task: DueTask<Ending>) {
-        let DueTask { shard, epoch, after: decision_end, task: mut ending } = task;
+    async fn write_transaction_markers(self: Arc<Transactions>, task: DueTask<MarkerWrite>) {
+        let DueTask { shard, epoch, after_offset: decision_end, task: mut ending } = task;
         let coordinator_shard = self.coordinator.shard(shard);
         let Some(coordinator_shard) = coordinator_shard.filter(|shard| shard.epoch() == epoch)
         else {
             return;
         };
-        if acknowledged(coordinator_shard.partition(), decision_end, epoch).await.is_err() {
+        if wait_for_acks(coordinator_shard.partition(), decision_end, epoch).await.is_err() {
             return;
         }
 
         drop(coordinator_shard);
-        let marker = Marker {
+        let marker = TransactionMarker {
             producer_id: ending.producer_id,
             epoch: ending.epoch,
             committed: ending.committed,
@@ -182,7 +182,7 @@ impl Transactions {
             }
 
             for (marker, partitions_to_mark) in
-                [(marker, to_end), (Marker { committed: false, ..marker }, to_abort)]
+                [(marker, to_end), (TransactionMarker { committed: false, ..marker }, to_abort)]
             {
                 let (done, failed) = self.send_markers(marker, partitions_to_mark).await;
                 written.extend(done);
@@ -192,7 +192,7 @@ impl Transactions {
             if !written.is_empty() {
                 let report = MarkersWritten {
                     transactional_id: ending.transactional_id.clone(),
-                    ending: ending.number,
+                    write_sequence: ending.sequence,
                     partitions: written,
                 };
                 self.report_markers_written(shard, report);
@@ -202,7 +202,12 @@ impl Transactions {
                 return;
             }
 
-            env::clock::sleep(env::doubled(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX, failures)).await;
+            env::clock::sleep(env::exponential_backoff(
+                RETRY_BACKOFF_MIN,
+                RETRY_BACKOFF_MAX,
+                failures,
+            ))
+            .await;
             failures = failures.saturating_add(1);
         }
     }
@@ -216,7 +221,7 @@ impl Transactions {
     /// Asks the leader of each partition to write a transaction's end marker, all at the same time. Returns the partitions that need it no more, and those for which this has to be repeated.
     async fn send_markers(
         self: &Arc<Transactions>,
-        marker: Marker,
+        marker: TransactionMarker,
         partitions: Vec<TopicPartition>,
     ) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
         let image = self.node.image();
@@ -257,7 +262,7 @@ impl Transactions {
     async fn send_marker_to_leader(
         &self,
         leader: NodeId,
-        marker: &Marker,
+        marker: &TransactionMarker,
         partitions: &[TopicPartition],
     ) -> Vec<bool> {
         let request = WriteMarkers { marker: *marker, partitions: partitions.to_vec() };

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinators::transactions::{EndRequest, Ending, Start, TransactionError};
+use coordinators::transactions::{EndRequest, MarkerWrite, TransactionError, TransactionStart};
 use env::clock::Deadline;
 use futures_util::future::join_all;
 use log::Log;
@@ -39,7 +39,7 @@ impl Transactions {
             return false;
         }
 
-        let Some(log) = partition.open_log() else { return false };
+        let Some(log) = partition.log_if_open() else { return false };
         open_transaction_in(&log, producer, election_epoch)
             .is_some_and(|transaction| transaction.spans_unclean_election)
     }
@@ -67,14 +67,14 @@ impl Transactions {
         let mut checked_transaction = (u64::MAX, records::Timestamp::NONE);
         let mut stored_checksum = 0;
         if let Some(shard) = self.coordinator.shard_of(id) {
-            shard.look(|machine| {
-                checked_transaction = machine.shard.mark_of(id);
-                stored_checksum = machine.shard.losses_of(id);
+            shard.with_machine(|machine| {
+                checked_transaction = machine.shard.transaction_token(id);
+                stored_checksum = machine.shard.election_checksum_of(id);
                 partitions.extend(machine.shard.open_partitions(id).filter(needs_check).cloned());
             });
         }
 
-        request.checked = Some(checked_transaction);
+        request.checked_transaction = Some(checked_transaction);
         let deadline = Deadline::after(LEADERS_TIMEOUT);
         let open_transactions = loop {
             match self.fetch_open_transactions(request.producer.id, &partitions).await {
@@ -111,7 +111,7 @@ impl Transactions {
     /// Returns `None` if the partition's leader cannot tell yet.
     pub(super) async fn would_commit_other_transaction(
         &self,
-        ending: &Ending,
+        ending: &MarkerWrite,
         topic_partition: &TopicPartition,
     ) -> Option<bool> {
         let image = self.node.image();
@@ -119,9 +119,9 @@ impl Transactions {
         let metadata = image.topic(topic).and_then(|topic| topic.partition(*index));
         // A partition without a leader may yet get an unclean election.
         let may_have_lost = metadata.is_some_and(|partition| {
-            partition.leader.is_none() || partition.safety.forced_epoch().0 > 0
+            partition.leader.is_none() || partition.safety.unclean_epoch().0 > 0
         });
-        if !ending.committed || !(may_have_lost || ending.may_be_over) {
+        if !ending.committed || !(may_have_lost || ending.may_be_complete) {
             return Some(false);
         }
 
@@ -131,12 +131,13 @@ impl Transactions {
         Some(transactions.first().is_some_and(|(_, open)| {
             // Before transaction version 2, only the start tells transactions apart. From then on, each has its own epoch, which the marker raises by one.
             let is_same_transaction = match ending.version {
-                ..2 => {
-                    ending.starts.get(topic_partition).is_some_and(|start| start.is(open.start()))
-                }
+                ..2 => ending
+                    .starts
+                    .get(topic_partition)
+                    .is_some_and(|start| start.is_same_record(open.start())),
                 _ => open.producer_epoch >= ending.epoch.0 - 1,
             };
-            !is_same_transaction && (open.spans_unclean_election || ending.may_be_over)
+            !is_same_transaction && (open.spans_unclean_election || ending.may_be_complete)
         }))
     }
 
@@ -180,14 +181,14 @@ impl Transactions {
             let partition = self
                 .replicas
                 .topic(TopicRef::Name(topic))
-                .and_then(|topic| topic.partition(*index));
+                .and_then(|topic| topic.leader_partition(*index));
             let partition: Arc<Partition> = partition.map_err(|error| error.to_string())?;
-            if !partition.is_leader() || self.node.is_cut_off() {
+            if !partition.is_leader() || self.node.is_cut_off_from_quorum() {
                 return Err(format!("this node does not lead {topic}-{index}"));
             }
 
             let election_epoch = self.election_epoch_of(&partition);
-            let log = match partition.open_log() {
+            let log = match partition.log_if_open() {
                 Some(log) => log,
                 None => {
                     let opened = self.replicas.cold_reads.run(move || partition.log()).await;
@@ -222,8 +223,8 @@ impl Transactions {
 }
 
 impl OpenTransaction {
-    fn start(self) -> Start {
-        Start { offset: Offset(self.offset), epoch: self.epoch.map(LeaderEpoch) }
+    fn start(self) -> TransactionStart {
+        TransactionStart { offset: Offset(self.offset), epoch: self.epoch.map(LeaderEpoch) }
     }
 }
 
@@ -235,11 +236,11 @@ fn open_transaction_in(
 ) -> Option<OpenTransaction> {
     let (producer_epoch, offset) = log.open_transaction(producer)?;
     // If the transaction's first record is deleted, use the oldest remaining record, whose epoch is no earlier.
-    let first_epoch = log.epoch_of(offset.max(log.log_start()));
+    let first_epoch = log.epoch_for_offset(offset.max(log.log_start()));
     Some(OpenTransaction {
         producer_epoch: producer_epoch.0,
         offset: offset.0,
-        epoch: log.epoch_of(offset).map(|epoch| epoch.0),
+        epoch: log.epoch_for_offset(offset).map(|epoch| epoch.0),
         spans_unclean_election: first_epoch.is_some_and(|epoch| epoch < election_epoch),
     })
 }

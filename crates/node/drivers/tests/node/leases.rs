@@ -6,25 +6,27 @@ use std::time::Duration;
 use broker::entries::Entry;
 use records::delivery::QueueId;
 use records::{BatchBuilder, Codec, Offset};
-use walser_drivers::queues::{Disposal, Lease, Line, Selector, SettleError, Verdict, anchored};
+use walser_drivers::queues::{
+    AcknowledgeType, Lease, LeaseUpdate, OrderingKeyHash, RecordSelector, SettleError, anchored,
+};
 
 use crate::{Site, eventually};
 
 struct Everything;
 
-impl Selector for Everything {
+impl RecordSelector for Everything {
     fn matches(&self, _: i32, _: &Entry) -> bool {
         true
     }
 
-    fn line(&self, _: &Entry) -> Option<Line> {
+    fn ordering_key(&self, _: &Entry) -> Option<OrderingKeyHash> {
         None
     }
 }
 
 /// A group whose queue begins at offset 0.
 fn group() -> Arc<str> {
-    anchored::name(1, 0)
+    anchored::queue_name(1, 0)
 }
 
 impl Site {
@@ -40,7 +42,7 @@ impl Site {
     async fn lease(&self, token: i64) -> Vec<i64> {
         let leases = &self.broker.drivers().leases;
         let subscription =
-            leases.subscription(&group(), self.jobs().id().topic_id, &[0]).expect("room");
+            leases.subscribe(&group(), self.jobs().id().topic_id, &[0]).expect("room");
         let until = self.broker.env().clock.monotonic() + Duration::from_secs(600);
         let lease = Lease::new(token, until, false);
         let leased = eventually("a record is free", async || {
@@ -50,10 +52,17 @@ impl Site {
         leased.await.iter().map(|record| record.entry.offset.0).collect()
     }
 
-    async fn settle(&self, offset: i64, token: i64, verdict: Verdict) -> Result<(), SettleError> {
+    async fn settle(
+        &self,
+        offset: i64,
+        token: i64,
+        verdict: AcknowledgeType,
+    ) -> Result<(), SettleError> {
         let queue = QueueId { topic: self.jobs().id().topic_id.0.into_bytes(), partition: 0 };
         let leases = &self.broker.drivers().leases;
-        leases.dispose(&group(), queue, Offset(offset), token, Disposal::Settle(verdict)).await
+        leases
+            .update_lease(&group(), queue, Offset(offset), token, LeaseUpdate::Settle(verdict))
+            .await
     }
 }
 
@@ -62,10 +71,10 @@ async fn only_the_holder_of_a_lease_settles_its_record() {
     let site = Site::with_jobs(2).await;
     assert_eq!(site.lease(100).await, [0, 1]);
 
-    assert!(site.settle(0, 200, Verdict::Accept).await.is_err());
-    site.settle(1, 100, Verdict::Release).await.expect("held");
+    assert!(site.settle(0, 200, AcknowledgeType::Accept).await.is_err());
+    site.settle(1, 100, AcknowledgeType::Release).await.expect("held");
     assert_eq!(site.lease(200).await, [1], "the other record is still leased");
-    assert!(site.settle(1, 100, Verdict::Accept).await.is_err(), "the first lease is over");
+    assert!(site.settle(1, 100, AcknowledgeType::Accept).await.is_err(), "the first lease is over");
     site.broker.stop().await;
 }
 
@@ -73,7 +82,9 @@ async fn only_the_holder_of_a_lease_settles_its_record() {
 async fn settled_leases_stay_settled_through_a_power_cut() {
     let site = Site::with_jobs(3).await;
     assert_eq!(site.lease(100).await, [0, 1, 2]);
-    for (offset, verdict) in [(0, Verdict::Release), (2, Verdict::Release), (1, Verdict::Accept)] {
+    for (offset, verdict) in
+        [(0, AcknowledgeType::Release), (2, AcknowledgeType::Release), (1, AcknowledgeType::Accept)]
+    {
         site.settle(offset, 100, verdict).await.expect("held");
     }
 

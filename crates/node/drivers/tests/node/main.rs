@@ -6,9 +6,9 @@ mod transactions;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::append::{Acks, Admission, acknowledged, append};
+use broker::append::{Acks, TransactionVerification, append, wait_for_acks};
 use broker::config::{BrokerConfig, Settings, Source};
-use broker::{AppendRefusal, Broker, CreateTopic, Intent, Partition, TopicRef};
+use broker::{Broker, CreateTopic, Partition, PartitionAppendError, SubmitMode, TopicRef};
 use env::sim::{CrashLoss, Sim};
 use records::{BatchBuilder, Offset, Timestamp};
 
@@ -23,7 +23,8 @@ impl Site {
         let site = Site::start(Sim::new(1)).await;
         let topic =
             CreateTopic { name: "jobs".to_owned(), partitions: Some(1), ..CreateTopic::default() };
-        let mut created = site.broker.replicas().create_topics(vec![topic], &Intent::Apply).await;
+        let mut created =
+            site.broker.replicas().create_topics(vec![topic], &SubmitMode::Apply).await;
         created.remove(0).expect("a new topic");
         site
     }
@@ -47,20 +48,20 @@ impl Site {
 
     fn jobs(&self) -> Arc<Partition> {
         let topic = self.broker.topic(TopicRef::Name("jobs")).expect("the topic");
-        topic.partition(0).expect("its partition")
+        topic.leader_partition(0).expect("its partition")
     }
 
     /// Appends one record, and waits for its acknowledgement.
     async fn write(
         &self,
         mut batch: BatchBuilder,
-        admission: Admission,
-    ) -> Result<Offset, AppendRefusal> {
+        admission: TransactionVerification,
+    ) -> Result<Offset, PartitionAppendError> {
         batch.push(Timestamp(self.broker.env().clock.wall_ms()), None, Some(b"job"), &[]);
         let appended =
             append(&self.jobs(), &batch.build().expect("a batch"), Acks::All, admission)?;
-        acknowledged(&self.jobs(), appended.acknowledged_at, appended.epoch).await.expect("stored");
-        Ok(appended.info.first)
+        wait_for_acks(&self.jobs(), appended.end_offset, appended.epoch).await.expect("stored");
+        Ok(appended.info.first_offset)
     }
 }
 

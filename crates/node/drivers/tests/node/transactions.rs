@@ -1,10 +1,10 @@
 //! The coordinator of transactions, with the partitions that get their markers.
 
-use broker::append::Admission;
+use broker::append::TransactionVerification;
 use records::{BatchBuilder, Codec, Offset};
 use walser_drivers::transactions::{
-    EndRequest, InitRequest, NotInTransaction, Participant, Producer, TRANSACTION_STATE_TOPIC,
-    TransactionReply, TransactionRequest,
+    EndRequest, InitRequest, Producer, TRANSACTION_STATE_TOPIC, TransactionReply,
+    TransactionRequest, TransactionalProducer, VerificationError,
 };
 
 use crate::{Site, eventually};
@@ -22,11 +22,11 @@ impl Site {
         let request = TransactionRequest::Init(InitRequest {
             transactional_id: ID.to_owned(),
             timeout_ms: 600_000,
-            known: None,
-            fresh: None,
+            current_producer: None,
+            unused_producer_id: None,
         });
         eventually("the producer has an id", async || {
-            match self.broker.drivers().transactions.transaction(request.clone()).await {
+            match self.broker.drivers().transactions.handle_client_request(request.clone()).await {
                 TransactionReply::Init(producer) => producer.ok(),
                 other => panic!("{other:?}"),
             }
@@ -34,8 +34,13 @@ impl Site {
         .await
     }
 
-    async fn join(&self, producer: Producer, version: i8) -> Result<Admission, NotInTransaction> {
-        let participant = Participant { transactional_id: ID.to_owned(), producer, version };
+    async fn join(
+        &self,
+        producer: Producer,
+        version: i8,
+    ) -> Result<TransactionVerification, VerificationError> {
+        let participant =
+            TransactionalProducer { transactional_id: ID.to_owned(), producer, version };
         let transactions = &self.broker.drivers().transactions;
         transactions.join_transaction(&participant, &[self.jobs()]).await.remove(0)
     }
@@ -51,7 +56,7 @@ impl Site {
 
     async fn until_stable(&self, end: i64) {
         let is_stable = async || {
-            let stable = self.broker.replicas().stable_end(&self.jobs()).await;
+            let stable = self.broker.replicas().last_stable_offset(&self.jobs()).await;
             (stable.ok()? == Offset(end)).then_some(())
         };
         eventually("the marker is written", is_stable).await;
@@ -62,10 +67,10 @@ impl Site {
 async fn a_partition_takes_no_record_of_a_transaction_that_it_is_not_in() {
     let site = Site::new().await;
     let first = site.new_producer().await;
-    assert_eq!(site.join(first, ADDED_BY_CLIENT).await.err(), Some(NotInTransaction::Missing));
+    assert_eq!(site.join(first, ADDED_BY_CLIENT).await.err(), Some(VerificationError::Missing));
 
     site.new_producer().await;
-    assert_eq!(site.join(first, ADDED_BY_LEADER).await.err(), Some(NotInTransaction::Fenced));
+    assert_eq!(site.join(first, ADDED_BY_LEADER).await.err(), Some(VerificationError::Fenced));
     site.broker.stop().await;
 }
 
@@ -73,17 +78,17 @@ async fn a_partition_takes_no_record_of_a_transaction_that_it_is_not_in() {
 async fn a_commit_gets_its_marker_although_the_power_fails_after_the_answer() {
     let site = Site::new().await;
     let producer = site.begin().await;
-    assert_eq!(site.jobs().last_stable(), Offset(0), "readers wait for the outcome");
+    assert_eq!(site.jobs().last_stable_offset(), Offset(0), "readers wait for the outcome");
     let end = TransactionRequest::End(EndRequest {
         transactional_id: ID.to_owned(),
         producer,
         commit: true,
         version: ADDED_BY_LEADER,
-        checked: Default::default(),
+        checked_transaction: Default::default(),
         starts: Default::default(),
-        fresh: None,
+        unused_producer_id: None,
     });
-    let reply = site.broker.drivers().transactions.transaction(end).await;
+    let reply = site.broker.drivers().transactions.handle_client_request(end).await;
     assert!(matches!(reply, TransactionReply::End(Ok(_))), "{reply:?}");
 
     let site = site.cut_power().await;

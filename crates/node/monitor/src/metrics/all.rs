@@ -14,8 +14,7 @@ pub(super) fn all_metrics(protocol_metrics: &[&'static Metric]) -> Vec<&'static 
 
 /// The names of all metrics and alerts, including `protocol_metrics`.
 #[must_use]
-#[deprecated = "RN:pub:3088710:names:metric_and_alert_names"]
-pub fn names(protocol_metrics: &[&'static Metric]) -> Vec<&'static str> {
+pub fn metric_and_alert_names(protocol_metrics: &[&'static Metric]) -> Vec<&'static str> {
     let names_of = |metric: &'static Metric| {
         [Some(metric.name), metric.alert.as_ref().map(|alert| alert.name)]
     };

@@ -5,7 +5,7 @@ use super::row::{Metric, Samples, Scrape, gauge};
 #[rustfmt::skip]
 pub(super) static METRICS: &[Metric] = &[
     gauge("kafka_brokers", "Live nodes.",
-        |scrape, out| out.one(scrape.broker.image().brokers().filter(|node| !node.fenced).count())),
+        |scrape, out| out.add_unlabeled(scrape.broker.image().brokers().filter(|node| !node.fenced).count())),
     gauge("kafka_broker_info", "1 for each live node. Dashboards find their clusters by it.", add_broker_info),
     gauge("kafka_topic_partitions", "Partitions of a topic.",
         |scrape, out| scrape.visible_topics().for_each(|topic| out.add(&[("topic", &topic.name)], topic.partitions.len()))),
@@ -37,7 +37,7 @@ pub(super) static METRICS: &[Metric] = &[
 
 fn add_broker_info(scrape: &Scrape, out: &mut Samples<'_>) {
     for node in scrape.broker.image().brokers().filter(|node| !node.fenced) {
-        let address = scrape.broker.member().address_of(node.id).unwrap_or_default();
+        let address = scrape.broker.local_node().address_of(node.id).unwrap_or_default();
         out.add(&[("id", &node.id.to_string()), ("address", &address)], 1);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use broker::Broker;
 use broker::security::Caller;
-use env::timings::{BOUNDS_US, Totals};
+use env::timings::{BUCKET_BOUNDS_US, TimingTotals};
 use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
@@ -13,8 +13,7 @@ use crate::survey::Survey;
 
 /// Which series a scrape has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[deprecated = "RN:pub:2357231:View:ScrapeView"]
-pub enum View {
+pub enum ScrapeView {
     /// Totals of the node, and one series for each disk and group.
     Node,
     /// Also series for each topic that has had records.
@@ -37,7 +36,7 @@ pub struct Metric {
     pub(super) kind: MetricType,
     pub(super) help: &'static str,
     /// The smallest view that includes it.
-    pub(super) min_view: View,
+    pub(super) min_view: ScrapeView,
     pub(super) read_samples: ReadSamples,
     pub(super) strimzi_name: Option<&'static str>,
     /// The title of its dashboard panel, and the labels that tell the panel's lines apart.
@@ -62,7 +61,7 @@ pub const fn gauge(name: &'static str, help: &'static str, read_samples: ReadSam
         name,
         kind: MetricType::Gauge,
         help,
-        min_view: View::Node,
+        min_view: ScrapeView::Node,
         read_samples,
         strimzi_name: None,
         panel: None,
@@ -85,7 +84,7 @@ pub(super) const fn histogram(
 }
 
 impl Metric {
-    pub(super) const fn min_view(self, view: View) -> Metric {
+    pub(super) const fn min_view(self, view: ScrapeView) -> Metric {
         Metric { min_view: view, ..self }
     }
 
@@ -119,8 +118,7 @@ pub struct Samples<'a> {
 
 impl Samples<'_> {
     /// Adds the only sample.
-    #[deprecated = "RN:pub:3184860:one:add_unlabeled"]
-    pub fn one(&mut self, value: impl TryInto<u64>) {
+    pub fn add_unlabeled(&mut self, value: impl TryInto<u64>) {
         self.add(&[], value);
     }
 
@@ -135,9 +133,10 @@ impl Samples<'_> {
     }
 
     /// Adds a sample with labels to a histogram of durations, converted from microseconds to seconds.
-    pub(super) fn add_durations(&mut self, labels: &[(&str, &str)], totals: &Totals) {
+    pub(super) fn add_durations(&mut self, labels: &[(&str, &str)], totals: &TimingTotals) {
         let seconds = |us: u64| if us == u64::MAX { f64::INFINITY } else { us as f64 / 1e6 };
-        let buckets: Vec<_> = BOUNDS_US.into_iter().map(seconds).zip(totals.buckets).collect();
+        let buckets: Vec<_> =
+            BUCKET_BOUNDS_US.into_iter().map(seconds).zip(totals.buckets).collect();
         let sum = seconds(totals.sum_us);
         let count = totals.buckets.iter().sum();
         self.write_sample(labels, &|encoder| {
@@ -151,8 +150,9 @@ impl Samples<'_> {
         labels: &[(&str, &str)],
         encode: &dyn Fn(&mut MetricEncoder<'_>) -> fmt::Result,
     ) {
-        let sanitized =
-            labels.iter().map(|(name, value)| (*name, forms::text::harmless_lines(value)));
+        let sanitized = labels
+            .iter()
+            .map(|(name, value)| (*name, forms::text::escape_controls_multiline(value)));
         let labels: Vec<_> = sanitized.collect();
         let result = match labels[..] {
             [] => encode(&mut self.encoder),
@@ -172,7 +172,7 @@ pub struct Scrape {
     /// Topics and groups that this caller may not describe have no series.
     pub caller: Caller,
     /// Which series are wanted.
-    pub view: View,
+    pub view: ScrapeView,
     /// What a layer above has collected for its own metrics.
     pub collected: Option<Box<dyn std::any::Any + Send + Sync>>,
     /// The metrics of the protocols.

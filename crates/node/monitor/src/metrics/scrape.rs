@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use broker::access::{Action, Resource};
 use broker::coordinator::Machine;
-use broker::queues::{Reader, SHARE_STATE_TOPIC};
+use broker::queues::{ConsumerKind, SHARE_STATE_TOPIC};
 use broker::security::Caller;
-use broker::{Broker, PartitionImage, TopicImage, Traffic};
+use broker::{Broker, ClientTraffic, PartitionImage, TopicImage};
 
-use super::row::{Metric, Samples, Scrape, View};
-use crate::report::{Disk, Extent, Group, Position};
-use crate::survey::{NodeFigures, Survey};
+use super::row::{Metric, Samples, Scrape, ScrapeView};
+use crate::report::{DiskStats, GroupPosition, GroupStats, PartitionOffsets};
+use crate::survey::{NodeStats, Survey};
 
-type TrafficCounter = fn(&Traffic) -> &AtomicU64;
+type TrafficCounter = fn(&ClientTraffic) -> &AtomicU64;
 
 impl Scrape {
     /// Creates one scrape of the metrics for `caller`. `survey` is a recent snapshot of the cluster's statistics, and `view` selects the series. The broker is not exposed, so a front end can hold a scrape.
@@ -23,24 +23,23 @@ impl Scrape {
         broker: Arc<Broker>,
         survey: Arc<Survey>,
         caller: Caller,
-        view: View,
+        view: ScrapeView,
         protocol_metrics: Vec<&'static Metric>,
     ) -> Scrape {
         Scrape { broker, survey, caller, view, collected: None, protocol_metrics }
     }
 
     /// Calls `visit` with each state machine of one kind that this node runs.
-    #[deprecated = "RN:pub:4639135:look:for_each_machine"]
-    pub fn look<M: Machine>(&self, visit: impl FnMut(&M)) {
-        self.broker.drivers().look(visit);
+    pub fn for_each_machine<M: Machine>(&self, visit: impl FnMut(&M)) {
+        self.broker.drivers().for_each_machine(visit);
     }
 
     /// Adds a sample for each reason why messages were deleted before one kind of `reader`, such as a share group, had got them.
-    #[deprecated = "RN:pub:6364576:waiting_dropped:add_dropped_counts"]
-    pub fn waiting_dropped(&self, out: &mut Samples<'_>, reader: Reader) {
+    pub fn add_dropped_counts(&self, out: &mut Samples<'_>, reader: ConsumerKind) {
         // A cluster without queues needs no series of zeros for them.
         let has_queues = self.broker.image().topic(SHARE_STATE_TOPIC).is_some();
-        let is_shown = |&(_, total): &(_, u64)| has_queues || reader == Reader::Timer || total > 0;
+        let is_shown =
+            |&(_, total): &(_, u64)| has_queues || reader == ConsumerKind::Timer || total > 0;
         for (reason, total) in self.broker.drivers().drops.totals(reader).filter(is_shown) {
             out.add(&[("reason", reason)], total);
         }
@@ -52,26 +51,33 @@ impl Scrape {
 
     /// Whether this scrape includes what `node` leads or coordinates. The exporter's view has all nodes, the others only this one.
     fn reports_for(&self, node: Option<i32>) -> bool {
-        self.view == View::Exporter || node == Some(self.broker.node().0)
+        self.view == ScrapeView::Exporter || node == Some(self.broker.node_id().0)
     }
 
     fn group_label(&self) -> &'static str {
-        if self.view == View::Exporter { "consumergroup" } else { "group" }
+        if self.view == ScrapeView::Exporter { "consumergroup" } else { "group" }
     }
 
-    pub(super) fn local_node_stat(&self, value: fn(&NodeFigures) -> usize) -> usize {
-        self.survey.nodes.get(&self.broker.node()).map_or(0, value)
+    pub(super) fn local_node_stat(&self, value: fn(&NodeStats) -> usize) -> usize {
+        self.survey.nodes.get(&self.broker.node_id()).map_or(0, value)
     }
 
     /// Returns `value`, a statistic of the whole cluster, on the controller and 0 elsewhere, so that a sum over all nodes counts it once.
     pub(super) fn only_on_controller(&self, value: usize) -> usize {
-        let is_controller = self.broker.member().quorum_status().leader == Some(self.broker.node());
-        if is_controller && !self.broker.member().is_cut_off() { value } else { 0 }
+        let is_controller =
+            self.broker.local_node().quorum_status().leader == Some(self.broker.node_id());
+        if is_controller && !self.broker.local_node().is_cut_off_from_quorum() { value } else { 0 }
     }
 
     /// Adds a sample for each of this node's disks for which `value_of` has one.
-    pub(super) fn add_per_disk(&self, out: &mut Samples<'_>, value_of: fn(&Disk) -> Option<u64>) {
-        for disk in self.survey.nodes.get(&self.broker.node()).iter().flat_map(|node| &node.disks) {
+    pub(super) fn add_per_disk(
+        &self,
+        out: &mut Samples<'_>,
+        value_of: fn(&DiskStats) -> Option<u64>,
+    ) {
+        for disk in
+            self.survey.nodes.get(&self.broker.node_id()).iter().flat_map(|node| &node.disks)
+        {
             if let Some(value) = value_of(disk) {
                 out.add(&[("dir", &disk.path)], value);
             }
@@ -80,7 +86,9 @@ impl Scrape {
 
     pub(super) fn add_backup_age(&self, out: &mut Samples<'_>) {
         if let Some(time_ms) = self.broker.image().backed_up_ms() {
-            out.one(self.broker.member().env.clock.wall_ms().saturating_sub(time_ms) / 1_000);
+            out.add_unlabeled(
+                self.broker.local_node().env.clock.wall_ms().saturating_sub(time_ms) / 1_000,
+            );
         }
     }
 
@@ -88,10 +96,10 @@ impl Scrape {
     pub(super) fn add_bucket_stat(
         &self,
         out: &mut Samples<'_>,
-        value_of: impl Fn(&broker::bucket::Traffic) -> u64,
+        value_of: impl Fn(&broker::bucket::BucketTraffic) -> u64,
     ) {
         if let Some(bucket) = self.broker.replicas().downloads.bucket() {
-            out.one(value_of(bucket.traffic()));
+            out.add_unlabeled(value_of(bucket.traffic()));
         }
     }
 
@@ -108,7 +116,7 @@ impl Scrape {
     pub(super) fn add_topic_traffic(&self, out: &mut Samples<'_>, counter: TrafficCounter) {
         for topic in self.broker.topics() {
             let sum: u64 = topic
-                .partitions()
+                .local_partitions()
                 .iter()
                 .map(|partition| counter(partition.traffic()).load(Relaxed))
                 .sum();
@@ -126,14 +134,14 @@ impl Scrape {
     pub(super) fn reported_partitions<'a>(
         &'a self,
         topic: &'a TopicImage,
-    ) -> impl Iterator<Item = (i32, &'a PartitionImage, Option<Extent>)> {
+    ) -> impl Iterator<Item = (i32, &'a PartitionImage, Option<PartitionOffsets>)> {
         let topic_stats = self.survey.topic(topic.id);
         let partitions = (0..).zip(&topic.partitions).map(|(partition_index, partition)| {
-            (partition_index, partition, topic_stats.extent(partition_index))
+            (partition_index, partition, topic_stats.partition_offsets(partition_index))
         });
         partitions.filter(|(_, partition, offsets)| {
             let is_included =
-                self.view == View::Exporter || offsets.is_some_and(|offsets| offsets.end > 0);
+                self.view == ScrapeView::Exporter || offsets.is_some_and(|offsets| offsets.end > 0);
             is_included && self.reports_for(partition.leader.map(|leader| leader.0))
         })
     }
@@ -142,7 +150,7 @@ impl Scrape {
     pub(super) fn add_per_partition<T: TryInto<u64>>(
         &self,
         out: &mut Samples<'_>,
-        value_of: fn(&PartitionImage, Option<Extent>) -> Option<T>,
+        value_of: fn(&PartitionImage, Option<PartitionOffsets>) -> Option<T>,
     ) {
         for topic in self.visible_topics() {
             for (partition_index, partition, offsets) in self.reported_partitions(topic) {
@@ -157,7 +165,7 @@ impl Scrape {
     }
 
     /// The groups that this scrape reports: those that the caller may describe and, except in the exporter's view, this node coordinates.
-    fn reported_groups(&self) -> impl Iterator<Item = &Group> {
+    fn reported_groups(&self) -> impl Iterator<Item = &GroupStats> {
         let groups =
             self.survey.groups.iter().filter(|group| self.reports_for(Some(group.coordinator)));
         groups.filter(|group| self.may_describe(Resource::group(&group.name)))
@@ -166,14 +174,14 @@ impl Scrape {
     pub(super) fn add_per_group<T: TryInto<u64>>(
         &self,
         out: &mut Samples<'_>,
-        value_of: fn(&Group) -> T,
+        value_of: fn(&GroupStats) -> T,
     ) {
         self.reported_groups()
             .for_each(|group| out.add(&[(self.group_label(), &group.name)], value_of(group)));
     }
 
     /// The labels and the positions of each pair of a reported consumer group and a topic that the caller may describe.
-    fn subscriptions(&self) -> impl Iterator<Item = ([(&str, &str); 2], &[Position])> {
+    fn subscriptions(&self) -> impl Iterator<Item = ([(&str, &str); 2], &[GroupPosition])> {
         self.reported_groups().flat_map(|group| {
             let topics =
                 group.topics.iter().filter(|(topic, _)| self.may_describe(Resource::topic(topic)));
@@ -187,7 +195,7 @@ impl Scrape {
     pub(super) fn add_per_group_topic(
         &self,
         out: &mut Samples<'_>,
-        value_of: fn(&Position) -> Option<i64>,
+        value_of: fn(&GroupPosition) -> Option<i64>,
     ) {
         for (labels, positions) in self.subscriptions() {
             out.add(&labels, positions.iter().filter_map(value_of).fold(0, i64::saturating_add));
@@ -198,7 +206,7 @@ impl Scrape {
     pub(super) fn add_per_group_partition(
         &self,
         out: &mut Samples<'_>,
-        value_of: fn(&Position) -> Option<i64>,
+        value_of: fn(&GroupPosition) -> Option<i64>,
     ) {
         for ([group, topic], positions) in self.subscriptions() {
             for (partition_index, value) in positions

@@ -3,22 +3,22 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::TopicRef;
-use broker::queues::Reader;
-use env::timings::{SYNCS, Totals};
+use broker::queues::ConsumerKind;
+use env::timings::{FSYNC_TIMINGS, TimingTotals};
 use prometheus_client::encoding::NoLabelSet;
 use wire::ApiKey;
 
-use super::row::View::{Node, Partitions, Topics};
+use super::row::ScrapeView::{Node, Partitions, Topics};
 use super::row::{Metric, Samples, Scrape, counter, gauge, histogram};
-use crate::requests::{self, CONNECTIONS, HTTP_STATUS_COUNTS, KAFKA_ERROR_COUNTS};
+use crate::requests::{self, HTTP_STATUS_COUNTS, KAFKA_CONNECTIONS, KAFKA_ERROR_COUNTS};
 
 #[rustfmt::skip]
 pub(super) static TRAFFIC_METRICS: &[Metric] = &[
-    counter("walser_records_in", "Records that clients appended.", |scrape, out| out.one(scrape.total_traffic(|traffic| &traffic.records_in)))
+    counter("walser_records_in", "Records that clients appended.", |scrape, out| out.add_unlabeled(scrape.total_traffic(|traffic| &traffic.records_in)))
         .panel("Records in", "instance"),
-    counter("walser_in_bytes", "Bytes that clients appended.", |scrape, out| out.one(scrape.total_traffic(|traffic| &traffic.bytes_in)))
+    counter("walser_in_bytes", "Bytes that clients appended.", |scrape, out| out.add_unlabeled(scrape.total_traffic(|traffic| &traffic.bytes_in)))
         .panel("Bytes in", "instance"),
-    counter("walser_out_bytes", "Bytes sent to consumers.", |scrape, out| out.one(scrape.total_traffic(|traffic| &traffic.bytes_out)))
+    counter("walser_out_bytes", "Bytes sent to consumers.", |scrape, out| out.add_unlabeled(scrape.total_traffic(|traffic| &traffic.bytes_out)))
         .panel("Bytes out", "instance"),
     counter("walser_requests", "Kafka requests.", add_request_counts)
         .strimzi_name("kafka_network_requestmetrics_requests")
@@ -31,7 +31,7 @@ pub(super) static TRAFFIC_METRICS: &[Metric] = &[
     histogram("walser_request_duration_seconds", "Time until the answer is ready. A Fetch includes its wait.", add_request_durations)
         .panel("Request time, 99th percentile", "request"),
     counter("walser_http_responses", "HTTP responses.", add_http_responses),
-    gauge("walser_connections", "Open Kafka connections.", |_, out| out.one(CONNECTIONS.load(Relaxed)))
+    gauge("walser_connections", "Open Kafka connections.", |_, out| out.add_unlabeled(KAFKA_CONNECTIONS.load(Relaxed)))
         .strimzi_name("kafka_server_socket_server_metrics_connection_count")
         .panel("Connections", "instance"),
     gauge("walser_client_connections", "Open connections of each protocol.", |scrape, out| add_per_protocol(scrape, out, |totals| totals.open as u64))
@@ -45,9 +45,9 @@ pub(super) static TRAFFIC_METRICS: &[Metric] = &[
         .alert(["WalserGroupFallsBehind", "warning", "$ > 10000 and deriv($[15m]) > 0", "15m"],
             "A group's lag is growing. Check that its consumers are running, or add consumers."),
     counter("walser_group_dropped", "Waiting records that share groups and RocketMQ groups lost.",
-        |scrape, out| scrape.waiting_dropped(out, Reader::Group)),
+        |scrape, out| scrape.add_dropped_counts(out, ConsumerKind::Group)),
     counter("walser_delayed_dropped", "Delayed records and half records that were lost before they were due.",
-        |scrape, out| scrape.waiting_dropped(out, Reader::Timer)),
+        |scrape, out| scrape.add_dropped_counts(out, ConsumerKind::Timer)),
     gauge("walser_dead_letters_open", "Dead letters that are neither redriven nor discarded.", add_open_dead_letters)
         .panel("Open dead letters", "topic")
         .alert(["WalserDeadLetters", "warning", "$ > 0", "15m"],
@@ -57,61 +57,61 @@ pub(super) static TRAFFIC_METRICS: &[Metric] = &[
 /// The metrics of the protocols come before these.
 #[rustfmt::skip]
 pub(super) static CLUSTER_METRICS: &[Metric] = &[
-    gauge("walser_controller", "1 on the node that leads the metadata quorum.", |scrape, out| out.one(scrape.only_on_controller(1)))
+    gauge("walser_controller", "1 on the node that leads the metadata quorum.", |scrape, out| out.add_unlabeled(scrape.only_on_controller(1)))
         .strimzi_name("kafka_controller_kafkacontroller_activecontrollercount")
         .alert(["WalserNoController", "critical", "sum by (job) ($) < 1", "1m"],
             "The cluster has no controller. Start or reconnect a majority of the nodes."),
     gauge("walser_majority", "1 while this node is in contact with a majority of the voters.",
-        |scrape, out| out.one(!scrape.broker.member().is_cut_off()))
+        |scrape, out| out.add_unlabeled(!scrape.broker.local_node().is_cut_off_from_quorum()))
         .alert(["WalserNoMajority", "critical", "$ < 1", "1m"],
             "A node rejects writes because it cannot reach a majority. Run 'walser cluster status' to see which nodes it waits for."),
     gauge("walser_partitions_awaiting_recovery", "Partitions of which no node is known to have all records. Only the controller counts them.",
-        |scrape, out| out.one(scrape.only_on_controller(scrape.broker.cluster().partitions_awaiting_recovery())))
+        |scrape, out| out.add_unlabeled(scrape.only_on_controller(scrape.broker.cluster().partitions_awaiting_recovery())))
         .alert(["WalserPartitionsAwaitRecovery", "critical", "$ > 0", "1m"],
             "Partitions stay offline until an operator recovers them. Run 'walser topic recover' to see what data each may lose."),
     gauge("walser_nodes_down", "Nodes that are down. Only the controller counts them.",
-        |scrape, out| out.one(scrape.only_on_controller(scrape.broker.image().brokers().filter(|node| node.fenced).count())))
+        |scrape, out| out.add_unlabeled(scrape.only_on_controller(scrape.broker.image().brokers().filter(|node| node.fenced).count())))
         .strimzi_name("kafka_controller_kafkacontroller_fencedbrokercount")
         .panel("Nodes down", "job")
         .alert(["WalserNodeDown", "warning", "$ > 0", "5m"],
             "A node is down. Run 'walser cluster status' to see which node, and restart it."),
     gauge("walser_partitions_offline", "Partitions without a leader. Only the controller counts them.",
-        |scrape, out| out.one(scrape.only_on_controller(scrape.survey.counts.offline)))
+        |scrape, out| out.add_unlabeled(scrape.only_on_controller(scrape.survey.partition_counts.offline)))
         .strimzi_name("kafka_controller_kafkacontroller_offlinepartitionscount")
         .panel("Offline partitions", "job")
         .alert(["WalserPartitionsOffline", "critical", "$ > 0", "1m"],
             "Partitions have no leader. Start the nodes that have their in-sync replicas."),
     gauge("walser_partitions_under_replicated", "Led partitions with a replica that is not in sync.",
-        |scrape, out| out.one(scrape.local_node_stat(|node| node.led.under_replicated)))
+        |scrape, out| out.add_unlabeled(scrape.local_node_stat(|node| node.leader_partitions.under_replicated)))
         .strimzi_name("kafka_server_replicamanager_underreplicatedpartitions")
         .panel("Under-replicated partitions", "instance")
         .alert(["WalserUnderReplicated", "warning", "$ > 0", "10m"],
             "Partitions are under-replicated. Check the followers' disks and network."),
     gauge("walser_partitions_under_min_in_sync", "Led partitions that refuse acks=all.",
-        |scrape, out| out.one(scrape.local_node_stat(|node| node.led.under_min_in_sync)))
+        |scrape, out| out.add_unlabeled(scrape.local_node_stat(|node| node.leader_partitions.under_min_in_sync)))
         .strimzi_name("kafka_server_replicamanager_underminisrpartitioncount")
         .alert(["WalserUnderMinInSync", "critical", "$ > 0", "1m"],
             "Partitions reject writes because they have too few in-sync replicas. Start the nodes that are down."),
     gauge("walser_partitions_moving", "Partitions that move to other nodes. Only the controller counts them.",
-        |scrape, out| out.one(scrape.only_on_controller(scrape.broker.image().topics().map(|topic| topic.reassignments.len()).sum::<usize>())))
+        |scrape, out| out.add_unlabeled(scrape.only_on_controller(scrape.broker.image().topics().map(|topic| topic.reassignments.len()).sum::<usize>())))
         .panel("Moving partitions", "job"),
     gauge("walser_replicas_damaged", "Replicas with damage that is not repaired yet.",
-        |scrape, out| out.one(scrape.broker.replicas().damaged_count()))
+        |scrape, out| out.add_unlabeled(scrape.broker.replicas().damaged_count()))
         .alert(["WalserDamageNotRepaired", "critical", "$ > 0", "10m"],
             "Damaged records have not been repaired. Start the nodes that are down, and read the log of the alerting node."),
     counter("walser_damage_passed", "Damaged records that queues, MQTT, NATS or RocketMQ passed over, once for each read.",
-        |scrape, out| out.one(scrape.broker.replicas().mended.passed.load(Relaxed))),
+        |scrape, out| out.add_unlabeled(scrape.broker.replicas().repair_stats.skipped_offsets.load(Relaxed))),
     counter("walser_damage_repaired", "Damaged ranges and replicas that were repaired from another replica.",
-        |scrape, out| out.one(scrape.broker.replicas().mended.repaired.load(Relaxed)))
+        |scrape, out| out.add_unlabeled(scrape.broker.replicas().repair_stats.repaired.load(Relaxed)))
         .alert(["WalserDiskDamagesRecords", "warning", "increase($[1h]) > 0", "1m"],
             "A node has repaired damaged records. Check its disk."),
     gauge("walser_partitions_at_min_in_sync", "Led partitions that cannot lose another replica.",
-        |scrape, out| out.one(scrape.local_node_stat(|node| node.led.at_min_in_sync)))
+        |scrape, out| out.add_unlabeled(scrape.local_node_stat(|node| node.leader_partitions.at_min_in_sync)))
         .strimzi_name("kafka_server_replicamanager_atminisrpartitioncount"),
-    gauge("walser_partitions_led", "Partitions that this node leads.", |scrape, out| out.one(scrape.local_node_stat(|node| node.led.partitions)))
+    gauge("walser_partitions_led", "Partitions that this node leads.", |scrape, out| out.add_unlabeled(scrape.local_node_stat(|node| node.leader_partitions.partitions)))
         .strimzi_name("kafka_server_replicamanager_leadercount")
         .panel("Leaders", "instance"),
-    gauge("walser_replicas", "Replicas on this node.", |scrape, out| out.one(scrape.local_node_stat(|node| node.replicas)))
+    gauge("walser_replicas", "Replicas on this node.", |scrape, out| out.add_unlabeled(scrape.local_node_stat(|node| node.replicas)))
         .strimzi_name("kafka_server_replicamanager_partitioncount"),
 
     gauge("walser_disk_size_bytes", "Size of a log directory's file system.", |scrape, out| scrape.add_per_disk(out, |disk| disk.total_bytes)),
@@ -125,10 +125,10 @@ pub(super) static CLUSTER_METRICS: &[Metric] = &[
         .panel("Sync time of each disk", "instance, dir")
         .alert(["WalserDiskSlow", "warning", "$ > 0.04", "5m"], "A disk is slow or hangs. Check the volume and its IOPS limit."),
     gauge("walser_node_demoted", "1 while this node is demoted, because it is much slower than the others.",
-        |scrape, out| out.one(scrape.broker.image().demotion(scrape.broker.node()).is_some()))
+        |scrape, out| out.add_unlabeled(scrape.broker.image().demotion(scrape.broker.node_id()).is_some()))
         .alert(["WalserNodeDemoted", "warning", "$ > 0", "5m"], "The cluster has demoted a slow node. Run 'walser cluster check' to see the cause."),
     gauge("walser_disks_failed", "Log directories that have failed.",
-        |scrape, out| out.one(scrape.local_node_stat(|node| node.disks.iter().filter(|disk| disk.error.is_some()).count())))
+        |scrape, out| out.add_unlabeled(scrape.local_node_stat(|node| node.disks.iter().filter(|disk| disk.error.is_some()).count())))
         .strimzi_name("kafka_log_logmanager_offlinelogdirectorycount")
         .alert(["WalserDiskFailed", "critical", "$ > 0", "1m"],
             "A log directory has failed. Repair or replace the disk, and restart the node."),
@@ -146,27 +146,27 @@ pub(super) static CLUSTER_METRICS: &[Metric] = &[
     gauge("walser_backup_age_seconds", "Age of the last complete backup. Absent before the first.", |scrape, out| scrape.add_backup_age(out))
         .alert(["WalserBackupIsOld", "warning", "$ > 36 * 3600", "10m"],
             "No backup has completed for 36 hours. Run 'walser backup create', which reports what is missing."),
-    counter("walser_syncs", "File syncs.", |_, out| out.one(Totals::of([&SYNCS]).count))
+    counter("walser_syncs", "File syncs.", |_, out| out.add_unlabeled(TimingTotals::sum([&FSYNC_TIMINGS]).count))
         .panel("File syncs", "instance"),
-    histogram("walser_sync_duration_seconds", "Time of a file sync.", |_, out| out.add_durations(&[], &Totals::of([&SYNCS])))
+    histogram("walser_sync_duration_seconds", "Time of a file sync.", |_, out| out.add_durations(&[], &TimingTotals::sum([&FSYNC_TIMINGS])))
         .panel("Sync time, 99th percentile", "instance"),
 
-    gauge("process_resident_memory_bytes", "Resident memory.", |scrape, out| crate::process::resident_bytes(scrape.broker.env()).into_iter().for_each(|bytes| out.one(bytes)))
+    gauge("process_resident_memory_bytes", "Resident memory.", |scrape, out| crate::process::resident_bytes(scrape.broker.env()).into_iter().for_each(|bytes| out.add_unlabeled(bytes)))
         .strimzi_name("process_resident_memory_bytes")
         .panel("Memory", "instance"),
     gauge("walser_in_flight_bytes", "Memory of requests, answers and deliveries in flight.",
-        |scrape, out| out.one(scrape.broker.budget().total() - scrape.broker.budget().left()))
+        |scrape, out| out.add_unlabeled(scrape.broker.budget().total() - scrape.broker.budget().free_bytes()))
         .panel("Memory in flight", "instance"),
     gauge("walser_in_flight_limit_bytes", "The budget for that memory: queued.max.request.bytes.",
-        |scrape, out| out.one(scrape.broker.budget().total())),
+        |scrape, out| out.add_unlabeled(scrape.broker.budget().total())),
     gauge("walser_memory_waiters", "Connections that are not read, because they wait for memory.",
-        |scrape, out| out.one(scrape.broker.budget().pressure().waiters))
+        |scrape, out| out.add_unlabeled(scrape.broker.budget().wait_stats().waiters))
         .panel("Connections waiting for memory", "instance"),
     gauge("walser_memory_wait_seconds", "How long the oldest of them has waited.", add_longest_memory_wait),
     gauge("walser_certificates_refused", "Listeners that keep their old certificate, because the new files cannot work.",
-        |scrape, out| out.one(scrape.broker.guard().refused_certificates().len())),
+        |scrape, out| out.add_unlabeled(scrape.broker.guard().rejected_certificates().len())),
     counter("walser_limit_refusals", "Requests and connections that met a limit. The log names it.",
-        |_, out| broker::refusals::totals().into_iter().for_each(|(protocol, count)| out.add(&[("protocol", protocol)], count))),
+        |_, out| broker::refusals::limit_hit_counts().into_iter().for_each(|(protocol, count)| out.add(&[("protocol", protocol)], count))),
     counter("process_cpu_seconds", "CPU time.", add_cpu_time)
         .strimzi_name("process_cpu_seconds")
         .panel("CPU cores", "instance"),
@@ -203,7 +203,7 @@ pub(super) static CLUSTER_METRICS: &[Metric] = &[
 fn add_per_protocol(
     scrape: &Scrape,
     out: &mut Samples<'_>,
-    value_of: fn(broker::activity::Totals) -> u64,
+    value_of: fn(broker::activity::ConnectionTotals) -> u64,
 ) {
     for (protocol, totals) in scrape.broker.connections().totals() {
         out.add(&[("protocol", protocol)], value_of(totals));
@@ -247,7 +247,7 @@ fn add_cpu_time(scrape: &Scrape, out: &mut Samples<'_>) {
 }
 
 fn add_longest_memory_wait(scrape: &Scrape, out: &mut Samples<'_>) {
-    let seconds = scrape.broker.budget().pressure().longest_wait.as_secs_f64();
+    let seconds = scrape.broker.budget().wait_stats().longest_wait.as_secs_f64();
     out.write_sample(&[], &|encoder| encoder.encode_gauge(&seconds));
 }
 
@@ -265,10 +265,10 @@ fn add_sync_times(scrape: &Scrape, out: &mut Samples<'_>) {
 /// Adds the number of dead letters that are neither redriven nor discarded, for each dead-letter topic. The leader of a topic's first partition reports for all its partitions, so that a sum over the nodes counts each once.
 fn add_open_dead_letters(scrape: &Scrape, out: &mut Samples<'_>) {
     for topic in scrape.visible_topics() {
-        if let Some(count) = scrape.survey.topic(topic.id).open_letters
+        if let Some(count) = scrape.survey.topic(topic.id).open_dead_letters
             && topic
                 .partition(0)
-                .is_some_and(|partition| partition.leader == Some(scrape.broker.node()))
+                .is_some_and(|partition| partition.leader == Some(scrape.broker.node_id()))
         {
             out.add(&[("topic", &topic.name)], count);
         }
@@ -309,8 +309,10 @@ fn add_isr_comparison(scrape: &Scrape, out: &mut Samples<'_>, compare: fn(&usize
             continue;
         };
         for (partition_index, partition, _) in scrape.reported_partitions(topic) {
-            let is_match =
-                compare(&partition.isr.len(), &config.min_in_sync(topic.factor(partition_index)));
+            let is_match = compare(
+                &partition.isr.len(),
+                &config.min_in_sync(topic.replication_factor(partition_index)),
+            );
             out.add(
                 &[("topic", &topic.name), ("partition", &partition_index.to_string())],
                 is_match,

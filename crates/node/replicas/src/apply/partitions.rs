@@ -7,14 +7,14 @@ use std::sync::Arc;
 use config::TopicConfig;
 use log::LogError;
 use metadata::{Image, PartitionRef, TopicId, TopicImage};
-use replication::Throttled;
+use replication::PartitionThrottle;
 use replication::{Partition, Storage};
 
-use super::Applier;
+use super::MetadataApplier;
 use crate::moves::PendingSwitch;
 use crate::topic_table::{ReplicaLocation, TopicRef};
 
-impl Applier {
+impl MetadataApplier {
     /// Applies changes of leaders, epochs, replicas and in-sync sets to the partitions of one topic. Updates a local replica in place if it stays in its log directory. Otherwise closes it, and opens or deletes it as the metadata says.
     ///
     /// `pending_switch` is the replica, if any, that has stopped serving to finish a move between log directories.
@@ -48,7 +48,7 @@ impl Applier {
                     // A replica whose move has failed is opened again in its old directory. A leader has to wait for a new epoch first.
                     let awaits_epoch = partition.leader == Some(self.node.id)
                         && partition.leader_epoch < local_replica.leader_epoch();
-                    let stays_open = !local_replica.is_retired()
+                    let stays_open = !local_replica.is_stopped()
                         || awaits_epoch
                         || pending_switch.as_mut().is_some_and(is_this_replica);
 
@@ -59,17 +59,18 @@ impl Applier {
                             partition_index,
                         )
                     {
-                        local_replica
-                            .set_moving(topic_image.reassignments.contains_key(&partition_index));
+                        local_replica.set_reassigning(
+                            topic_image.reassignments.contains_key(&partition_index),
+                        );
                         local_replica.set_throttled(self.replication_throttle(
                             topic_image,
                             partition_index,
                             &config,
                         ));
                         local_replica.set_min_in_sync(
-                            config.min_in_sync(topic_image.factor(partition_index)),
+                            config.min_in_sync(topic_image.replication_factor(partition_index)),
                         );
-                        if let Err(error) = local_replica.update(partition) {
+                        if let Err(error) = local_replica.apply_metadata(partition) {
                             tracing::error!(
                                 topic = %topic_image.name, partition = partition_index, %error,
                                 "cannot update the partition"
@@ -78,7 +79,7 @@ impl Applier {
                         continue;
                     }
 
-                    local_replica.resign();
+                    local_replica.resign_and_stop();
                     old_copies.push((local_replica.storage().clone(), partition_index));
                     old_copies.extend(
                         pending_switch
@@ -98,7 +99,7 @@ impl Applier {
         }
 
         // The topic still has the replicas that have resigned, so that their coordinators resign too.
-        self.observer.follow(&topic);
+        self.observer.on_topic_changed(&topic);
         if locations_changed {
             // The unused copies are deleted before clients append again, so that a crash leaves only equal copies.
             for (storage, partition_index) in old_copies {
@@ -107,7 +108,7 @@ impl Applier {
                 }
             }
             topic.set_locations(locations);
-            self.observer.follow(&topic);
+            self.observer.on_topic_changed(&topic);
             self.replicas.purge_deleted_files();
         }
     }
@@ -118,16 +119,16 @@ impl Applier {
         topic: &TopicImage,
         partition_index: i32,
         config: &TopicConfig,
-    ) -> Throttled {
+    ) -> PartitionThrottle {
         let has_min_isr = |partition: &&metadata::PartitionImage| {
-            partition.isr.len() >= config.min_in_sync(topic.factor(partition_index))
+            partition.isr.len() >= config.min_in_sync(topic.replication_factor(partition_index))
         };
         let Some(partition) = topic
             .partition(partition_index)
-            .filter(|partition| !partition.is_whole())
+            .filter(|partition| !partition.is_fully_in_sync())
             .filter(has_min_isr)
         else {
-            return Throttled::default();
+            return PartitionThrottle::default();
         };
 
         let this_node = self.node.id;
@@ -144,10 +145,10 @@ impl Applier {
                     || config.throttled_leaders.contains(partition_index, this_node.0))
         };
         let is_out_of_sync = !partition.isr.contains(&this_node);
-        Throttled {
-            sent: partition.replicas.iter().copied().filter(is_throttled_follower).collect(),
-            is_behind: is_out_of_sync,
-            is_received: is_out_of_sync
+        PartitionThrottle {
+            followers: partition.replicas.iter().copied().filter(is_throttled_follower).collect(),
+            is_out_of_sync,
+            is_follower_throttled: is_out_of_sync
                 && (is_added_by_reassignment(this_node)
                     || config.throttled_followers.contains(partition_index, this_node.0)),
         }
@@ -178,13 +179,13 @@ impl Applier {
         partition_index: i32,
     ) {
         // If the partition comes back, its records may be less compacted than these.
-        self.replicas.cleaners.forget(&topic.name);
+        self.replicas.cleaners.forget_topic(&topic.name);
         let result = self.quarantine_if_diverged(storage, topic, partition_index).and_then(|()| {
             if self.is_last_spare_copy(topic, partition_index) {
                 // Only sets the files aside. They are deleted once the new copy is in sync.
-                storage.dir.replace(&topic.name, topic.id.0, partition_index)
+                storage.dir.replace_partition(&topic.name, topic.id.0, partition_index)
             } else {
-                storage.dir.delete_all(&topic.name, topic.id.0, &[partition_index])
+                storage.dir.delete_partitions(&topic.name, topic.id.0, &[partition_index])
             }
         });
         if let Err(error) = result {
@@ -238,7 +239,7 @@ impl Applier {
             .filter(|partition| !partition.replicas.contains(&self.node.id));
         // Epoch 0 means that there has been no unclean election.
         let Some(unclean_epoch) = reassigned_partition
-            .map(|partition| partition.safety.forced_epoch())
+            .map(|partition| partition.safety.unclean_epoch())
             .filter(|epoch| epoch.0 > 0)
         else {
             return Ok(());
@@ -246,9 +247,10 @@ impl Applier {
 
         let config = self.node.config().topic_defaults.log.clone();
         let log = storage.dir.open_log(&topic.name, partition_index, topic.id.0, config)?;
-        if log.log_start() < log.log_end() && log.epoch_of(log.log_end() - 1) < Some(unclean_epoch)
+        if log.log_start() < log.log_end()
+            && log.epoch_for_offset(log.log_end() - 1) < Some(unclean_epoch)
         {
-            let dir = log.set_aside_from(log.log_start())?;
+            let dir = log.save_stray_copy(log.log_start())?;
             tracing::warn!(
                 topic = %topic.name, partition = partition_index, dir = %dir.display(),
                 "this replica is not needed, but may hold records that an unclean election gave up. Delete the copy when \

@@ -20,8 +20,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// A read of up to this size is counted, but never waits.
-#[deprecated = "RN:pub:7369805:FREE_BYTES:SMALL_DELIVERY_BYTES_MAX"]
-pub const FREE_BYTES: usize = 16 << 10;
+pub const SMALL_DELIVERY_BYTES_MAX: usize = 16 << 10;
 /// A read above this size counts as large.
 const LARGE_READ_THRESHOLD_BYTES: usize = 288 << 10;
 /// Connections send a larger payload without a copy, so it can outlive the records after it.
@@ -102,8 +101,7 @@ impl Deliveries {
 
     /// Creates a reservation of zero bytes in this memory pool, which is charged to no user.
     #[must_use]
-    #[deprecated = "RN:pub:4653395:room:new_reservation"]
-    pub fn room(&self) -> DeliveryReservation {
+    pub fn new_reservation(&self) -> DeliveryReservation {
         DeliveryReservation {
             pool: self.clone(),
             bytes: 0,
@@ -116,9 +114,8 @@ impl Deliveries {
 
     /// Creates a reservation of zero bytes for what a user reads from a topic. Its bytes are also charged to that user, and to the pair of user and topic.
     #[must_use]
-    #[deprecated = "RN:pub:9562801:room_for:new_reservation_for"]
-    pub fn room_for(&self, principal: &str, topic: &str) -> DeliveryReservation {
-        let mut reservation = self.room();
+    pub fn new_reservation_for(&self, principal: &str, topic: &str) -> DeliveryReservation {
+        let mut reservation = self.new_reservation();
         let mut hasher = DefaultHasher::new();
         // The hasher is not reset, so the second hash covers both the user and the topic.
         reservation.owner_buckets =
@@ -131,53 +128,47 @@ impl Deliveries {
 
     /// An empty reservation for a read that many subscribers wait for. It never counts as large.
     #[must_use]
-    #[deprecated = "RN:pub:8888344:urgent_room:new_urgent_reservation"]
-    pub fn urgent_room(&self) -> DeliveryReservation {
-        let mut reservation = self.room();
+    pub fn new_urgent_reservation(&self) -> DeliveryReservation {
+        let mut reservation = self.new_reservation();
         reservation.is_urgent = true;
         reservation
     }
 
     /// Waits until the pool has some free memory. For use before a read that cannot be repeated.
-    #[deprecated = "RN:pub:7910343:until_room:wait_for_free_memory"]
-    pub async fn until_room(&self) {
-        let mut reservation = self.room();
+    pub async fn wait_for_free_memory(&self) {
+        let mut reservation = self.new_reservation();
         // The smallest size that can be made to wait.
-        reservation.try_count(FREE_BYTES + 1);
-        reservation.turn().await;
+        reservation.try_resize(SMALL_DELIVERY_BYTES_MAX + 1);
+        reservation.wait_for_memory().await;
     }
 
     /// Counts bytes that are already in memory against the pool, until the result is dropped.
     #[must_use]
-    #[deprecated = "RN:pub:7901147:counted:charge_until_dropped"]
-    pub fn counted(&self, bytes: Bytes) -> Bytes {
-        let mut reservation = self.room();
-        reservation.count(bytes.len());
+    pub fn charge_until_dropped(&self, bytes: Bytes) -> Bytes {
+        let mut reservation = self.new_reservation();
+        reservation.force_resize(bytes.len());
         Bytes::from_owner(ReservedBytes(bytes, Arc::new(reservation)))
     }
 
     /// Copies a reply, which can neither wait nor be read again, and charges the copy to the pool. Returns `None` if there is no memory for it. A small reply may overrun the pool up to twice its size. So may one that `is_first`, whose client has taken all earlier replies.
     #[must_use]
-    #[deprecated = "RN:pub:4523960:admit_reply:try_copy_reply"]
-    pub fn admit_reply(&self, reply: &[u8], is_first: bool) -> Option<Bytes> {
-        let may_overrun = is_first || reply.len() <= FREE_BYTES;
+    pub fn try_copy_reply(&self, reply: &[u8], is_first: bool) -> Option<Bytes> {
+        let may_overrun = is_first || reply.len() <= SMALL_DELIVERY_BYTES_MAX;
         let fits =
             self.has_memory_for_queue(WAIT_QUEUE_COUNT - 1) || (may_overrun && !self.is_overrun());
-        fits.then(|| self.counted(Bytes::copy_from_slice(reply)))
+        fits.then(|| self.charge_until_dropped(Bytes::copy_from_slice(reply)))
     }
 
     /// The bytes of all reservations.
     #[must_use]
-    #[deprecated = "RN:pub:801477:used:used_bytes"]
-    pub fn used(&self) -> usize {
+    pub fn used_bytes(&self) -> usize {
         self.0.used_bytes.load(SeqCst)
     }
 
     /// Whether less than a quarter of the pool is used.
     #[must_use]
-    #[deprecated = "RN:pub:1885169:is_plentiful:is_mostly_free"]
-    pub fn is_plentiful(&self) -> bool {
-        self.used() < self.0.capacity / 4
+    pub fn is_mostly_free(&self) -> bool {
+        self.used_bytes() < self.0.capacity / 4
     }
 
     /// Whether the pool is full, so that only small reads pass.
@@ -188,20 +179,19 @@ impl Deliveries {
 
     /// Whether a read waits for memory, or the pool is full.
     #[must_use]
-    #[deprecated = "RN:pub:2445216:is_short:is_under_pressure"]
-    pub fn is_short(&self) -> bool {
+    pub fn is_under_pressure(&self) -> bool {
         self.is_full() || self.0.queue_lengths.iter().any(|length| length.load(Relaxed) > 0)
     }
 
     /// Whether messages that cannot wait have taken twice the size of the pool.
     #[must_use]
     pub fn is_overrun(&self) -> bool {
-        self.used() / 2 > self.0.capacity
+        self.used_bytes() / 2 > self.0.capacity
     }
 
     /// Whether a read from this wait queue may proceed. The index of a queue is the number of eighths of the pool that its reads leave free.
     fn has_memory_for_queue(&self, queue_index: usize) -> bool {
-        self.used() <= self.0.capacity - queue_index * (self.0.capacity / 8)
+        self.used_bytes() <= self.0.capacity - queue_index * (self.0.capacity / 8)
     }
 
     /// Wakes the first waiter of each wait queue for which the pool has enough free memory.
@@ -227,14 +217,12 @@ impl DeliveryReservation {
 
     /// Whether an attempt to reserve was rejected, and has not been granted or cancelled since.
     #[must_use]
-    #[deprecated = "RN:pub:8900634:is_refused:is_pending"]
-    pub fn is_refused(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.pending_bytes > 0
     }
 
     /// Sets the size of this reservation, even if that overruns the pool. Wakes waiting reads if it shrinks.
-    #[deprecated = "RN:pub:9500876:count:force_resize"]
-    pub fn count(&mut self, bytes: usize) {
+    pub fn force_resize(&mut self, bytes: usize) {
         let previous_bytes = std::mem::replace(&mut self.bytes, bytes);
         if bytes != previous_bytes {
             // The difference wraps around if it is negative, so adding it subtracts.
@@ -247,31 +235,33 @@ impl DeliveryReservation {
     }
 
     /// Sets the size of this reservation if the pool has memory and nobody waits in the same queue. Shrinking and small sizes always succeed. Returns whether it did. If not, [`DeliveryReservation::wait_for_memory`] waits for these bytes.
-    #[deprecated = "RN:pub:8260625:try_count:try_resize"]
-    pub fn try_count(&mut self, bytes: usize) -> bool {
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
         let queue_index = self.queue_index_for(bytes);
-        let fits = bytes <= self.bytes.max(FREE_BYTES)
+        let fits = bytes <= self.bytes.max(SMALL_DELIVERY_BYTES_MAX)
             || (self.pool.has_memory_for_queue(queue_index)
                 && self.pool.0.queue_lengths[queue_index].load(Relaxed) == 0);
         self.pending_bytes = if fits { 0 } else { bytes };
         if fits {
-            self.count(bytes);
+            self.force_resize(bytes);
         }
         fits
     }
 
     /// Charges the records of a read to the memory pool until they are dropped, which has to happen in their order. Returns false if there is no memory. The caller then drops the records, waits with [`DeliveryReservation::wait_for_memory`], and reads again.
-    #[deprecated = "RN:pub:2661509:keep:try_attach_to"]
-    pub fn keep<T>(&mut self, items: &mut [T], payload_of: impl Fn(&mut T) -> &mut Bytes) -> bool {
+    pub fn try_attach_to<T>(
+        &mut self,
+        items: &mut [T],
+        payload_of: impl Fn(&mut T) -> &mut Bytes,
+    ) -> bool {
         let bytes = items.iter_mut().map(|item| size_of::<T>() + payload_of(item).len()).sum();
         // A reservation that already has bytes has waited for them, so it is not rejected again.
-        if self.bytes == 0 && !self.try_count(bytes) {
+        if self.bytes == 0 && !self.try_resize(bytes) {
             return false;
         }
 
-        self.count(bytes);
+        self.force_resize(bytes);
         if let Some((last, others)) = items.split_last_mut() {
-            let mut shared_reservation = self.pool.room();
+            let mut shared_reservation = self.pool.new_reservation();
             shared_reservation.bytes = std::mem::take(&mut self.bytes);
             shared_reservation.owner_buckets = self.owner_buckets;
             let shared_reservation = Arc::new(shared_reservation);
@@ -291,14 +281,12 @@ impl DeliveryReservation {
     }
 
     /// Waits until the bytes that were last rejected are reserved. The position in the queue is retained if the future is dropped.
-    #[deprecated = "RN:pub:209814:turn:wait_for_memory"]
-    pub async fn turn(&mut self) {
-        poll_fn(|context| self.poll_turn(context)).await;
+    pub async fn wait_for_memory(&mut self) {
+        poll_fn(|context| self.poll_memory(context)).await;
     }
 
     /// Reserves the bytes that were last rejected, once this reservation is first in its wait queue and the pool has memory. Joins the queue on the first poll. Ready at once if nothing was rejected.
-    #[deprecated = "RN:pub:1138821:poll_turn:poll_memory"]
-    pub fn poll_turn(&mut self, context: &Context<'_>) -> Poll<()> {
+    pub fn poll_memory(&mut self, context: &Context<'_>) -> Poll<()> {
         if self.pending_bytes == 0 {
             return Poll::Ready(());
         }
@@ -324,14 +312,13 @@ impl DeliveryReservation {
             }
         }
 
-        self.count(self.pending_bytes);
-        self.give_up();
+        self.force_resize(self.pending_bytes);
+        self.cancel_wait();
         Poll::Ready(())
     }
 
     /// Stops waiting for memory: leaves the wait queue, and wakes the reads that may now be first.
-    #[deprecated = "RN:pub:6462038:give_up:cancel_wait"]
-    pub fn give_up(&mut self) {
+    pub fn cancel_wait(&mut self) {
         self.pending_bytes = 0;
         if let Some(QueueTicket { queue_index, sequence, bytes }) = self.ticket.take() {
             self.charge_owner(bytes.wrapping_neg());
@@ -363,8 +350,8 @@ impl DeliveryReservation {
 
 impl Drop for DeliveryReservation {
     fn drop(&mut self) {
-        self.count(0);
-        self.give_up();
+        self.force_resize(0);
+        self.cancel_wait();
     }
 }
 
@@ -374,7 +361,7 @@ mod tests {
 
     fn read(room: &mut DeliveryReservation, bytes: usize) -> Option<Bytes> {
         let mut read = [Bytes::from(vec![0; bytes])];
-        room.keep(&mut read, |bytes| bytes).then(|| read[0].slice(..1))
+        room.try_attach_to(&mut read, |bytes| bytes).then(|| read[0].slice(..1))
     }
 
     #[test]
@@ -383,9 +370,9 @@ mod tests {
         let mut held = Vec::new();
         let mut fill = |user, topic: &dyn Fn(usize) -> String| {
             let before = held.len();
-            held.extend(
-                (0..).map_while(|index| read(&mut all.room_for(user, &topic(index)), 900_000)),
-            );
+            held.extend((0..).map_while(|index| {
+                read(&mut all.new_reservation_for(user, &topic(index)), 900_000)
+            }));
             held.len() - before
         };
         assert!(fill("greedy", &|_| "one".into()) > 20);
@@ -397,11 +384,11 @@ mod tests {
     fn unread_replies_leave_room_for_reads_and_for_other_clients() {
         let all = Deliveries::new(32 << 20);
         let reply = vec![0; 900_000];
-        let mut held = Vec::from_iter(std::iter::from_fn(|| all.admit_reply(&reply, false)));
-        assert!(read(&mut all.room(), 900_000).is_some());
-        held.extend(std::iter::from_fn(|| all.admit_reply(&reply, true)));
-        assert!((64 << 20..65 << 20).contains(&all.used()), "{}", all.used());
-        assert!(all.admit_reply(b"small", false).is_none());
+        let mut held = Vec::from_iter(std::iter::from_fn(|| all.try_copy_reply(&reply, false)));
+        assert!(read(&mut all.new_reservation(), 900_000).is_some());
+        held.extend(std::iter::from_fn(|| all.try_copy_reply(&reply, true)));
+        assert!((64 << 20..65 << 20).contains(&all.used_bytes()), "{}", all.used_bytes());
+        assert!(all.try_copy_reply(b"small", false).is_none());
     }
 
     /// HTTP and RocketMQ send a copy of what they have read, and a copy has no holder.
@@ -409,26 +396,26 @@ mod tests {
     fn another_topic_does_not_wait_behind_a_crowd_that_holds_copies() {
         let all = Deliveries::new(32 << 20);
         let context = Context::from_waker(Waker::noop());
-        let copy = || all.counted(Bytes::from(vec![0; 900_000]));
+        let copy = || all.charge_until_dropped(Bytes::from(vec![0; 900_000]));
         let mut copies = Vec::new();
         let mut waiting = Vec::new();
         for _ in 0..200 {
-            let mut room = all.room_for("user", "crowd");
+            let mut room = all.new_reservation_for("user", "crowd");
             if read(&mut room, 900_000).is_some() {
                 copies.push(copy());
             } else {
-                assert!(room.poll_turn(&context).is_pending());
+                assert!(room.poll_memory(&context).is_pending());
                 waiting.push(room);
             }
         }
 
-        let mut healthy = all.room_for("user", "other");
+        let mut healthy = all.new_reservation_for("user", "other");
         assert!(read(&mut healthy, 900_000).is_none());
         // The node closes one connection after the other.
-        while healthy.poll_turn(&context).is_pending() {
+        while healthy.poll_memory(&context).is_pending() {
             copies.pop();
             let served = waiting
-                .extract_if(.., |reservation| reservation.poll_turn(&context).is_ready())
+                .extract_if(.., |reservation| reservation.poll_memory(&context).is_ready())
                 .count();
             copies.extend((0..served).map(|_| copy()));
         }
@@ -442,20 +429,25 @@ mod tests {
     fn large_reads_wait_in_line_and_smaller_ones_pass_them() {
         let all = Deliveries::new(1 << 20);
         let context = Context::from_waker(Waker::noop());
-        let held = read(&mut all.room(), 930_000).unwrap();
-        let mut first = all.room();
-        let mut second = all.room();
+        let held = read(&mut all.new_reservation(), 930_000).unwrap();
+        let mut first = all.new_reservation();
+        let mut second = all.new_reservation();
         for room in [&mut first, &mut second] {
-            assert!(read(room, 900_000).is_none() && room.poll_turn(&context).is_pending());
+            assert!(read(room, 900_000).is_none() && room.poll_memory(&context).is_pending());
         }
-        assert!(all.is_short() && read(&mut all.room(), 100_000).is_some());
+        assert!(all.is_under_pressure() && read(&mut all.new_reservation(), 100_000).is_some());
 
         drop(held);
-        assert!(read(&mut all.room(), 900_000).is_none(), "a newcomer passes the line");
-        assert!(second.poll_turn(&context).is_pending() && first.poll_turn(&context).is_ready());
+        assert!(read(&mut all.new_reservation(), 900_000).is_none(), "a newcomer passes the line");
+        assert!(
+            second.poll_memory(&context).is_pending() && first.poll_memory(&context).is_ready()
+        );
         let held = read(&mut first, 1_100_000).unwrap();
-        assert!(read(&mut all.room(), 100_000).is_none() && read(&mut all.room(), 1_000).is_some());
+        assert!(
+            read(&mut all.new_reservation(), 100_000).is_none()
+                && read(&mut all.new_reservation(), 1_000).is_some()
+        );
         drop((held, second));
-        assert_eq!((all.used(), all.is_short()), (0, false));
+        assert_eq!((all.used_bytes(), all.is_under_pressure()), (0, false));
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use security::Caller;
 
 use super::deliveries::Deliveries;
-use super::users::{Payer, Pressure, QueueRank, RequestQueues, SizeClass, UserTable};
+use super::users::{MemoryWaitStats, QueueRank, QuotaOwner, RequestQueues, SizeClass, UserTable};
 
 /// How many users' wait queues are examined whenever bytes are returned. The others wait until they have moved up.
 const EXAMINED_QUEUES_MAX: usize = 16;
@@ -85,10 +85,9 @@ pub(super) enum MemorySource {
 
 /// Charges one connection's unsent responses to the memory budget; dropping returns their bytes.
 #[derive(Debug)]
-#[deprecated = "RN:pub:5142428:Tally:ResponseAccount"]
-pub struct Tally {
+pub struct ResponseAccount {
     budget: Budget,
-    quota_owner: Payer,
+    quota_owner: QuotaOwner,
     bytes: i64,
     /// Its sequence number among the blocked connections, while it waits.
     ticket: Option<u64>,
@@ -141,32 +140,28 @@ impl Budget {
     /// The budget for the requests of other nodes. A client's message keeps its memory until the
     /// leader has stored it. If it needed the same budget there, two nodes could wait for each other.
     #[must_use]
-    #[deprecated = "RN:pub:8391344:for_nodes:inter_broker"]
-    pub fn for_nodes(&self) -> &Budget {
+    pub fn inter_broker(&self) -> &Budget {
         self.0.inter_broker_budget.as_ref().unwrap_or(self)
     }
 
     /// The user that a caller's memory is charged to. `protocol` is for the log and the metrics.
     #[must_use]
-    #[deprecated = "RN:pub:6465479:payer:quota_owner"]
-    pub fn payer(&self, caller: &Caller, protocol: &'static str) -> Payer {
-        caller
-            .user()
-            .map_or_else(Payer::default, |principal| self.0.users.lock().payer(principal, protocol))
+    pub fn quota_owner(&self, caller: &Caller, protocol: &'static str) -> QuotaOwner {
+        caller.user().map_or_else(QuotaOwner::default, |principal| {
+            self.0.users.lock().quota_owner(principal, protocol)
+        })
     }
 
     /// Creates an empty account for a connection's responses, which is charged to no user.
     #[must_use]
-    #[deprecated = "RN:pub:3626976:tally:response_account"]
-    pub fn tally(&self) -> Tally {
-        self.tally_for(Payer::default())
+    pub fn response_account(&self) -> ResponseAccount {
+        self.response_account_for(QuotaOwner::default())
     }
 
     /// Creates an empty account for a connection's responses, which counts against the per-user limit of `quota_owner`.
     #[must_use]
-    #[deprecated = "RN:pub:5684651:tally_for:response_account_for"]
-    pub fn tally_for(&self, quota_owner: Payer) -> Tally {
-        Tally { budget: self.clone(), quota_owner, bytes: 0, ticket: None }
+    pub fn response_account_for(&self, quota_owner: QuotaOwner) -> ResponseAccount {
+        ResponseAccount { budget: self.clone(), quota_owner, bytes: 0, ticket: None }
     }
 
     /// The memory pool for messages that wait for the sockets of this node.
@@ -178,27 +173,24 @@ impl Budget {
     /// The memory pool for messages that queues have dispatched, until the consumer's node has them. If they shared the pool of
     /// [`Budget::deliveries`], two nodes could wait for each other.
     #[must_use]
-    #[deprecated = "RN:pub:147773:outboxes:dispatch_pool"]
-    pub fn outboxes(&self) -> &Deliveries {
+    pub fn dispatch_pool(&self) -> &Deliveries {
         &self.0.dispatched_messages
     }
 
     /// A new memory pool for messages that wait for the connection to one other node, so that a node that hangs holds up no other.
     #[must_use]
-    #[deprecated = "RN:pub:9760805:new_relay:new_relay_pool"]
-    pub fn new_relay(&self) -> Deliveries {
+    pub fn new_relay_pool(&self) -> Deliveries {
         Deliveries::new(usize::try_from(self.0.total / 16).unwrap_or(0))
     }
 
     /// Bytes of the budget that nobody holds; negative while responses exceed it.
     #[must_use]
-    #[deprecated = "RN:pub:8902573:left:free_bytes"]
-    pub fn left(&self) -> i64 {
+    pub fn free_bytes(&self) -> i64 {
         let pool = self.0.pool.lock();
         let small_reserve_used = self.0.total / SMALL_RESERVE_DIVISOR - pool.small_reserve_free;
         pool.general_free + pool.reserve_free
             - small_reserve_used
-            - saturating_i64(pool.deliveries.used())
+            - saturating_i64(pool.deliveries.used_bytes())
     }
 
     /// The size of the whole budget in bytes.
@@ -217,8 +209,7 @@ impl Budget {
 
     /// Whether unsent responses hold more than half of the budget.
     #[must_use]
-    #[deprecated = "RN:pub:759917:is_crowded:has_response_pressure"]
-    pub fn is_crowded(&self) -> bool {
+    pub fn has_response_pressure(&self) -> bool {
         !self.may_start_request(ResponseBacklog::Unsent)
     }
 
@@ -233,22 +224,19 @@ impl Budget {
 
     /// Whether requests are waiting for memory.
     #[must_use]
-    #[deprecated = "RN:pub:4217499:has_line:has_waiting_requests"]
-    pub fn has_line(&self) -> bool {
+    pub fn has_waiting_requests(&self) -> bool {
         !self.0.pool.lock().request_queues.is_empty()
     }
 
     /// How many requests wait for memory, and for how long.
     #[must_use]
-    #[deprecated = "RN:pub:5073950:pressure:wait_stats"]
-    pub fn pressure(&self) -> Pressure {
-        self.0.pool.lock().request_queues.pressure()
+    pub fn wait_stats(&self) -> MemoryWaitStats {
+        self.0.pool.lock().request_queues.wait_stats()
     }
 
     /// The most that [`super::RequestReservation::try_reserve_long_lived`] grants, on an idle node.
     #[must_use]
-    #[deprecated = "RN:pub:6492138:keepable:long_lived_bytes_max"]
-    pub fn keepable(&self) -> usize {
+    pub fn long_lived_bytes_max(&self) -> usize {
         let general_pool_size = self.0.total - self.0.pool.lock().reserve_size;
         usize::try_from(general_pool_size / 2).unwrap_or(0)
     }
@@ -291,16 +279,21 @@ impl MemoryPool {
     #[cold]
     fn first_ready_request(&self) -> Option<Waker> {
         self.request_queues.heads().take(EXAMINED_QUEUES_MAX).find_map(|(rank, request)| {
-            let source = self.choose_source(&request.payer, request.whole, request.whole, rank);
-            let fits_small_reserve =
-                request.size == SizeClass::Small && self.small_reserve_free >= request.whole;
+            let source = self.choose_source(
+                &request.quota_owner,
+                request.remaining_bytes,
+                request.remaining_bytes,
+                rank,
+            );
+            let fits_small_reserve = request.size == SizeClass::Small
+                && self.small_reserve_free >= request.remaining_bytes;
             (source.is_some() || fits_small_reserve).then(|| request.waker.clone())
         })
     }
 
     /// The bytes of the general pool that requests may take, which is what messages for consumers leave of it.
     pub(super) fn available_bytes(&self) -> i64 {
-        self.general_free - saturating_i64(self.deliveries.used())
+        self.general_free - saturating_i64(self.deliveries.used_bytes())
     }
 
     /// Chooses the part of the budget that provides memory for a request; `None` if the request has to wait.
@@ -308,7 +301,7 @@ impl MemoryPool {
     /// The general pool provides the `extra_bytes` that are needed now, within the user's limit. Otherwise the reserve lends all `remaining_bytes` of the request, if its `rank` in the wait queues allows that. A request larger than the reserve may borrow when nobody else does. One priority request at a time may overdraw the reserve, so that some request can always finish.
     pub(super) fn choose_source(
         &self,
-        quota_owner: &Payer,
+        quota_owner: &QuotaOwner,
         extra_bytes: i64,
         remaining_bytes: i64,
         rank: QueueRank,
@@ -335,10 +328,9 @@ impl MemoryPool {
     }
 }
 
-impl Tally {
+impl ResponseAccount {
     /// Sets the size of the connection's unsent responses, even beyond the budget: they are in memory already.
-    #[deprecated = "RN:pub:2503793:count:set_bytes"]
-    pub fn count(&mut self, bytes: usize) {
+    pub fn set_bytes(&mut self, bytes: usize) {
         let added_bytes = saturating_i64(bytes) - self.bytes;
         if added_bytes == 0 {
             return;
@@ -352,16 +344,15 @@ impl Tally {
     }
 
     /// Waits until unsent responses leave enough of the memory budget for this connection to start a request. `bytes` is the size of its own unsent responses. Each connection that passes wakes the next, so they proceed one by one while there is memory.
-    #[deprecated = "RN:pub:8745777:poll_pass:poll_start_request"]
-    pub fn poll_pass(&mut self, context: &mut Context<'_>, bytes: usize) -> Poll<()> {
-        if self.ticket.is_none() && !self.budget.is_crowded() {
+    pub fn poll_start_request(&mut self, context: &mut Context<'_>, bytes: usize) -> Poll<()> {
+        if self.ticket.is_none() && !self.budget.has_response_pressure() {
             return Poll::Ready(());
         }
 
-        self.count(bytes);
-        let Tally { budget, quota_owner, bytes, ticket } = self;
+        self.set_bytes(bytes);
+        let ResponseAccount { budget, quota_owner, bytes, ticket } = self;
         let free_bytes = budget.total() - budget.0.response_bytes.load(Ordering::Relaxed);
-        let is_at_user_limit = budget.is_crowded()
+        let is_at_user_limit = budget.has_response_pressure()
             && free_bytes >= 0
             && !quota_owner.is_within_response_limit(free_bytes);
         if is_at_user_limit && ticket.is_none() {
@@ -407,9 +398,9 @@ impl BlockedConnections {
     }
 }
 
-impl Drop for Tally {
+impl Drop for ResponseAccount {
     fn drop(&mut self) {
-        self.count(0);
+        self.set_bytes(0);
         if let Some(ticket) = self.ticket {
             self.budget.update_pool(|pool, _| pool.blocked.remove(ticket));
         }

@@ -9,14 +9,13 @@ use std::task::{Context, Poll};
 
 use super::peer::PeerWatch;
 use super::pool::{Budget, MemorySource, saturating_i64};
-use super::users::{Payer, QueueId, QueueRank, QueueTicket, SizeClass, WaitingRequest};
+use super::users::{QueueId, QueueRank, QueueTicket, QuotaOwner, SizeClass, WaitingRequest};
 
 /// The memory that one connection has reserved for its requests; dropping returns it.
 #[derive(Debug)]
-#[deprecated = "RN:pub:4892879:Grant:RequestReservation"]
-pub struct Grant {
+pub struct RequestReservation {
     budget: Budget,
-    quota_owner: Payer,
+    quota_owner: QuotaOwner,
     /// The bytes from the general pool.
     general_bytes: i64,
     /// The bytes that are on loan from the reserves.
@@ -40,16 +39,14 @@ pub struct Grant {
 impl Budget {
     /// Creates a reservation of zero bytes for a connection's requests, which is charged to no user.
     #[must_use]
-    #[deprecated = "RN:pub:8505223:grant:request_reservation"]
-    pub fn grant(&self) -> Grant {
-        self.grant_for(Payer::default())
+    pub fn request_reservation(&self) -> RequestReservation {
+        self.request_reservation_for(QuotaOwner::default())
     }
 
     /// Creates a reservation of zero bytes for a connection's requests, which counts against the per-user limit of `quota_owner`.
     #[must_use]
-    #[deprecated = "RN:pub:4793165:grant_for:request_reservation_for"]
-    pub fn grant_for(&self, quota_owner: Payer) -> Grant {
-        Grant::new(self.clone(), quota_owner)
+    pub fn request_reservation_for(&self, quota_owner: QuotaOwner) -> RequestReservation {
+        RequestReservation::new(self.clone(), quota_owner)
     }
 }
 /// What the memory is for that a connection tries to reserve without waiting.
@@ -61,10 +58,10 @@ enum MemoryUse {
     Required,
 }
 
-impl Grant {
+impl RequestReservation {
     /// Creates a reservation of zero bytes in `budget`, which is charged to `quota_owner`.
-    fn new(budget: Budget, quota_owner: Payer) -> Grant {
-        Grant {
+    fn new(budget: Budget, quota_owner: QuotaOwner) -> RequestReservation {
+        RequestReservation {
             budget,
             quota_owner,
             general_bytes: 0,
@@ -83,8 +80,7 @@ impl Grant {
     /// Grows this reservation to at least `bytes`, or queues until there is memory. `request_bytes` is the size of the complete request. A request that had to wait gets enough for all of it, so that it waits only once.
     ///
     /// The memory comes from the general pool. If that is used up, it is borrowed from a reserve that exists to finish half-received requests.
-    #[deprecated = "RN:pub:1763327:poll_hold:poll_reserve"]
-    pub fn poll_hold(
+    pub fn poll_reserve(
         &mut self,
         context: &mut Context<'_>,
         bytes: usize,
@@ -92,19 +88,19 @@ impl Grant {
     ) -> Poll<()> {
         let extra_bytes = saturating_i64(bytes) - self.reserved_bytes();
         if extra_bytes <= 0 {
-            self.leave_line();
+            self.leave_queue();
             return Poll::Ready(());
         }
 
         let size = self.budget.size_class(saturating_i64(request_bytes.max(bytes)));
         // A borrower frees the reserve only by reading on, so it goes before all others.
         let queue_id = if self.is_finishing_message {
-            QueueId::AHEAD
+            QueueId::PRIORITY
         } else {
             self.quota_owner.queue_id(size)
         };
-        if self.ticket.is_some_and(|ticket| ticket.line != queue_id) {
-            self.leave_line();
+        if self.ticket.is_some_and(|ticket| ticket.queue_id != queue_id) {
+            self.leave_queue();
         }
 
         // What a peer has announced before it left may never come.
@@ -116,7 +112,7 @@ impl Grant {
         let extra_bytes = if self.ticket.is_some() { remaining_bytes } else { extra_bytes };
         let mut is_at_user_limit = false;
         let poll = self.budget.update_pool(|pool, _| {
-            let rank = pool.request_queues.turn_of(queue_id, self.ticket);
+            let rank = pool.request_queues.rank_of(queue_id, self.ticket);
             let source = rank.and_then(|rank| {
                 pool.choose_source(&self.quota_owner, extra_bytes, remaining_bytes, rank)
             });
@@ -161,8 +157,7 @@ impl Grant {
                     is_at_user_limit = self.ticket.is_none()
                         && free_bytes >= extra_bytes
                         && !self.quota_owner.allows_request_bytes(extra_bytes, free_bytes);
-                    let new_ticket =
-                        || QueueTicket { line: queue_id, number: pool.next_sequence() };
+                    let new_ticket = || QueueTicket { queue_id, sequence: pool.next_sequence() };
                     let ticket = *self.ticket.get_or_insert_with(new_ticket);
                     let request = WaitingRequest::new(
                         &self.quota_owner,
@@ -170,7 +165,7 @@ impl Grant {
                         size,
                         context.waker(),
                     );
-                    pool.request_queues.join(ticket, request);
+                    pool.request_queues.enqueue(ticket, request);
                     return Poll::Pending;
                 }
             }
@@ -178,7 +173,7 @@ impl Grant {
             if let Some(ticket) = self.ticket.take() {
                 // A connection that skipped the queue because its peer has closed is no progress for the others.
                 let rank = rank.filter(|_| !self.is_draining).unwrap_or(QueueRank::Behind);
-                pool.request_queues.serve(ticket, rank);
+                pool.request_queues.remove_served(ticket, rank);
             }
             Poll::Ready(())
         });
@@ -189,20 +184,17 @@ impl Grant {
     }
 
     /// Grows this reservation to at least `bytes` if half of the general pool stays free. For buffers that speed things up and are not required. Returns whether it did.
-    #[deprecated = "RN:pub:444394:try_hold:try_reserve_optional"]
-    pub fn try_hold(&mut self, bytes: usize) -> bool {
+    pub fn try_reserve_optional(&mut self, bytes: usize) -> bool {
         self.try_reserve(bytes, 2, MemoryUse::Optional)
     }
 
     /// Grows this reservation to at least `bytes`, for memory that a client needs and keeps as long as it likes. A user may take half of what others leave of the general pool. Returns whether it did.
-    #[deprecated = "RN:pub:961603:try_keep:try_reserve_long_lived"]
-    pub fn try_keep(&mut self, bytes: usize) -> bool {
+    pub fn try_reserve_long_lived(&mut self, bytes: usize) -> bool {
         self.try_reserve(bytes, 2, MemoryUse::Required)
     }
 
     /// Grows this reservation to at least `bytes`, for a request that cannot wait. Only an eighth of what others leave of the general pool has to stay free, so that optional buffers do not shut the request out. Returns whether it did.
-    #[deprecated = "RN:pub:173660:try_hold_request:try_reserve_request"]
-    pub fn try_hold_request(&mut self, bytes: usize) -> bool {
+    pub fn try_reserve_request(&mut self, bytes: usize) -> bool {
         self.try_reserve(bytes, 8, MemoryUse::Required)
     }
 
@@ -217,9 +209,10 @@ impl Grant {
         let mut pool = self.budget.0.pool.lock();
         // Memory that other users hold or wait for must not cause this user to be rejected.
         let (capacity, has_waiters) = match self.quota_owner.request_bytes() {
-            Some(user_bytes) if memory_use == MemoryUse::Required => {
-                (pool.general_free.max(0) + user_bytes, pool.request_queues.has(&self.quota_owner))
-            }
+            Some(user_bytes) if memory_use == MemoryUse::Required => (
+                pool.general_free.max(0) + user_bytes,
+                pool.request_queues.has_request_of(&self.quota_owner),
+            ),
             Some(_) | None => (total - pool.reserve_size, !pool.request_queues.is_empty()),
         };
         if pool.general_free - extra_bytes < capacity / free_divisor || has_waiters {
@@ -243,10 +236,9 @@ impl Grant {
     }
 
     /// Leaves the wait queue, and wakes the task that waited there, so that it can try again. A connection that stops reading must not hold up those behind it.
-    #[deprecated = "RN:pub:2912228:leave_line:leave_queue"]
-    pub fn leave_line(&mut self) {
+    pub fn leave_queue(&mut self) {
         let Some(ticket) = self.ticket.take() else { return };
-        if let Some(request) = self.budget.update_pool(|pool, _| pool.request_queues.leave(ticket))
+        if let Some(request) = self.budget.update_pool(|pool, _| pool.request_queues.remove(ticket))
         {
             request.waker.wake();
         }
@@ -254,8 +246,7 @@ impl Grant {
 
     /// Whether it holds bytes of the reserve, which other requests may be waiting for.
     #[must_use]
-    #[deprecated = "RN:pub:6857769:borrows:has_loan"]
-    pub fn borrows(&self) -> bool {
+    pub fn has_loan(&self) -> bool {
         self.borrowed_bytes > 0
     }
 
@@ -274,7 +265,7 @@ impl Grant {
     pub(super) fn keep_loan(&mut self) {
         if !self.is_finishing_message {
             self.is_finishing_message = true;
-            self.leave_line();
+            self.leave_queue();
         }
     }
 
@@ -283,7 +274,7 @@ impl Grant {
         if self.is_finishing_message {
             self.is_finishing_message = false;
             // Only a connection that is finishing a message may wait in the priority queue.
-            self.leave_line();
+            self.leave_queue();
         }
 
         let surplus = self.borrowed_bytes - saturating_i64(request_bytes);
@@ -294,7 +285,7 @@ impl Grant {
 
     /// Replaces the bytes that were borrowed from the reserve with bytes of the general pool, if that has enough. For a loan whose message is complete, but which the next message still needs.
     pub(super) fn move_loan_to_general_pool(&mut self) {
-        self.loan_outlived_message = self.borrows();
+        self.loan_outlived_message = self.has_loan();
         let borrowed_bytes = self.borrowed_bytes;
         let fits = self.budget.update_pool(|pool, _| {
             let fits = matches!(
@@ -352,16 +343,16 @@ impl Grant {
             self.is_finishing_message = false;
             self.loan_outlived_message = false;
             if let Some(watch) = &mut self.peer_watch {
-                watch.note_repaid();
+                watch.record_loan_repaid();
             }
         }
     }
 }
 
-impl Drop for Grant {
+impl Drop for RequestReservation {
     /// Returns the reserved memory to the budget, and leaves the queue if it was waiting for more.
     fn drop(&mut self) {
-        self.leave_line();
+        self.leave_queue();
         self.shrink(0);
     }
 }

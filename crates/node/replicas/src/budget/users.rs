@@ -17,15 +17,13 @@ use env::clock::Deadline;
 
 /// Statistics of the requests that wait for memory.
 #[derive(Clone, Copy, Debug, Default)]
-#[deprecated = "RN:pub:6420859:Pressure:MemoryWaitStats"]
-pub struct Pressure {
+pub struct MemoryWaitStats {
     /// The connections that wait.
     pub waiters: usize,
     /// For how long the oldest of them has waited.
     pub longest_wait: Duration,
     /// For how long the request at the front has not been served.
-    #[deprecated = "RN:pub:8665305:standstill:time_without_progress"]
-    pub standstill: Duration,
+    pub time_without_progress: Duration,
 }
 
 /// The rank of a request that is first in its queue, which decides what it may take beside the general pool.
@@ -48,8 +46,7 @@ pub(super) enum SizeClass {
 
 /// The user that a connection's memory is charged to. The default is an unauthenticated client, which has no per-user limit.
 #[derive(Clone, Debug, Default)]
-#[deprecated = "RN:pub:5802467:Payer:QuotaOwner"]
-pub struct Payer(Option<AuthenticatedOwner>);
+pub struct QuotaOwner(Option<AuthenticatedOwner>);
 
 #[derive(Clone, Debug)]
 struct AuthenticatedOwner {
@@ -86,19 +83,15 @@ pub(super) struct QueueId {
 /// A position in a wait queue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueueTicket {
-    #[deprecated = "RN:pub:3667228:line:queue_id"]
-    pub line: QueueId,
-    #[deprecated = "RN:pub:3480270:number:sequence"]
-    pub number: u64,
+    pub queue_id: QueueId,
+    pub sequence: u64,
 }
 
 /// A waiting request, with the bytes that it still needs until its end.
 #[derive(Debug)]
 pub(super) struct WaitingRequest {
-    #[deprecated = "RN:pub:7350900:payer:quota_owner"]
-    pub payer: Payer,
-    #[deprecated = "RN:pub:8327448:whole:remaining_bytes"]
-    pub whole: i64,
+    pub quota_owner: QuotaOwner,
+    pub remaining_bytes: i64,
     pub size: SizeClass,
     pub waker: Waker,
     queued_at: Deadline,
@@ -123,21 +116,20 @@ const PRIORITY_POSITION: u64 = 0;
 
 impl QueueId {
     /// For borrowers that need more, because they free the reserve only by reading on.
-    #[deprecated = "RN:pub:8150572:AHEAD:PRIORITY"]
-    pub const AHEAD: QueueId = QueueId { user_id: u64::MAX, size: SizeClass::Large };
+    pub const PRIORITY: QueueId = QueueId { user_id: u64::MAX, size: SizeClass::Large };
 }
 
 impl WaitingRequest {
     /// Describes a request that begins to wait for `remaining_bytes` of memory now.
     pub fn new(
-        quota_owner: &Payer,
+        quota_owner: &QuotaOwner,
         remaining_bytes: i64,
         size: SizeClass,
         waker: &Waker,
     ) -> WaitingRequest {
         WaitingRequest {
-            payer: quota_owner.clone(),
-            whole: remaining_bytes,
+            quota_owner: quota_owner.clone(),
+            remaining_bytes,
             size,
             waker: waker.clone(),
             queued_at: now(),
@@ -151,8 +143,7 @@ fn now() -> Deadline {
 
 impl UserTable {
     /// Returns a handle that charges memory to `principal`. All connections of one user share its counters. `protocol` is for the log and the metrics.
-    #[deprecated = "RN:pub:6020715:payer:quota_owner"]
-    pub fn payer(&mut self, principal: &Arc<str>, protocol: &'static str) -> Payer {
+    pub fn quota_owner(&mut self, principal: &Arc<str>, protocol: &'static str) -> QuotaOwner {
         let user = self.by_principal.get(principal).and_then(Weak::upgrade).unwrap_or_else(|| {
             // Forget the users without connections whenever the map has doubled, which keeps the cost per insert constant.
             if self.by_principal.len() >= self.prune_at_len {
@@ -171,11 +162,11 @@ impl UserTable {
             self.by_principal.insert(principal.clone(), Arc::downgrade(&user));
             user
         });
-        Payer(Some(AuthenticatedOwner { user, protocol }))
+        QuotaOwner(Some(AuthenticatedOwner { user, protocol }))
     }
 }
 
-impl Payer {
+impl QuotaOwner {
     pub(super) fn queue_id(&self, size: SizeClass) -> QueueId {
         QueueId { user_id: self.0.as_ref().map_or(0, |owner| owner.user.id), size }
     }
@@ -216,7 +207,7 @@ impl Payer {
         if let Some(AuthenticatedOwner { user, protocol }) = &self.0 {
             let limit =
                 format_args!("{} has its share of queued.max.request.bytes", user.principal);
-            crate::refusals::note(protocol, &limit);
+            crate::refusals::record_limit_hit(protocol, &limit);
         }
     }
 }
@@ -225,7 +216,9 @@ impl Payer {
 fn is_within_user_limit(user_bytes: i64, extra_bytes: i64, free_bytes: i64) -> bool {
     let [user_bytes, extra_bytes, free_bytes] =
         [user_bytes, extra_bytes, free_bytes].map(|bytes| usize::try_from(bytes).unwrap_or(0));
-    share::admits((user_bytes, user_bytes.saturating_add(free_bytes)), extra_bytes, || user_bytes)
+    share::fits_user_limit((user_bytes, user_bytes.saturating_add(free_bytes)), extra_bytes, || {
+        user_bytes
+    })
 }
 
 impl RequestQueues {
@@ -234,25 +227,23 @@ impl RequestQueues {
     }
 
     /// Whether a request of this user waits.
-    #[deprecated = "RN:pub:555800:has:has_request_of"]
-    pub fn has(&self, quota_owner: &Payer) -> bool {
+    pub fn has_request_of(&self, quota_owner: &QuotaOwner) -> bool {
         let sizes = [SizeClass::Small, SizeClass::Large];
         sizes.into_iter().any(|size| self.positions.contains_key(&quota_owner.queue_id(size)))
     }
 
     /// The rank of a request among those that wait for memory: in the priority queue, at the front of the round-robin order, or behind another queue. `None` if an earlier request waits in its own queue. A new request has no `ticket`.
-    #[deprecated = "RN:pub:8631113:turn_of:rank_of"]
-    pub fn turn_of(&self, queue_id: QueueId, ticket: Option<QueueTicket>) -> Option<QueueRank> {
+    pub fn rank_of(&self, queue_id: QueueId, ticket: Option<QueueTicket>) -> Option<QueueRank> {
         let Some(position) = self.positions.get(&queue_id) else {
             // The queue is empty, so the request would be its first.
             return Some(match queue_id {
-                QueueId::AHEAD => QueueRank::Priority,
+                QueueId::PRIORITY => QueueRank::Priority,
                 _ if self.is_empty() => QueueRank::Front,
                 _ => QueueRank::Behind,
             });
         };
         let first_sequence = self.by_position.get(position)?.keys().next().copied();
-        (first_sequence == ticket.map(|ticket| ticket.number)).then(|| self.rank_at(*position))
+        (first_sequence == ticket.map(|ticket| ticket.sequence)).then(|| self.rank_at(*position))
     }
 
     /// The rank of the queue at this position of the round-robin order.
@@ -274,26 +265,24 @@ impl RequestQueues {
     }
 
     /// Adds a request that waits for memory to its queue, or updates it there and keeps its waiting time. A new queue goes to the end of the round-robin order.
-    #[deprecated = "RN:pub:190284:join:enqueue"]
-    pub fn join(&mut self, ticket: QueueTicket, mut request: WaitingRequest) {
+    pub fn enqueue(&mut self, ticket: QueueTicket, mut request: WaitingRequest) {
         if self.is_empty() {
             self.last_progress = Some(request.queued_at);
         }
 
-        let existing_position = self.positions.get(&ticket.line).copied();
-        let position = existing_position.unwrap_or_else(|| self.new_position(ticket.line));
-        self.positions.insert(ticket.line, position);
+        let existing_position = self.positions.get(&ticket.queue_id).copied();
+        let position = existing_position.unwrap_or_else(|| self.new_position(ticket.queue_id));
+        self.positions.insert(ticket.queue_id, position);
 
         let queue = self.by_position.entry(position).or_default();
-        if let Some(queued_request) = queue.get(&ticket.number) {
+        if let Some(queued_request) = queue.get(&ticket.sequence) {
             request.queued_at = queued_request.queued_at;
         }
-        queue.insert(ticket.number, request);
+        queue.insert(ticket.sequence, request);
     }
 
     /// Removes a request that has got its memory. The rest of its queue goes to the end of the round-robin order.
-    #[deprecated = "RN:pub:8414989:serve:remove_served"]
-    pub fn serve(&mut self, ticket: QueueTicket, rank: QueueRank) {
+    pub fn remove_served(&mut self, ticket: QueueTicket, rank: QueueRank) {
         // Only serving the request at the front counts as progress. Those that pass it must not hide that it is stuck.
         let has_ordinary_queue =
             self.by_position.keys().any(|position| *position != PRIORITY_POSITION);
@@ -301,45 +290,43 @@ impl RequestQueues {
             self.last_progress = Some(now());
         }
 
-        self.leave(ticket);
-        if let Some(position) = self.positions.remove(&ticket.line)
+        self.remove(ticket);
+        if let Some(position) = self.positions.remove(&ticket.queue_id)
             && let Some(queue) = self.by_position.remove(&position)
         {
-            let position = self.new_position(ticket.line);
-            self.positions.insert(ticket.line, position);
+            let position = self.new_position(ticket.queue_id);
+            self.positions.insert(ticket.queue_id, position);
             self.by_position.insert(position, queue);
         }
     }
 
     /// Removes a waiting request. Its queue keeps its position in the round-robin order, unless it becomes empty.
-    #[deprecated = "RN:pub:16967:leave:remove"]
-    pub fn leave(&mut self, ticket: QueueTicket) -> Option<WaitingRequest> {
-        let position = *self.positions.get(&ticket.line)?;
+    pub fn remove(&mut self, ticket: QueueTicket) -> Option<WaitingRequest> {
+        let position = *self.positions.get(&ticket.queue_id)?;
         let queue = self.by_position.get_mut(&position)?;
-        let request = queue.remove(&ticket.number);
+        let request = queue.remove(&ticket.sequence);
         if queue.is_empty() {
             self.by_position.remove(&position);
-            self.positions.remove(&ticket.line);
+            self.positions.remove(&ticket.queue_id);
         }
         request
     }
 
     /// How many requests wait for memory, and for how long.
-    #[deprecated = "RN:pub:9271941:pressure:wait_stats"]
-    pub fn pressure(&self) -> Pressure {
+    pub fn wait_stats(&self) -> MemoryWaitStats {
         let Some(oldest) = self.heads().map(|(_, request)| request.queued_at).min() else {
-            return Pressure::default();
+            return MemoryWaitStats::default();
         };
-        Pressure {
+        MemoryWaitStats {
             waiters: self.by_position.values().map(RequestQueue::len).sum(),
             longest_wait: oldest.elapsed(),
-            standstill: self.last_progress.map_or(Duration::ZERO, Deadline::elapsed),
+            time_without_progress: self.last_progress.map_or(Duration::ZERO, Deadline::elapsed),
         }
     }
 
     /// The round-robin position for a queue that is new or has just been served: behind all others, except for the priority queue.
     fn new_position(&mut self, queue_id: QueueId) -> u64 {
-        if queue_id == QueueId::AHEAD {
+        if queue_id == QueueId::PRIORITY {
             return PRIORITY_POSITION;
         }
         self.last_position += 1;

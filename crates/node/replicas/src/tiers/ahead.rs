@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use archive::Folder;
+use archive::RemotePartition;
 use bucket::BucketError;
-use metadata::{Operation, Outcome, PartitionImage, Tier};
+use metadata::{Operation, Outcome, PartitionImage, TierOperation};
 
 use super::{PartitionPrefix, TieringError, TieringJob, Tiers, submit_tier_change};
 
@@ -47,21 +47,23 @@ impl Tiers {
         else {
             return Ok(());
         };
-        let Some(manifest_name) =
-            partition_prefix.prefix.manifest_after(committed_revision(&partition_image)).await?
+        let Some(manifest_name) = partition_prefix
+            .prefix
+            .latest_manifest_after(committed_revision(&partition_image))
+            .await?
         else {
             return Ok(());
         };
 
         // The next revision may be that of an upload in progress, or of a leader which has died before its commit.
-        let manifest_revision = Folder::revision_of(&manifest_name).unwrap_or(0);
+        let manifest_revision = RemotePartition::revision_of(&manifest_name).unwrap_or(0);
         let is_far_ahead =
             |partition: &PartitionImage| manifest_revision > committed_revision(partition) + 1;
         if job.is_none() && !is_far_ahead(&partition_image) {
             return Ok(());
         }
 
-        let manifest = match partition_prefix.prefix.manifest(&manifest_name).await {
+        let manifest = match partition_prefix.prefix.get_manifest(&manifest_name).await {
             // A damaged manifest is no evidence.
             Err(BucketError::Damaged(_)) => Arc::default(),
             // A newer manifest has replaced it since the listing.
@@ -71,7 +73,7 @@ impl Tiers {
             result => result?,
         };
         let uploaded_ms = manifest.entries().map(|entry| entry.uploaded_ms).max().unwrap_or(0);
-        if uploaded_ms <= node.config().remote.ahead_found_ms {
+        if uploaded_ms <= node.config().remote.unknown_uploads_found_ms {
             return Ok(());
         }
 
@@ -93,7 +95,7 @@ impl Tiers {
         }
 
         // This node's metadata may be behind its own cluster. Registering the prefix again changes nothing, but returns once the metadata is current.
-        submit_tier_change(node, Tier::Claim(partition_prefix.cluster_prefix))
+        submit_tier_change(node, TierOperation::ClaimPrefix(partition_prefix.cluster_prefix))
             .await
             .map_err(TieringError::Transient)?;
         if self.partition_image(partition_prefix).is_some_and(|current| is_ahead(&current)) {
@@ -109,7 +111,7 @@ impl Tiers {
         let topic = image.topic_by_id(partition_prefix.generation.topic)?;
         topic
             .partition(partition_prefix.partition)
-            .filter(|_| topic.generation == partition_prefix.generation.number)
+            .filter(|_| topic.tier_generation == partition_prefix.generation.number)
             .cloned()
     }
 

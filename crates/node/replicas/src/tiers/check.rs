@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 
-use archive::{Folder, MissingPart};
+use archive::{MissingPart, RemotePartition};
 use bucket::BucketError;
 use records::Offset;
 
@@ -16,21 +16,22 @@ impl Tiers {
     pub(super) async fn check_for_lost_objects(
         &self,
         job: &mut TieringJob,
-        prefix: &Folder,
+        prefix: &RemotePartition,
     ) -> Result<(), TieringError> {
-        let Some(remote_log) = job.partition.remote() else { return Ok(()) };
+        let Some(remote_log) = job.partition.remote_log() else { return Ok(()) };
         let Some(manifest_name) = &remote_log.manifest else { return Ok(()) };
         let downloads = &self.replicas.downloads;
-        let start_download =
-            |offset: i64| drop(downloads.object(manifest_name, Offset(offset)..Offset(offset)));
+        let start_download = |offset: i64| {
+            drop(downloads.get_or_download(manifest_name, Offset(offset)..Offset(offset)))
+        };
 
         let env = &self.node().env;
         let now = env.clock.monotonic();
         let mut lost_offset = None;
         // Only inspects the known losses: returning true keeps each one.
-        downloads.review_losses(|loss_prefix, loss| {
+        downloads.retain_read_failures(|loss_prefix, loss| {
             if manifest_prefix(&remote_log) == Some(loss_prefix)
-                && matches!(loss.lack, MissingPart::Object | MissingPart::Entry)
+                && matches!(loss.missing, MissingPart::Object | MissingPart::Entry)
             {
                 lost_offset = Some(loss.offsets.start.0);
             }
@@ -54,11 +55,11 @@ impl Tiers {
         let Some(manifest) = self.load_manifest(job, prefix, Some(&remote_log)).await? else {
             return Ok(());
         };
-        let listed_names: HashSet<String> = prefix.names().await?.into_iter().collect();
+        let listed_names: HashSet<String> = prefix.list_names().await?.into_iter().collect();
         let mut intact_end = remote_log.start;
         loop {
             // `i64::MIN` accepts an object with any timestamp.
-            match prefix.find(&manifest, intact_end, i64::MIN).await {
+            match prefix.find_entry(&manifest, intact_end, i64::MIN).await {
                 Ok(Some(entry))
                     if entry.first <= intact_end && listed_names.contains(&entry.name) =>
                 {

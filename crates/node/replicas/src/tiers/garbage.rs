@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metadata::{Generation, Image, PartitionImage};
+use metadata::{Image, PartitionImage, TierGeneration};
 use serde::{Deserialize, Serialize};
 
 /// A partition needs no object that ends at or before `start`, and no manifest before `revision`.
@@ -34,17 +34,18 @@ impl DeletionBounds {
 /// The objects in the bucket that a cluster no longer needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Garbage {
-    pub(super) partitions: BTreeMap<(Generation, i32), DeletionBounds>,
+    pub(super) partitions: BTreeMap<(TierGeneration, i32), DeletionBounds>,
     /// The prefixes of deleted topics, all of whose objects are deleted.
-    pub(super) generations: BTreeSet<Generation>,
+    pub(super) generations: BTreeSet<TierGeneration>,
 }
 
 impl Garbage {
     /// Collects what the cluster with this metadata no longer needs in the bucket: the objects and manifests below each tiered partition's start, and those of deleted topics.
     pub(super) fn from_image(image: &Image) -> Garbage {
-        let mut garbage = Garbage { generations: image.discarded().clone(), ..Garbage::default() };
+        let mut garbage =
+            Garbage { generations: image.discarded_generations().clone(), ..Garbage::default() };
         for topic in image.topics() {
-            let generation = Generation { topic: topic.id, number: topic.generation };
+            let generation = TierGeneration { topic: topic.id, number: topic.tier_generation };
             let tiered_partitions =
                 (0..).zip(&topic.partitions).filter(|(_, partition)| partition.remote.is_some());
             garbage.partitions.extend(tiered_partitions.map(|(partition_index, partition)| {
@@ -68,10 +69,10 @@ impl Garbage {
 
     /// Whether the cluster with this metadata still needs any of these objects in the bucket. That happens if a clone of the cluster has announced their deletion.
     pub(super) fn is_needed_by(&self, image: &Image) -> bool {
-        let live_topic = |generation: &Generation| {
+        let live_topic = |generation: &TierGeneration| {
             image
                 .topic_by_id(generation.topic)
-                .filter(|topic| topic.generation == generation.number)
+                .filter(|topic| topic.tier_generation == generation.number)
         };
         let exceeds_a_partition =
             self.partitions.iter().any(|((generation, partition_index), bounds)| {
@@ -88,7 +89,7 @@ impl Garbage {
     /// Whether deleting these objects would remove records that the cluster with this metadata has in tiered storage. Manifests do not count, because a listing rebuilds them.
     pub(super) fn covers_records_of(&self, image: &Image) -> bool {
         for topic in image.topics() {
-            let generation = Generation { topic: topic.id, number: topic.generation };
+            let generation = TierGeneration { topic: topic.id, number: topic.tier_generation };
             let is_discarded = self.generations.contains(&generation);
             for (partition_index, partition) in (0_i32..).zip(&topic.partitions) {
                 let Some(remote) = &partition.remote else { continue };

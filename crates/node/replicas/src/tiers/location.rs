@@ -25,7 +25,7 @@ impl Tiers {
         };
 
         // A directory with a new id is no clone of anything.
-        let has_moved = image.bucket_folder().is_some()
+        let has_moved = image.bucket_prefix().is_some()
             && self
                 .recorded_location(&image)
                 .is_some_and(|recorded| directory_id_of(recorded) == directory_id_of(&location));

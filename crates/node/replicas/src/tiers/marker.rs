@@ -43,7 +43,7 @@ impl Replicas {
         partition: &Partition,
         local_start: Offset,
     ) -> Option<Offset> {
-        let remote = partition.remote()?;
+        let remote = partition.remote_log()?;
         let uploaded_end = Offset(remote.end);
         if self.is_bucket_shared(partition) {
             return Some(uploaded_end);

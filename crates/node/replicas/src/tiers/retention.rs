@@ -2,9 +2,9 @@
 //!
 //! It counts only committed objects, and only segments of which nothing is uploaded. So no byte counts twice.
 
-use archive::Folder;
+use archive::RemotePartition;
 use log::LogConfig;
-use metadata::{Remote, Tier};
+use metadata::{RemoteLogRange, TierOperation};
 use records::{Offset, Timestamp};
 
 use super::{TieringError, TieringJob, Tiers, submit_tier_change};
@@ -14,9 +14,9 @@ impl Tiers {
     pub(super) async fn apply_remote_retention(
         &self,
         job: &TieringJob,
-        prefix: &Folder,
+        prefix: &RemotePartition,
     ) -> Result<(), TieringError> {
-        match job.partition.remote().filter(|remote_log| remote_log.manifest.is_some()) {
+        match job.partition.remote_log().filter(|remote_log| remote_log.manifest.is_some()) {
             Some(remote_log) if self.node().may_apply_retention(&job.partition) => {
                 self.expire_objects(job, prefix, &remote_log, &job.partition.config()).await
             }
@@ -43,8 +43,8 @@ impl Tiers {
     async fn expire_objects(
         &self,
         job: &TieringJob,
-        prefix: &Folder,
-        remote_log: &Remote,
+        prefix: &RemotePartition,
+        remote_log: &RemoteLogRange,
         config: &LogConfig,
     ) -> Result<(), TieringError> {
         let now_ms = self.node().env.clock.wall_ms();
@@ -71,20 +71,20 @@ impl Tiers {
         let mut bytes = prefix.size_from(&manifest, start).await?;
         let oldest = loop {
             // `i64::MIN` accepts an object with any timestamp.
-            match prefix.find(&manifest, start, i64::MIN).await? {
+            match prefix.find_entry(&manifest, start, i64::MIN).await? {
                 Some(object)
                     if object.end <= limit.0
-                        && has_expired((object.newest_ms(), object.bytes), bytes) =>
+                        && has_expired((object.retention_timestamp_ms(), object.bytes), bytes) =>
                 {
                     start = object.end;
                     bytes = bytes.saturating_sub(object.bytes);
                 }
-                other => break other.map(|object| (object.newest_ms(), object.bytes)),
+                other => break other.map(|object| (object.retention_timestamp_ms(), object.bytes)),
             }
         };
 
         let new_remote_log = if start < remote_log.end {
-            Remote { start, bytes, oldest, ..remote_log.clone() }
+            RemoteLogRange { start, bytes, oldest, ..remote_log.clone() }
         } else {
             remote_log.trimmed(Offset(start))
         };
@@ -102,23 +102,26 @@ impl Tiers {
     /// Moves a tiered partition's log start offset past expired local segments that are not uploaded, as when uploads are off or fail. All that the bucket has is expired then too.
     async fn expire_local_segments(&self, job: &TieringJob) -> Result<(), TieringError> {
         // A closed log is skipped: periodic maintenance opens it when something in it is due.
-        if job.partition.open_log().is_none() {
+        if job.partition.log_if_open().is_none() {
             return Ok(());
         }
 
         let limit = self.retention_limit(job).await?;
         let find_new_start = self.with_log(job, move |partition, log| {
-            let remote = partition
-                .remote()
-                .map_or_else(|| Remote::empty(0, Offset::ZERO), |remote_log| (*remote_log).clone());
-            let end = log.expired_in_all_tiers(limit, Timestamp(remote.max_timestamp))?;
+            let remote = partition.remote_log().map_or_else(
+                || RemoteLogRange::empty(0, Offset::ZERO),
+                |remote_log| (*remote_log).clone(),
+            );
+            let end = log.total_retention_end(limit, Timestamp(remote.max_timestamp))?;
             Ok(Some(end).filter(|end| *end > log.log_start() && end.0 > remote.end))
         });
 
         match find_new_start.await?.filter(|end| *end > job.partition.log_start()) {
-            Some(end) => submit_tier_change(self.node(), Tier::Trim(job.leader_partition, end.0))
-                .await
-                .map_err(TieringError::Transient),
+            Some(end) => {
+                submit_tier_change(self.node(), TierOperation::Trim(job.leader_partition, end.0))
+                    .await
+                    .map_err(TieringError::Transient)
+            }
             None => Ok(()),
         }
     }

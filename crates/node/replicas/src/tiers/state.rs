@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use archive::Loss;
+use archive::ReadFailure;
 use bucket::BucketError;
-use metadata::Remote;
+use metadata::RemoteLogRange;
 use records::Offset;
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +52,7 @@ pub(super) struct UploadBacklog {
 
 impl UploadBacklog {
     /// The size of the local segments that are certainly not in tiered storage, whose state is `remote`. Zero if `remote` has grown since the measurement.
-    pub(super) fn local_only_bytes(&self, remote: &Remote) -> u64 {
+    pub(super) fn local_only_bytes(&self, remote: &RemoteLogRange) -> u64 {
         if self.uploaded_end == Some(remote.end) { self.local_bytes } else { 0 }
     }
 }
@@ -69,30 +69,26 @@ pub(super) struct SweepStatus {
 
 /// The state of tiered storage on this node after the last iteration.
 #[derive(Clone, Debug, Default)]
-#[deprecated = "RN:pub:1150856:Status:TieringStatus"]
-pub struct Status {
+pub struct TieringStatus {
     /// The size of the segments that wait for their upload.
     pub lag_bytes: u64,
     /// Set while the uploads or the downloads fail.
-    pub failure: Option<Failure>,
+    pub failure: Option<BucketFailure>,
     /// What readers have not found in the bucket, one for each partition.
-    pub losses: Vec<Loss>,
+    pub losses: Vec<ReadFailure>,
     /// Whether this cluster and a clone have lately disagreed about a deletion.
-    #[deprecated = "RN:pub:2225780:is_shared:is_disputed_by_clone"]
-    pub is_shared: bool,
+    pub is_disputed_by_clone: bool,
     /// How long ago another cluster announced the deletion of records that this read-only cluster has.
     pub deletion_announced_ago: Option<Duration>,
 }
 
 /// Why records do not reach the bucket, or do not come back.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:73973:Failure:BucketFailure"]
-pub struct Failure {
+pub struct BucketFailure {
     /// The last error.
     pub reason: String,
     /// When the first disk will be full, at its rate since the failure began. `None` while none is filling.
-    #[deprecated = "RN:pub:8725721:disks_last:time_until_disk_full"]
-    pub disks_last: Option<Duration>,
+    pub time_until_disk_full: Option<Duration>,
     /// The monotonic time at which the failure began.
     pub(super) began_at: Duration,
     /// The free bytes of each disk at that time.

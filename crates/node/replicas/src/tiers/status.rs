@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use archive::MissingPart;
 
-use super::state::{Failure, Status};
+use super::state::{BucketFailure, TieringStatus};
 use super::{TieringError, TieringJob, Tiers, manifest_prefix};
 
 impl Tiers {
     /// The state of tiered storage on this node after the last iteration of its upload loop.
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> TieringStatus {
         self.status.lock().clone()
     }
 
@@ -18,8 +18,8 @@ impl Tiers {
     pub(super) async fn update_status(&self, jobs: &[TieringJob], mut error: Option<TieringError>) {
         let previous = self.status();
         // A failed download counts as a failure of the bucket, unless there is a more serious error. Returning true keeps each loss.
-        self.replicas.downloads.review_losses(|_, loss| {
-            if loss.lack == MissingPart::Answer
+        self.replicas.downloads.retain_read_failures(|_, loss| {
+            if loss.missing == MissingPart::Response
                 && matches!(error, None | Some(TieringError::Transient(_)))
             {
                 error = Some(loss.error.clone().into());
@@ -48,11 +48,11 @@ impl Tiers {
 
         let mut losses = Vec::new();
         // Forgets the losses that no longer affect a partition of `jobs`.
-        self.replicas.downloads.review_losses(|prefix, loss| {
-            let is_affected = |job: &&TieringJob| job.partition.remote().is_some_and(|remote_log| manifest_prefix(&remote_log) == Some(prefix) && remote_log.start < loss.offsets.end.0);
+        self.replicas.downloads.retain_read_failures(|prefix, loss| {
+            let is_affected = |job: &&TieringJob| job.partition.remote_log().is_some_and(|remote_log| manifest_prefix(&remote_log) == Some(prefix) && remote_log.start < loss.offsets.end.0);
             let Some(id) = jobs.iter().find(is_affected).map(|job| job.partition.id()) else { return false };
             // A failed request is reported above, and a lost manifest is rebuilt.
-            if matches!(loss.lack, MissingPart::Answer | MissingPart::List) {
+            if matches!(loss.missing, MissingPart::Response | MissingPart::Manifest) {
                 return true;
             }
 
@@ -74,17 +74,21 @@ impl Tiers {
             let age_ms = clock.wall_ms().saturating_sub(time_ms);
             Duration::from_millis(u64::try_from(age_ms).unwrap_or(0))
         };
-        *self.status.lock() = Status {
+        *self.status.lock() = TieringStatus {
             lag_bytes: jobs.iter().map(|job| job.state.backlog.bytes).sum(),
             failure,
             losses,
-            is_shared: now < self.sweep_status.lock().clone_warning_until,
+            is_disputed_by_clone: now < self.sweep_status.lock().clone_warning_until,
             deletion_announced_ago: announced_ms.map(age),
         };
     }
 
     /// Describes a failure of the bucket, and estimates when the first disk will be full, from how much free space it has lost since the failure began. `previous` is the last iteration's failure, if it had one.
-    async fn describe_failure(&self, reason: String, previous: Option<&Failure>) -> Failure {
+    async fn describe_failure(
+        &self,
+        reason: String,
+        previous: Option<&BucketFailure>,
+    ) -> BucketFailure {
         let replicas = self.replicas.clone();
         let measure_free_bytes = move || {
             Vec::from_iter(
@@ -108,6 +112,6 @@ impl Tiers {
         };
         let time_until_disk_full =
             initial_free_bytes.iter().zip(&free_bytes).filter_map(time_until_full).min();
-        Failure { reason, disks_last: time_until_disk_full, began_at, initial_free_bytes }
+        BucketFailure { reason, time_until_disk_full, began_at, initial_free_bytes }
     }
 }

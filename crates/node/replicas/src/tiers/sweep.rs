@@ -14,9 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use archive::{Folder, seal};
+use archive::{RemotePartition, seal};
 use bucket::{Bucket, BucketError};
-use metadata::{Generation, Tier};
+use metadata::{TierGeneration, TierOperation};
 use uuid::Uuid;
 
 use super::garbage::Garbage;
@@ -24,7 +24,7 @@ use super::{
     MissingPrefix, PartitionPrefix, TieringError, Tiers, submit_tier_change, topic_prefix,
 };
 
-const ANNOUNCEMENT_MAGIC: seal::Kind = *b"WLD1";
+const ANNOUNCEMENT_MAGIC: seal::ObjectKind = *b"WLD1";
 const ANNOUNCEMENT_SUFFIX: &str = ".deletion";
 const ANNOUNCEMENT_BYTES_MAX: u64 = 64 << 20;
 const ANNOUNCEMENTS_MAX: usize = 1_000;
@@ -54,7 +54,7 @@ struct SweepState {
     announcements: BTreeMap<String, DeletionAnnouncement>,
     deleted: Garbage,
     /// Since when the prefix of each deleted topic is known to be empty.
-    empty_since: BTreeMap<Generation, Duration>,
+    empty_since: BTreeMap<TierGeneration, Duration>,
     /// The wall time at which this iteration began.
     now_ms: i64,
     /// The wall time less the monotonic time, which changes only if the clock is set.
@@ -87,7 +87,7 @@ impl Tiers {
         loop {
             self.record_location().await;
             env::clock::sleep(node.config().remote.interval).await;
-            node.catch_up().await;
+            node.wait_until_applied().await;
 
             let mut failure = None;
             if !self.may_sweep() {
@@ -110,7 +110,7 @@ impl Tiers {
 
     fn is_controller(&self) -> bool {
         let node = self.node();
-        node.quorum_status().leader == Some(node.id) && !node.is_cut_off()
+        node.quorum_status().leader == Some(node.id) && !node.is_cut_off_from_quorum()
     }
 
     /// Whether this node acts on announced deletions: it is the controller of a cluster that may write to the bucket.
@@ -254,7 +254,7 @@ impl Tiers {
             (0..grace_ms / ANNOUNCEMENTS_PER_GRACE)
                 .contains(&time_ms.saturating_sub(announcement.time_ms))
         };
-        if node.quorum.doubts_time()
+        if node.quorum.is_clock_unverified()
             || !self.may_delete()
             || state.announcements.values().any(is_recent)
         {
@@ -276,7 +276,7 @@ impl Tiers {
         let content = postcard::to_stdvec(&garbage)
             .map_err(|error| TieringError::Transient(error.to_string()))?;
         // Adds the format's magic and a checksum.
-        let (content, crc) = seal::seal(content, ANNOUNCEMENT_MAGIC);
+        let (content, crc) = seal::append_trailer(content, ANNOUNCEMENT_MAGIC);
         let name = format!("{cluster_prefix}/deletions/{time_ms}-{crc}{ANNOUNCEMENT_SUFFIX}");
         match bucket.put_verified(&name, content).await {
             Ok(()) => {
@@ -308,7 +308,7 @@ impl Tiers {
         let node = self.node();
         let cutoff_ms = self.grace_cutoff_ms(state);
         let due = state.announcements.iter().filter(|(_, announcement)| {
-            announcement.time_ms <= cutoff_ms && !node.quorum.doubts_time()
+            announcement.time_ms <= cutoff_ms && !node.quorum.is_clock_unverified()
         });
         let due = Vec::from_iter(
             due.map(|(name, announcement)| (name.clone(), announcement.garbage.clone())),
@@ -342,9 +342,9 @@ impl Tiers {
         garbage.partitions.retain(|(generation, _), _| {
             image
                 .topic_by_id(generation.topic)
-                .is_some_and(|topic| topic.generation == generation.number)
+                .is_some_and(|topic| topic.tier_generation == generation.number)
         });
-        garbage.generations.retain(|generation| image.discarded().contains(generation));
+        garbage.generations.retain(|generation| image.discarded_generations().contains(generation));
         let is_complete =
             garbage.partitions.len() <= PARTITIONS_PER_SWEEP_MAX && garbage.generations.is_empty();
 
@@ -353,7 +353,7 @@ impl Tiers {
         for ((generation, partition_index), bounds) in
             garbage.partitions.into_iter().take(PARTITIONS_PER_SWEEP_MAX)
         {
-            let prefix = Folder::new(
+            let prefix = RemotePartition::new(
                 bucket,
                 &format!("{}/{partition_index}", topic_prefix(cluster_prefix, generation)),
             );
@@ -402,7 +402,7 @@ impl Tiers {
         bucket: &Bucket,
         cluster_prefix: Uuid,
         state: &mut SweepState,
-        generation: Generation,
+        generation: TierGeneration,
     ) -> Result<(), TieringError> {
         let now = self.node().env.clock.monotonic();
         let empty_for = state.empty_since.get(&generation).map(|since| now.saturating_sub(*since));
@@ -417,7 +417,7 @@ impl Tiers {
         state.empty_since.remove(&generation);
         match (names.is_empty(), empty_for) {
             (true, Some(_)) => {
-                submit_tier_change(self.node(), Tier::Forget(generation))
+                submit_tier_change(self.node(), TierOperation::ForgetGeneration(generation))
                     .await
                     .map_err(TieringError::Transient)?;
             }
@@ -441,7 +441,7 @@ async fn read_announcement(
     match bucket
         .get(name, ANNOUNCEMENT_BYTES_MAX)
         .await
-        .and_then(|bytes| seal::open(name, &bytes, ANNOUNCEMENT_MAGIC))
+        .and_then(|bytes| seal::verify_and_strip(name, &bytes, ANNOUNCEMENT_MAGIC))
     {
         Ok(content) => Ok(postcard::from_bytes(&content)
             .ok()

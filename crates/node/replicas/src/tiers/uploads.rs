@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use archive::{Draft, Entry, Folder, Manifest, MissingPart};
+use archive::{Manifest, ManifestEntry, MissingPart, ObjectBuilder, RemotePartition};
 use bucket::BucketError;
 use bytes::Bytes;
 use log::Log;
-use metadata::{CrossingTransaction, PartitionImage, Remote};
+use metadata::{CrossingTransaction, PartitionImage, RemoteLogRange};
 use records::{LeaderEpoch, Offset, batches};
 
 use super::state::UploadBacklog;
@@ -19,7 +19,7 @@ use super::{MissingPrefix, TieringError, TieringJob, Tiers, manifest_prefix};
 
 /// Objects in one commit. Other partitions are served after that.
 const OBJECTS_PER_COMMIT: usize = 32;
-/// How many of the newest [`Remote::cuts`], the leader epochs that may have begun after a truncation, are retained.
+/// How many of the newest [`Remote::loss_boundaries`], the leader epochs that may have begun after a truncation, are retained.
 const TRUNCATION_EPOCHS_MAX: usize = 64;
 /// The least pause between two listings for a hole in a manifest.
 const LISTING_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ const ANY_SIZE: u64 = 0;
 
 /// What the manifest and the metadata record about an uploaded object.
 struct ObjectSummary {
-    entry: Entry,
+    entry: ManifestEntry,
     /// The leader epochs in it, each with its first offset.
     epochs: Vec<(LeaderEpoch, Offset)>,
     /// Its transactional producers, each with the transaction that goes on after it.
@@ -40,9 +40,9 @@ struct ObjectSummary {
 impl Tiers {
     /// Measures which records of a partition wait for their upload to tiered storage, and stores that as the job's backlog. Those are the stable records of closed segments. It opens no log that had nothing waiting and has not changed since.
     pub(super) async fn measure_backlog(&self, job: &mut TieringJob) -> Result<(), TieringError> {
-        let uploaded_end = job.partition.remote().map(|remote_log| remote_log.end);
+        let uploaded_end = job.partition.remote_log().map(|remote_log| remote_log.end);
         let previous = std::mem::take(&mut job.state.backlog);
-        match job.partition.at_rest() {
+        match job.partition.closed_log_offsets() {
             Some((start, end)) if start == end => return Ok(()),
             Some((_, end))
                 if (previous.empty_at, previous.uploaded_end) == (Some(end), uploaded_end) =>
@@ -57,10 +57,10 @@ impl Tiers {
         let measurement = self.with_log(job, move |partition, log| {
             let from = uploaded_end.map_or(log.log_start(), Offset);
             let high_watermark = partition.high_watermark();
-            let last_stable = log.last_stable(high_watermark);
+            let last_stable = log.last_stable_offset(high_watermark);
 
             // The active segment counts too once the local retention has passed it.
-            let closed_end = log.active_segment().max(log.expired(last_stable)?.0);
+            let closed_end = log.active_base_offset().max(log.preview_retention(last_stable)?.0);
             // Delayed records that still wait are not uploaded. After a recovery they could be only in the bucket, where the scheduler of delays does not find them.
             let limit = last_stable.min(observer.upload_limit(partition, log)?);
             let empty_backlog = UploadBacklog {
@@ -90,7 +90,8 @@ impl Tiers {
             .topic_by_id(job.leader_partition.topic)
             .and_then(|topic| topic.partition(job.leader_partition.partition));
 
-        if job.partition.delays_delivery() && !partition_image.is_some_and(PartitionImage::is_whole)
+        if job.partition.delays_delivery()
+            && !partition_image.is_some_and(PartitionImage::is_fully_in_sync)
         {
             job.state.backlog.end = Offset::ZERO;
             if job.state.backlog.bytes >= BLOCKED_UPLOAD_BYTES_MAX {
@@ -104,15 +105,17 @@ impl Tiers {
     pub(super) async fn repair_manifest(
         &self,
         job: &mut TieringJob,
-        prefix: &Folder,
+        prefix: &RemotePartition,
     ) -> Result<(), TieringError> {
         let local_start = job.partition.local_start().0;
-        let remote = job.partition.remote();
+        let remote = job.partition.remote_log();
         let missing_part =
             remote.as_deref().and_then(|remote_log| self.take_missing_part(remote_log));
         let now = self.node().env.clock.monotonic();
         match remote.as_deref() {
-            Some(remote) if missing_part == Some(MissingPart::List) || remote.end < local_start => {
+            Some(remote)
+                if missing_part == Some(MissingPart::Manifest) || remote.end < local_start =>
+            {
                 self.rebuild_manifest(job, prefix, Some(remote), ANY_SIZE).await
             }
             // The manifest has a hole. Rebuild it now and then, because somebody may have put the object back. The result counts only if it has more bytes.
@@ -136,13 +139,13 @@ impl Tiers {
     pub(super) async fn repair_manifest_in_memory(
         &self,
         job: &TieringJob,
-        prefix: &Folder,
+        prefix: &RemotePartition,
     ) -> Result<(), TieringError> {
-        if let Some(remote_log) = job.partition.remote()
+        if let Some(remote_log) = job.partition.remote_log()
             && let Some(manifest_name) = &remote_log.manifest
-            && self.take_missing_part(&remote_log) == Some(MissingPart::List)
+            && self.take_missing_part(&remote_log) == Some(MissingPart::Manifest)
         {
-            prefix.remember(
+            prefix.cache_manifest(
                 manifest_name,
                 Arc::new(
                     self.manifest_from_listing(prefix, Some(&remote_log), remote_log.end).await?,
@@ -153,17 +156,17 @@ impl Tiers {
     }
 
     /// What consumers have found missing in the bucket of a partition's current manifest or its objects; `None` if nothing. The loss of a manifest is forgotten by this call, so the caller has to rebuild it.
-    fn take_missing_part(&self, remote_log: &Remote) -> Option<MissingPart> {
+    fn take_missing_part(&self, remote_log: &RemoteLogRange) -> Option<MissingPart> {
         let mut missing_part = None;
         // The closure returns whether to keep the loss on record.
-        self.replicas.downloads.review_losses(|prefix, loss| {
+        self.replicas.downloads.retain_read_failures(|prefix, loss| {
             if manifest_prefix(remote_log) != Some(prefix) {
                 return true;
             }
             // A slow consumer may have requested a manifest that a newer one has replaced.
             let is_current = Some(&loss.manifest) == remote_log.manifest.as_ref();
-            missing_part = is_current.then_some(loss.lack);
-            loss.lack != MissingPart::List
+            missing_part = is_current.then_some(loss.missing);
+            loss.missing != MissingPart::Manifest
         });
         missing_part
     }
@@ -171,14 +174,15 @@ impl Tiers {
     /// Builds a partition's manifest up to the offset `end` from the names of the objects in the bucket. Prefers a chain of objects whose size matches `remote`, the state in the metadata, because that leaves out the uploads of a clone.
     async fn manifest_from_listing(
         &self,
-        prefix: &Folder,
-        remote: Option<&Remote>,
+        prefix: &RemotePartition,
+        remote: Option<&RemoteLogRange>,
         end: i64,
     ) -> Result<Manifest, BucketError> {
         let offsets = remote.map_or(0, |remote_log| remote_log.start)..end;
         let now_ms = self.node().env.clock.wall_ms();
         if let Some(remote) = remote.filter(|remote_log| remote_log.end == end)
-            && let Some(manifest) = prefix.retrace(offsets.clone(), remote.bytes, now_ms).await?
+            && let Some(manifest) =
+                prefix.rebuild_exact(offsets.clone(), remote.bytes, now_ms).await?
         {
             return Ok(manifest);
         }
@@ -190,8 +194,8 @@ impl Tiers {
     async fn rebuild_manifest(
         &self,
         job: &TieringJob,
-        prefix: &Folder,
-        remote: Option<&Remote>,
+        prefix: &RemotePartition,
+        remote: Option<&RemoteLogRange>,
         bytes_min: u64,
     ) -> Result<(), TieringError> {
         // Only the objects up to this offset are sure to belong to the history of this replica.
@@ -203,18 +207,24 @@ impl Tiers {
 
         // The last epoch and the open transactions are known only if the end offset stays the same.
         let new_remote = match (remote, manifest.objects.first()) {
-            (Some(remote), _) => Remote {
+            (Some(remote), _) => RemoteLogRange {
                 end,
                 last_epoch: if end == remote.end { remote.last_epoch } else { None },
-                crossing: if end == remote.end { remote.crossing.clone() } else { Vec::new() },
+                crossing_transactions: if end == remote.end {
+                    remote.crossing_transactions.clone()
+                } else {
+                    Vec::new()
+                },
                 ..remote.clone()
             },
             (None, Some(first_object)) => {
-                Remote { end, ..Remote::empty(0, Offset(first_object.first)) }
+                RemoteLogRange { end, ..RemoteLogRange::empty(0, Offset(first_object.first)) }
             }
             // The topic had lost its oldest records before it was tiered.
             (None, None) => {
-                return self.commit_remote_state(job, None, Remote::empty(0, Offset(end))).await;
+                return self
+                    .commit_remote_state(job, None, RemoteLogRange::empty(0, Offset(end)))
+                    .await;
             }
         };
         let id = job.partition.id();
@@ -226,12 +236,12 @@ impl Tiers {
     pub(super) async fn upload_backlog(
         &self,
         job: &mut TieringJob,
-        prefix: &Folder,
+        prefix: &RemotePartition,
     ) -> Result<bool, TieringError> {
         let local_start = job.partition.local_start();
-        let remote = job.partition.remote();
+        let remote = job.partition.remote_log();
         let mut new_remote =
-            remote.as_deref().cloned().unwrap_or_else(|| Remote::empty(0, local_start));
+            remote.as_deref().cloned().unwrap_or_else(|| RemoteLogRange::empty(0, local_start));
         let offsets = Offset(new_remote.end)..job.state.backlog.end;
         if offsets.is_empty() {
             return Ok(false);
@@ -255,8 +265,10 @@ impl Tiers {
         for ObjectSummary { entry, epochs, transactions } in objects {
             // The metadata lists the transactions that are open at the end of the uploaded records.
             for (producer, open_transaction) in transactions {
-                new_remote.crossing.retain(|transaction| transaction.producer != producer);
-                new_remote.crossing.extend(open_transaction);
+                new_remote
+                    .crossing_transactions
+                    .retain(|transaction| transaction.producer != producer);
+                new_remote.crossing_transactions.extend(open_transaction);
             }
 
             // It also lists the leader epochs that may have begun after a truncation, with their first offsets.
@@ -264,10 +276,10 @@ impl Tiers {
                 let previous_epoch = new_remote.last_epoch.replace(epoch.0).unwrap_or(-1);
                 if previous_epoch < epoch.0
                     && loss_history.is_some_and(|history| {
-                        history.may_be_cut_after(LeaderEpoch(previous_epoch.max(0)))
+                        history.may_be_truncated_after(LeaderEpoch(previous_epoch.max(0)))
                     })
                 {
-                    new_remote.cuts.push((epoch.0, first_offset.0));
+                    new_remote.loss_boundaries.push((epoch.0, first_offset.0));
                 }
             }
 
@@ -275,7 +287,9 @@ impl Tiers {
             manifest.objects.push(entry);
         }
 
-        new_remote.cuts.drain(..new_remote.cuts.len().saturating_sub(TRUNCATION_EPOCHS_MAX));
+        new_remote
+            .loss_boundaries
+            .drain(..new_remote.loss_boundaries.len().saturating_sub(TRUNCATION_EPOCHS_MAX));
         let has_more = object_count == OBJECTS_PER_COMMIT && new_remote.end < offsets.end.0;
         if object_count > 0 {
             self.publish_manifest(job, prefix, &mut manifest, remote.as_deref(), new_remote)
@@ -291,8 +305,8 @@ impl Tiers {
     pub(super) async fn load_manifest(
         &self,
         job: &TieringJob,
-        prefix: &Folder,
-        uploaded: Option<&Remote>,
+        prefix: &RemotePartition,
+        uploaded: Option<&RemoteLogRange>,
     ) -> Result<Option<Arc<Manifest>>, TieringError> {
         let Some((name, start)) =
             uploaded.and_then(|remote_log| Some((remote_log.manifest.as_ref()?, remote_log.start)))
@@ -300,10 +314,10 @@ impl Tiers {
             return Ok(None);
         };
         let read_manifest = async {
-            let manifest = prefix.manifest(name).await?;
+            let manifest = prefix.get_manifest(name).await?;
             // Check that the first page is readable too, because each commit needs it.
             let any_timestamp = i64::MIN;
-            prefix.find(&manifest, start, any_timestamp).await.map(|_| manifest)
+            prefix.find_entry(&manifest, start, any_timestamp).await.map(|_| manifest)
         };
         match read_manifest.await {
             Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
@@ -318,24 +332,24 @@ impl Tiers {
     async fn publish_manifest(
         &self,
         job: &TieringJob,
-        prefix: &Folder,
+        prefix: &RemotePartition,
         manifest: &mut Manifest,
-        previous: Option<&Remote>,
-        new_remote: Remote,
+        previous: Option<&RemoteLogRange>,
+        new_remote: RemoteLogRange,
     ) -> Result<(), TieringError> {
         manifest.drop_below(new_remote.start);
         let revision = new_remote.revision + 1;
         let name = prefix.put_manifest(manifest, revision).await?;
         // `i64::MIN` accepts an object with any timestamp.
         let oldest = prefix
-            .find(manifest, new_remote.start, i64::MIN)
+            .find_entry(manifest, new_remote.start, i64::MIN)
             .await?
-            .map(|object| (object.newest_ms(), object.bytes));
+            .map(|object| (object.retention_timestamp_ms(), object.bytes));
         let bytes = prefix.size_from(manifest, new_remote.start).await?;
 
         // If the last object is lost, it may have had the latest timestamp. Retain that, so that a search for it reaches the hole.
         let has_last_object = new_remote.end == new_remote.start
-            || prefix.find(manifest, new_remote.end - 1, i64::MIN).await?.is_some();
+            || prefix.find_entry(manifest, new_remote.end - 1, i64::MIN).await?.is_some();
         let max_timestamp = manifest.max_timestamp().max(if has_last_object {
             -1
         } else {
@@ -350,7 +364,7 @@ impl Tiers {
         self.commit_remote_state(
             job,
             previous,
-            Remote {
+            RemoteLogRange {
                 revision,
                 manifest: Some(name.into()),
                 bytes,
@@ -366,7 +380,7 @@ impl Tiers {
     async fn upload_objects(
         &self,
         job: &TieringJob,
-        prefix: &Folder,
+        prefix: &RemotePartition,
         mut offsets: Range<Offset>,
         epoch: LeaderEpoch,
     ) -> (Vec<ObjectSummary>, Result<(), TieringError>) {
@@ -400,7 +414,7 @@ impl Tiers {
             offsets.start = Offset(entry.end);
             let now = env.clock.monotonic();
             // Pause for the disk's budget for background work, or for the upload rate, whichever is longer.
-            let pause = job.partition.storage().dir.budget().longest_pause(
+            let pause = job.partition.storage().dir.disk_budget().longest_pause(
                 entry.bytes,
                 now.saturating_sub(start_time),
                 now,
@@ -411,7 +425,7 @@ impl Tiers {
             let has_failed = has_failed.clone();
             uploads.push(env::spawn(async move {
                 let _permit = permit;
-                let result = prefix.put(&object.entry, content).await;
+                let result = prefix.put_object(&object.entry, content).await;
                 has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
                 result.map(|()| object)
             }));
@@ -442,11 +456,11 @@ impl Tiers {
 /// The epoch to put in the names of the objects that this leader uploads. It is usually the leader epoch. But rebuilding a lost manifest prefers the objects with the highest epoch, and a data directory that was rolled back uses its leader epochs again. So this has to be higher than that of any upload which the metadata has forgotten. Lists the bucket only on the first call.
 async fn epoch_for_object_names(
     job: &mut TieringJob,
-    prefix: &Folder,
-    remote_log: &Remote,
+    prefix: &RemotePartition,
+    remote_log: &RemoteLogRange,
 ) -> Result<LeaderEpoch, TieringError> {
     if job.state.object_epoch_min.is_none() {
-        let manifests = prefix.newest_from(remote_log.revision).await?;
+        let manifests = prefix.manifests_since(remote_log.revision).await?;
         // The next revision may be that of a leader which has died before its commit.
         if manifests.iter().any(|(_, revision, _)| *revision > remote_log.revision + 1) {
             let id = job.partition.id();
@@ -468,19 +482,20 @@ fn build_object(
     epoch: LeaderEpoch,
     now_ms: i64,
 ) -> Result<Option<(ObjectSummary, Bytes)>, Box<dyn std::error::Error + Send + Sync>> {
-    if log.doubts_transactions() {
+    if log.may_have_missed_markers() {
         return Err("damaged records may have ended a transaction".into());
     }
 
-    let mut draft = Draft::at(offsets.start);
+    let mut draft = ObjectBuilder::starting_at(offsets.start);
     loop {
         let remaining = draft.offsets().end..offsets.end;
         let is_first_read = draft.offsets().is_empty();
-        let slice = match log.read(remaining.start, remaining.end, draft.room(), is_first_read) {
-            // After a read error, the records before it still get their object.
-            Err(_) if !is_first_read => None,
-            slice => Some(slice?),
-        };
+        let slice =
+            match log.read(remaining.start, remaining.end, draft.free_bytes(), is_first_read) {
+                // After a read error, the records before it still get their object.
+                Err(_) if !is_first_read => None,
+                slice => Some(slice?),
+            };
         let Some(slice) = slice.filter(|slice| !slice.is_empty()) else { break };
         let end = draft.offsets().end;
 
@@ -489,7 +504,7 @@ fn build_object(
             batches(&region.load()?).try_for_each(|batch| draft.add(&batch?))?;
         }
 
-        if draft.offsets().end != slice.next || slice.next == end {
+        if draft.offsets().end != slice.next_offset || slice.next_offset == end {
             return Err(format!("the batches from offset {end} on have wrong offsets").into());
         }
     }
@@ -500,12 +515,13 @@ fn build_object(
         return Ok(None);
     }
 
-    let aborted = log.aborted(object_offsets.start, object_offsets.end)?;
+    let aborted = log.aborted_transactions(object_offsets.start, object_offsets.end)?;
     let transactions =
         Vec::from_iter(draft.transactions.iter().map(|(producer_id, open_epoch)| {
             // A transaction that is open at the end of the object is committed, unless it is aborted at a later offset.
             let is_committed = !aborted.iter().any(|transaction| {
-                transaction.producer_id == *producer_id && transaction.last >= object_offsets.end
+                transaction.producer_id == *producer_id
+                    && transaction.marker_offset >= object_offsets.end
             });
             (
                 producer_id.0,

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use broker::access::{
-    AMQP, Acl, Action, MANAGEMENT, Policy, Regex, Resource, WILDCARD, principal_of,
+    AMQP_ACL_PREFIX, Acl, Action, MANAGEMENT_ACL_TOPIC, Policy, Regex, Resource, WILDCARD,
+    principal_of,
 };
 use gateway::{Accounts, Kind, Result};
 use serde::{Deserialize, Serialize};
@@ -35,12 +36,12 @@ pub struct Permission {
 }
 
 pub(crate) fn validate_user_name(name: &str) -> Result<()> {
-    Accounts::check_name(name).map_err(|error| Kind::Invalid.because(error))
+    Accounts::check_name(name).map_err(|error| Kind::Invalid.error(error))
 }
 
 /// The ACLs that give `user` the permissions of a RabbitMQ tag. An unknown tag has none.
 pub(crate) fn acls_for_tag(user: &str, tag: &str) -> Vec<Acl> {
-    let management_api = Resource::topic(MANAGEMENT);
+    let management_api = Resource::topic(MANAGEMENT_ACL_TOPIC);
     let all_topics = Resource::topic(WILDCARD);
     let describe_all = [(Action::Describe, Resource::CLUSTER), (Action::Describe, all_topics)];
     let permissions = match tag {
@@ -66,8 +67,8 @@ impl Permission {
     pub(crate) fn to_acls(&self) -> Result<Vec<Acl>> {
         validate_user_name(&self.user)?;
         let to_acl = |(action, pattern): (Action, &String)| {
-            Regex::from(pattern.clone()).check().map_err(|error| Kind::Invalid.because(error))?;
-            let resource_name = format!("{AMQP}{}/{pattern}", escaped_host(&self.vhost));
+            Regex::from(pattern.clone()).check().map_err(|error| Kind::Invalid.error(error))?;
+            let resource_name = format!("{AMQP_ACL_PREFIX}{}/{pattern}", escaped_host(&self.vhost));
             Ok(Acl::allowing(&principal_of(&self.user), action, Resource::topic(&resource_name)))
         };
         [
@@ -86,8 +87,8 @@ pub(crate) fn permission_acls(policy: &Policy, user: &str, vhost: &str) -> Vec<A
     let vhost = escaped_host(vhost);
     policy
         .acls()
-        .amqp_of(&principal_of(user))
-        .filter(|acl| acl.amqp().is_some_and(|(acl_vhost, _)| acl_vhost == vhost))
+        .amqp_acls_of(&principal_of(user))
+        .filter(|acl| acl.amqp_pattern().is_some_and(|(acl_vhost, _)| acl_vhost == vhost))
         .cloned()
         .collect()
 }
@@ -135,7 +136,7 @@ impl AmqpAgent {
         let mut permissions = BTreeMap::<_, Permission>::new();
         for acl in policy.acls().iter().filter(|acl| acl.host == WILDCARD) {
             let Some(((vhost, pattern), user)) =
-                acl.amqp().zip(acl.principal.strip_prefix("User:"))
+                acl.amqp_pattern().zip(acl.principal.strip_prefix("User:"))
             else {
                 continue;
             };

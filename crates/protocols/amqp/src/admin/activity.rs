@@ -6,12 +6,12 @@ use broker::access::Action;
 use broker::topology::Queue;
 use env::clock::timeout;
 use futures_util::future::join_all;
-use gateway::{Result, incomplete, unavailable};
+use gateway::{Result, incomplete_response, unavailable};
 use serde::Serialize;
 
 use super::QUEUE_STATS_TIMEOUT;
 use crate::agent::AmqpAgent;
-use crate::driver::rpc::{QueueReply, QueueRequest};
+use crate::driver::rpc::{QueueRequest, QueueResponse};
 
 /// The rates of a queue over the last few seconds, and its consumers.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -50,11 +50,12 @@ pub struct ActiveConsumer {
 impl AmqpAgent {
     /// Returns the publish, delivery and settlement rates of a queue, and its consumers.
     #[env::boxed]
-    #[deprecated = "RN:pub:5419130:activity:queue_activity"]
-    pub async fn activity(&self, vhost: &str, name: &str) -> Result<Activity> {
-        let queue = self.connect_as_operator(vhost)?.queue(name, Action::Describe)?;
-        let (cluster_stats, activity) =
-            tokio::join!(self.gateway().surveyor().survey(), self.consumer_activity(&queue));
+    pub async fn queue_activity(&self, vhost: &str, name: &str) -> Result<Activity> {
+        let queue = self.connect_as_operator(vhost)?.authorized_queue(name, Action::Describe)?;
+        let (cluster_stats, activity) = tokio::join!(
+            self.gateway().stats_collector().cluster_stats(),
+            self.consumer_activity(&queue)
+        );
         Ok(Activity {
             published_per_second: cluster_stats.topic(queue.topic).records_per_second,
             ..activity?
@@ -73,8 +74,9 @@ impl AmqpAgent {
         for response in
             responses.ok_or_else(|| unavailable("A leader of the queue does not answer."))?
         {
-            let QueueReply::Active([delivered, settled], partition_consumers) = response? else {
-                return Err(incomplete());
+            let QueueResponse::Activity([delivered, settled], partition_consumers) = response?
+            else {
+                return Err(incomplete_response());
             };
 
             total.delivered_per_second += delivered;
@@ -82,14 +84,14 @@ impl AmqpAgent {
             // A consumer is attached to every partition, so its entries are merged here.
             for (identity, origin, unacknowledged) in partition_consumers {
                 let names = [&identity.tag, &identity.user, &identity.address].map(String::clone);
-                let key = (origin.connection.clone(), origin.number, names);
+                let key = (origin.connection.clone(), origin.subscription_token, names);
                 let new_entry = ActiveConsumer {
                     tag: identity.tag,
                     user: identity.user,
                     address: identity.address,
                     connection: origin.connection,
                     prefetch: origin.prefetch,
-                    acknowledges: !origin.is_settled,
+                    acknowledges: !origin.no_ack,
                     unacknowledged: 0,
                 };
                 consumers.entry(key).or_insert(new_entry).unacknowledged += unacknowledged;

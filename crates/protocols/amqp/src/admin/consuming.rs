@@ -10,28 +10,32 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gateway::{Eviction, Kind, Result, unavailable};
 use insight::subscriptions::{self, RECEIVED_BYTES_MAX, ReceivedMessage, Subscriber};
-use listeners::Outlet;
+use listeners::ConnectionWriter;
 use serde_json::Value as Json;
 
 use super::definitions::field_to_json;
 use crate::agent::AmqpAgent;
 use crate::driver::rpc::{Outcome, SubscriptionOptions};
-use crate::session::connection::{BindingChange, HostConnection, NewQueue};
-use crate::session::receiver::{Allowance, Delivery, Event, Receiver, Subscription};
+use crate::session::connection::{BindingChange, NewQueue, VhostConnection};
+use crate::session::receiver::{Delivery, FlowControl, Receiver, ReceiverEvent, SubscriptionId};
 
 /// A consumer that the broker runs on behalf of the command line.
 struct CliConsumer {
-    connection: HostConnection,
+    connection: VhostConnection,
     receiver: Receiver,
-    subscription: Subscription,
+    subscription: SubscriptionId,
     eviction: BoxFuture<'static, Eviction>,
 }
 
 impl AmqpAgent {
     /// Starts a consumer for the command line, and returns the token with which the command polls it. Without an `exchange`, `name` is the queue. With one, `name` is a binding key for a new queue that ends with the subscription.
     #[env::boxed]
-    #[deprecated = "RN:pub:8924487:consume:start_cli_consumer"]
-    pub async fn consume(&self, vhost: &str, exchange: Option<&str>, name: &str) -> Result<String> {
+    pub async fn start_cli_consumer(
+        &self,
+        vhost: &str,
+        exchange: Option<&str>,
+        name: &str,
+    ) -> Result<String> {
         subscriptions::open(self, self.open_cli_consumer(vhost, exchange, name)).await
     }
 
@@ -45,10 +49,10 @@ impl AmqpAgent {
         let connection = self.clone().connect(vhost)?;
         let mut queue = name.to_owned();
         if let Some(exchange) = exchange {
-            connection.exchange(exchange, Action::Read)?;
+            connection.authorized_exchange(exchange, Action::Read)?;
             let exclusive_queue = NewQueue { is_exclusive: true, ..NewQueue::default() };
             let target =
-                connection.declare_queue(exclusive_queue).await?.0.declared.name.local.clone();
+                connection.declare_queue(exclusive_queue).await?.0.declaration.name.local.clone();
             queue = target.to_string();
             connection
                 .set_binding(
@@ -61,27 +65,27 @@ impl AmqpAgent {
                 .await?;
         }
 
-        Kind::Conflict.unless(
-            !connection.queue(&queue, Action::Read)?.declared.is_auto_delete,
+        Kind::Conflict.ensure(
+            !connection.authorized_queue(&queue, Action::Read)?.declaration.is_auto_delete,
             "This queue is deleted with its last consumer, and its other messages with it. Use 'walser backlog --peek'.",
         )?;
 
-        let mut receiver = Receiver::new(connection.clone(), Outlet::default());
+        let mut receiver = Receiver::new(connection.clone(), ConnectionWriter::default());
         let options = SubscriptionOptions {
-            tag: self.client().to_string(),
+            tag: self.client_id().to_string(),
             ..SubscriptionOptions::default()
         };
         // No credit yet: each poll of the command line grants its own.
-        let subscription = receiver.subscribe(&queue, options, Allowance::Credit(0)).await?;
-        let eviction = connection.evicted().boxed();
+        let subscription = receiver.subscribe(&queue, options, FlowControl::Credit(0)).await?;
+        let eviction = connection.until_evicted().boxed();
         Ok(CliConsumer { connection, receiver, subscription, eviction })
     }
 }
 
 impl Subscriber for CliConsumer {
     /// Grants credit for `max` messages, and waits until at least one has arrived. Fails if the subscription ends, or the node closes its connections.
-    fn next(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
-        self.receiver.set_flow_control(self.subscription, Allowance::Credit(max));
+    fn next_messages(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
+        self.receiver.set_flow_control(self.subscription, FlowControl::Credit(max));
         Box::pin(poll_fn(|context| {
             if self.eviction.poll_unpin(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node stops, or has lost its cluster.")));
@@ -93,12 +97,12 @@ impl Subscriber for CliConsumer {
                 && let Poll::Ready(event) = self.receiver.poll(context)
             {
                 match event {
-                    Event::Delivery(delivery) => {
-                        bytes += delivery.bytes().len();
+                    ReceiverEvent::Delivery(delivery) => {
+                        bytes += delivery.record_bytes().len();
                         messages.push(to_received_message(&delivery));
                     }
-                    Event::Ended(_, error) => return Poll::Ready(Err(error)),
-                    Event::Drained(_) => {}
+                    ReceiverEvent::Ended(_, error) => return Poll::Ready(Err(error)),
+                    ReceiverEvent::Drained(_) => {}
                 }
             }
             if messages.is_empty() { Poll::Pending } else { Poll::Ready(Ok(messages)) }
@@ -128,7 +132,7 @@ impl Subscriber for CliConsumer {
 /// Converts a delivery for the command line. All header values become strings.
 fn to_received_message(delivery: &Delivery) -> ReceivedMessage {
     let message = delivery.message();
-    let headers = message.parsed().headers.into_iter().flatten().map(|(name, value)| {
+    let headers = message.parsed_properties().headers.into_iter().flatten().map(|(name, value)| {
         let text = match field_to_json(value) {
             Json::String(text) => text,
             other => other.to_string(),

@@ -137,19 +137,21 @@ fn binding_edges(topology: &Topology) -> impl Iterator<Item = (RouteNode<'_>, Ro
 }
 
 fn qualified_name(queue: &Queue) -> QualifiedName<'_> {
-    (&queue.declared.name.host, &queue.declared.name.local)
+    (&queue.declaration.name.host, &queue.declaration.name.local)
 }
 
-fn is_delay_queue(Queue { rules: queue_arguments, .. }: &Queue) -> bool {
+fn is_delay_queue(Queue { arguments: queue_arguments, .. }: &Queue) -> bool {
     queue_arguments.message_ttl_ms.is_some() && queue_arguments.dead_letter_exchange.is_some()
 }
 
 /// Returns the exchange or queue that gets the dead letters of a queue first. `None` if it has no dead-letter exchange.
 fn dead_letter_destination(queue: &Queue) -> Option<RouteNode<'_>> {
-    let vhost = &*queue.declared.name.host;
+    let vhost = &*queue.declaration.name.host;
     Some(
-        match (queue.rules.dead_letter_exchange.as_deref()?, queue.rules.dead_letter_key.as_deref())
-        {
+        match (
+            queue.arguments.dead_letter_exchange.as_deref()?,
+            queue.arguments.dead_letter_key.as_deref(),
+        ) {
             // With the default exchange, the routing key names the queue.
             ("", Some(key)) => RouteNode::Queue((vhost, key)),
             (exchange, _) => RouteNode::Exchange((vhost, exchange)),

@@ -128,14 +128,16 @@ pub(crate) fn field_to_json(value: Value<'_>) -> Json {
         Value::Double(double) => json!(double),
         Value::Array(items) => items.map(field_to_json).collect(),
         Value::Table(table) => Json::Object(table_to_json(table.encoded())),
-        other => json!(String::from_utf8_lossy(&other.plain().unwrap_or_default())),
+        other => json!(String::from_utf8_lossy(&other.to_untyped_bytes().unwrap_or_default())),
     }
 }
 
 /// Converts an encoded field table to JSON, without the fields that the broker has added for itself.
 pub(crate) fn table_to_json(table: &[u8]) -> Arguments {
-    topology::table(table)
-        .filter(|(name, _)| topology::MARKS.iter().all(|internal| *name != internal.as_bytes()))
+    topology::parse_table(table)
+        .filter(|(name, _)| {
+            topology::INTERNAL_ARGUMENTS.iter().all(|internal| *name != internal.as_bytes())
+        })
         .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), field_to_json(value)))
         .collect()
 }
@@ -154,8 +156,8 @@ impl From<&topology::Exchange> for ExchangeDefinition {
     }
 }
 
-impl From<&topology::Declaration> for QueueDefinition {
-    fn from(declaration: &topology::Declaration) -> QueueDefinition {
+impl From<&topology::QueueDeclaration> for QueueDefinition {
+    fn from(declaration: &topology::QueueDeclaration) -> QueueDefinition {
         let vhost = declaration.name.host.to_string();
         let name = declaration.name.local.to_string();
         QueueDefinition {
@@ -190,7 +192,7 @@ impl BindingDefinition {
         match self.destination_type.as_str() {
             "queue" => Ok(Target::Queue(self.destination.as_str().into())),
             "exchange" => Ok(Target::Exchange(self.destination.as_str().into())),
-            _ => Err(Kind::Invalid.because("destination_type is queue or exchange")),
+            _ => Err(Kind::Invalid.error("destination_type is queue or exchange")),
         }
     }
 }
@@ -205,9 +207,9 @@ pub(crate) fn parse_tags(entry: &Json) -> Vec<&str> {
 /// Deserializes a JSON object of a RabbitMQ definitions file. Null fields and an empty list of arguments count as absent, because some tools write those for no arguments.
 pub(crate) fn parse_definition<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T> {
     let fields =
-        entry.as_object_mut().ok_or_else(|| Kind::Invalid.because("it is no JSON object"))?;
+        entry.as_object_mut().ok_or_else(|| Kind::Invalid.error("it is no JSON object"))?;
     fields.retain(|name, value| !(value.is_null() || (name == "arguments" && *value == json!([]))));
-    serde_json::from_value(entry).map_err(|error| Kind::Invalid.because(error))
+    serde_json::from_value(entry).map_err(|error| Kind::Invalid.error(error))
 }
 
 /// Each of these methods returns whether it has changed the topology.
@@ -233,7 +235,7 @@ impl AmqpAgent {
 
     /// Declares a queue for an operator. Returns whether it is new.
     pub async fn declare_queue(&self, queue: &QueueDefinition) -> Result<bool> {
-        Kind::Invalid.unless(!queue.name.is_empty(), "a queue needs a name")?;
+        Kind::Invalid.ensure(!queue.name.is_empty(), "a queue needs a name")?;
         let connection = self.connect_as_operator(&queue.vhost)?;
         let arguments = json_to_table(&queue.arguments);
         let new_queue = NewQueue {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use broker::access::{Acl, Action, Resource, ResourceKind};
-use broker::topology::{Binding, Kind, QueueType, Target};
+use broker::topology::{Binding, ExchangeType, QueueType, Target};
 use gateway::Result;
 use serde_json::{Value as Json, json};
 
@@ -25,7 +25,7 @@ impl AmqpAgent {
         let has_non_exclusive_target = |binding: &Binding| match &binding.target {
             Target::Queue(name) => topology
                 .queue(&binding.source.host, name)
-                .is_some_and(|queue| queue.declared.owner.is_none()),
+                .is_some_and(|queue| queue.declaration.owner.is_none()),
             Target::Exchange(_) => true,
         };
 
@@ -34,7 +34,7 @@ impl AmqpAgent {
         let exchanges = topology.exchanges().filter(|exchange| {
             is_exported(&exchange.name.host) && !is_predeclared(&exchange.name.local)
         });
-        let queues = topology.queues().map(|queue| &queue.declared).filter(|declaration| {
+        let queues = topology.queues().map(|queue| &queue.declaration).filter(|declaration| {
             is_exported(&declaration.name.host) && declaration.owner.is_none()
         });
         let bindings = topology.bindings().filter(|binding| {
@@ -83,7 +83,7 @@ impl AmqpAgent {
 
     /// Builds the `parameters` section of a definitions file: the operator policies and the limits of one virtual host, or (with `None`) of all.
     fn export_parameters(&self, vhost: Option<&str>) -> Result<Vec<Json>> {
-        let policies = self.operator_policies(vhost)?.into_iter().map(|policy| {
+        let policies = self.list_operator_policies(vhost)?.into_iter().map(|policy| {
             let value = json!({ "pattern": policy.pattern, "apply-to": policy.apply_to, "priority": policy.priority, "definition": policy.definition });
             json!({ "component": "operator_policy", "vhost": policy.vhost, "name": policy.name, "value": value })
         });
@@ -102,7 +102,7 @@ impl AmqpAgent {
         let image = self.gateway().image();
         let policy = self.gateway().guard().policy();
         let topic_exchanges =
-            image.topology().exchanges().filter(|exchange| exchange.kind == Kind::Topic);
+            image.topology().exchanges().filter(|exchange| exchange.kind == ExchangeType::Topic);
         let exchanges = BTreeMap::from_iter(topic_exchanges.map(|exchange| {
             (exchange_resource(&exchange.name.host, &exchange.name.local), &exchange.name)
         }));
@@ -115,7 +115,7 @@ impl AmqpAgent {
         let mut notes = Vec::new();
         // An ACL with `names` or `subjects` is for the topic names of MQTT or the subjects of NATS.
         let is_about_queues = |acl: &&Acl| {
-            acl.kind == ResourceKind::Topic && acl.names().or(acl.subjects()).is_none()
+            acl.kind == ResourceKind::Topic && acl.mqtt_filter().or(acl.nats_filter()).is_none()
         };
 
         for acl in policy.acls().iter().filter(|acl| !acl.allows).filter(is_about_queues) {

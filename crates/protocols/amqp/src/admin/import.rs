@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::access::{Acl, Action, Change, Credential, Hash, Resource, principal_of};
+use broker::access::{Acl, Action, Credential, PolicyChange, Resource, ScramHash, principal_of};
 use broker::topology::{
-    Binding, Declaration, Exchange, Kind as ExchangeKind, Name, Parameter, QueueType, Topology,
-    TopologyRequest,
+    Binding, Exchange, ExchangeType as ExchangeKind, Name, Parameter, QueueDeclaration, QueueType,
+    Topology, TopologyRequest,
 };
 use futures_util::{StreamExt, stream};
 use gateway::{Accounts, Kind, Result};
@@ -24,7 +24,7 @@ use super::parse_is_quorum;
 use super::policies::PolicyDefinition;
 use crate::agent::AmqpAgent;
 use crate::driver::queue_manager::ExistingTopic;
-use crate::naming::{exchange_resource, topic_of};
+use crate::naming::{exchange_resource, queue_topic_name};
 use crate::session::connection::BindingChange;
 
 /// The most declarations in flight at a time. The metadata quorum commits them together.
@@ -212,9 +212,9 @@ impl AmqpAgent {
             .iter()
             .chain(&ACCOUNT_SECTIONS)
             .any(|section| file[section].is_array());
-        Kind::Invalid.unless(has_known_section, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
-        self.require_service()?;
-        let can_alter_cluster = self.may(Action::Alter, Resource::CLUSTER);
+        Kind::Invalid.ensure(has_known_section, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
+        self.require_node_available()?;
+        let can_alter_cluster = self.is_allowed(Action::Alter, Resource::CLUSTER);
         let mut report = ImportReport::default();
         let mut dry_run_topology = self.gateway().image().topology().clone();
         let existing_policies = BTreeMap::from_iter(
@@ -223,7 +223,7 @@ impl AmqpAgent {
         let policies = section_entries(file, "policies").iter().filter(|_| can_alter_cluster);
         let policies = policies.filter_map(|entry| {
             match ImportEntry::parse(ImportStep::Policy, entry, vhost) {
-                Ok(Some(ImportEntry::Policy(definition))) => definition.policy().ok(),
+                Ok(Some(ImportEntry::Policy(definition))) => definition.to_policy().ok(),
                 _ => None,
             }
         });
@@ -241,7 +241,7 @@ impl AmqpAgent {
         }
 
         // Without this check, a dry run would tell any user which queues and exchanges exist.
-        Kind::Denied.unless(
+        Kind::Denied.ensure(
             can_alter_cluster || !is_dry_run,
             "A dry run needs the permission 'alter' on the cluster.",
         )?;
@@ -294,9 +294,10 @@ impl AmqpAgent {
 
         for queue in section_entries(file, "queues").iter().filter(|_| can_alter_cluster) {
             let name = string_field(queue, "name");
-            if self
-                .is_other_protocol_topic(&topic_of(queue["vhost"].as_str().unwrap_or(vhost), name))
-            {
+            if self.is_other_protocol_topic(&queue_topic_name(
+                queue["vhost"].as_str().unwrap_or(vhost),
+                name,
+            )) {
                 report.notes.push(format!("the queue {name} reads a topic of another protocol, so no policy and no imported permission applies to it"));
             }
         }
@@ -318,7 +319,7 @@ impl AmqpAgent {
         Ok(Some(match entry? {
             None => return Ok(None),
             Some(entry) if entry.is_predeclared() => false,
-            Some(ImportEntry::Vhost(vhost)) => self.add_host(&vhost).await?,
+            Some(ImportEntry::Vhost(vhost)) => self.add_vhost(&vhost).await?,
             Some(ImportEntry::Policy(policy)) => self.set_policy(&policy).await?,
             Some(ImportEntry::Exchange(exchange)) => self.declare_exchange(&exchange).await?,
             Some(ImportEntry::Queue(queue)) => self.declare_queue(&queue).await?,
@@ -326,7 +327,7 @@ impl AmqpAgent {
                 self.set_binding(&binding, BindingChange::Bind).await?
             }
             Some(ImportEntry::DefaultQueueType(vhost, queue_type)) => {
-                self.set_default_type(&vhost, &queue_type).await?
+                self.set_default_queue_type(&vhost, &queue_type).await?
             }
             Some(ImportEntry::OperatorPolicy(policy)) => self.set_operator_policy(&policy).await?,
             Some(ImportEntry::Parameters(parameters)) => {
@@ -358,11 +359,11 @@ impl AmqpAgent {
         let request = match entry {
             _ if entry.is_predeclared() => return Ok(false),
             ImportEntry::Vhost(vhost) => TopologyRequest::AddHost(vhost.as_str().into()),
-            ImportEntry::Policy(definition) => TopologyRequest::SetPolicy(definition.policy()?),
+            ImportEntry::Policy(definition) => TopologyRequest::SetPolicy(definition.to_policy()?),
             ImportEntry::Exchange(exchange) => TopologyRequest::DeclareExchange(Exchange {
                 name: Name::new(&*exchange.vhost, &*exchange.name),
-                kind: ExchangeKind::named(&exchange.kind).ok_or_else(|| {
-                    Kind::Invalid.because(format_args!("unknown exchange type '{}'", exchange.kind))
+                kind: ExchangeKind::from_name(&exchange.kind).ok_or_else(|| {
+                    Kind::Invalid.error(format_args!("unknown exchange type '{}'", exchange.kind))
                 })?,
                 is_durable: exchange.durable,
                 is_auto_delete: exchange.auto_delete,
@@ -371,7 +372,7 @@ impl AmqpAgent {
                 policy: None,
             }),
             ImportEntry::Queue(queue) => {
-                let declaration = Declaration {
+                let declaration = QueueDeclaration {
                     name: Name::new(&*queue.vhost, &*queue.name),
                     is_durable: queue.durable,
                     is_auto_delete: queue.auto_delete,
@@ -397,7 +398,7 @@ impl AmqpAgent {
                 parse_is_quorum(queue_type)?,
             ),
             ImportEntry::OperatorPolicy(definition) => {
-                TopologyRequest::SetOperatorPolicy(definition.policy()?)
+                TopologyRequest::SetOperatorPolicy(definition.to_policy()?)
             }
             ImportEntry::Parameters(parameters) => {
                 let mut is_changed = false;
@@ -418,7 +419,7 @@ impl AmqpAgent {
         topology_copy: &mut Topology,
         request: TopologyRequest,
     ) -> Result<bool> {
-        Ok(topology_copy.rehearse(request)?)
+        Ok(topology_copy.dry_run(request)?)
     }
 
     /// Imports the topic permissions and the limits from a RabbitMQ definitions file. This runs before the users get their permissions, so that they are never unrestricted.
@@ -519,8 +520,8 @@ impl AmqpAgent {
                     }
                     "users" => {
                         let password = string_field(entry, "password");
-                        let matches_password = |(hash, credential): (&Hash, &Credential)| {
-                            credential.accepts(*hash, password.as_bytes())
+                        let matches_password = |(hash, credential): (&ScramHash, &Credential)| {
+                            credential.verify_password(*hash, password.as_bytes())
                         };
                         match policy.users().get(user) {
                             _ if password.is_empty() => {}
@@ -575,7 +576,7 @@ impl AmqpAgent {
         for (user, password) in new_passwords {
             import_result.added += 1;
             if !is_dry_run {
-                self.change_policy(Change::password(
+                self.change_policy(PolicyChange::set_password(
                     user,
                     password,
                     self.gateway().env().random.id(),
@@ -586,7 +587,7 @@ impl AmqpAgent {
 
         report.added += import_result.added;
         report.unchanged += import_result.unchanged;
-        report.notes.extend(import_result.notes());
+        report.notes.extend(import_result.warnings());
         Ok(())
     }
 }
@@ -601,10 +602,11 @@ fn collect_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) 
             "the user {name} has no password, so it needs a certificate or a token with that name"
         )),
         hash => {
-            let credential = Credential::of_rabbitmq(hash, entry["hashing_algorithm"].as_str());
+            let credential =
+                Credential::from_rabbitmq_hash(hash, entry["hashing_algorithm"].as_str());
             accounts
                 .users
-                .push((name.to_owned(), credential.map_err(|error| Kind::Invalid.because(error))?));
+                .push((name.to_owned(), credential.map_err(|error| Kind::Invalid.error(error))?));
         }
     }
 
@@ -646,20 +648,22 @@ fn deny_acls_for(
 fn report_unsupported(file: &Json, topology: &Topology, report: &mut ImportReport) {
     for entry in section_entries(file, "policies") {
         let Ok(policy) = parse_definition::<PolicyDefinition>(entry.clone())
-            .and_then(|definition| definition.policy())
+            .and_then(|definition| definition.to_policy())
         else {
             continue;
         };
         report.notes.extend(
-            policy.unserved().map(|key| {
+            policy.unsupported_keys().map(|key| {
                 format!("the key {key} of the policy {} has no effect", policy.name.local)
             }),
         );
         for queue_type in [QueueType::Classic, QueueType::Quorum, QueueType::Stream] {
-            let Some(key) = policy.lacked_key(queue_type) else { continue };
-            let queues_of_type = topology.queues().filter(|queue| queue.rules.kind == queue_type);
-            let skipped_queue =
-                queues_of_type.map(|queue| &queue.declared.name).find(|name| policy.matches(name));
+            let Some(key) = policy.inapplicable_key(queue_type) else { continue };
+            let queues_of_type =
+                topology.queues().filter(|queue| queue.arguments.kind == queue_type);
+            let skipped_queue = queues_of_type
+                .map(|queue| &queue.declaration.name)
+                .find(|name| policy.matches(name));
             report.notes.extend(skipped_queue.map(|queue_name| {
                 format!("as in RabbitMQ, the policy {} applies to no {} queue such as {}, because of its key {key}", policy.name.local, queue_type.name(), queue_name.local)
             }));

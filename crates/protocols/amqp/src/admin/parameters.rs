@@ -71,13 +71,13 @@ impl LimitScope {
         let limits = self.possible_limits(name);
         let [one, other] = limits.each_ref().map(Limit::name);
         let limit = limits.into_iter().find(|limit| limit.name() == key);
-        limit.ok_or_else(|| Kind::Invalid.because(format_args!("the limits are {one} and {other}")))
+        limit.ok_or_else(|| Kind::Invalid.error(format_args!("the limits are {one} and {other}")))
     }
 
     /// Parses the value of the limit `key` for the virtual host or the user `name`. A negative value means no limit.
     pub(crate) fn parse_limit(self, name: &str, key: &str, value: &Json) -> Result<Parameter> {
         let max = value.as_i64().or_else(|| value.as_str()?.parse().ok());
-        let max = max.ok_or_else(|| Kind::Invalid.because("a limit is a whole number"))?;
+        let max = max.ok_or_else(|| Kind::Invalid.error("a limit is a whole number"))?;
         Ok(Parameter::Limit(self.find_limit(name, key)?, Some(max.try_into().unwrap_or(UNLIMITED))))
     }
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use broker::access::{Action, MANAGEMENT, Resource};
-use broker::topology::{Name, Policy, Scope, TopologyRequest};
-use gateway::{Kind, Result, no_such};
+use broker::access::{Action, MANAGEMENT_ACL_TOPIC, Resource};
+use broker::topology::{Name, Policy, PolicyScope, TopologyRequest};
+use gateway::{Kind, Result, not_found};
 use serde::{Deserialize, Serialize};
 
 use super::definitions::{Arguments, default_host, json_to_table, table_to_json};
@@ -33,7 +33,7 @@ pub struct PolicyDefinition {
 }
 
 fn all() -> String {
-    Scope::All.name().to_owned()
+    PolicyScope::All.name().to_owned()
 }
 
 impl From<&Policy> for PolicyDefinition {
@@ -56,17 +56,16 @@ impl PolicyDefinition {
     }
 
     /// Converts the definition to a policy. Fails if `apply-to` is unknown.
-    #[deprecated = "RN:pub:8529756:policy:to_policy"]
-    pub fn policy(&self) -> Result<Policy> {
+    pub fn to_policy(&self) -> Result<Policy> {
         let unknown_scope_error = || {
-            Kind::Invalid.because(
+            Kind::Invalid.error(
                 "apply-to is all, queues, classic_queues, quorum_queues, streams or exchanges",
             )
         };
         Ok(Policy {
             name: Name::new(&*self.vhost, &*self.name),
             pattern: self.pattern.clone().into(),
-            scope: Scope::named(&self.apply_to).ok_or_else(unknown_scope_error)?,
+            scope: PolicyScope::from_name(&self.apply_to).ok_or_else(unknown_scope_error)?,
             priority: self.priority,
             definition: json_to_table(&self.definition).table().normalized(),
         })
@@ -80,24 +79,24 @@ impl AmqpAgent {
         // The default exchange, whose name is empty, stands for its virtual host in ACLs.
         let has_vhost_permission =
             self.is_allowed_by_pattern(Action::Describe, &AclTarget::exchange(vhost, ""));
-        if has_vhost_permission && self.may(Action::Alter, Resource::topic(MANAGEMENT)) {
+        if has_vhost_permission
+            && self.is_allowed(Action::Alter, Resource::topic(MANAGEMENT_ACL_TOPIC))
+        {
             Ok(())
         } else {
             self.require(Action::Alter, Resource::CLUSTER).map_err(|error| {
-                error.kind.because("Policies need the tag policymaker and a permission in the virtual host, or an administrator.")
+                error.kind.error("Policies need the tag policymaker and a permission in the virtual host, or an administrator.")
             })
         }
     }
 
     /// Lists the policies of one virtual host, or (with `None`) of all that the caller may describe.
-    #[deprecated = "RN:pub:2954372:policies:list_policies"]
-    pub fn policies(&self, vhost: Option<&str>) -> Result<Vec<PolicyDefinition>> {
+    pub fn list_policies(&self, vhost: Option<&str>) -> Result<Vec<PolicyDefinition>> {
         self.visible_policies(vhost, self.gateway().image().topology().policies())
     }
 
     /// Lists the operator policies of one virtual host, or (with `None`) of all that the caller may describe.
-    #[deprecated = "RN:pub:5318371:operator_policies:list_operator_policies"]
-    pub fn operator_policies(&self, vhost: Option<&str>) -> Result<Vec<PolicyDefinition>> {
+    pub fn list_operator_policies(&self, vhost: Option<&str>) -> Result<Vec<PolicyDefinition>> {
         self.visible_policies(vhost, self.gateway().image().topology().operator_policies())
     }
 
@@ -108,7 +107,7 @@ impl AmqpAgent {
         policies: impl Iterator<Item = &'a Arc<Policy>>,
     ) -> Result<Vec<PolicyDefinition>> {
         self.require_vhost_exists(vhost)?;
-        let mut visible_vhosts = self.hosts();
+        let mut visible_vhosts = self.list_vhosts();
         visible_vhosts.retain(|name| vhost.is_none_or(|vhost| **name == *vhost));
 
         let visible =
@@ -119,7 +118,7 @@ impl AmqpAgent {
     /// Adds or replaces a RabbitMQ operator policy. Returns whether anything has changed. A request without effect is not audited.
     pub async fn set_operator_policy(&self, definition: &PolicyDefinition) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        let policy = definition.policy()?;
+        let policy = definition.to_policy()?;
         let subject = definition.audit_subject(&policy);
         match self.queue_manager.change_topology(TopologyRequest::SetOperatorPolicy(policy)).await {
             Ok(false) => Ok(false),
@@ -136,7 +135,7 @@ impl AmqpAgent {
             .change_topology(TopologyRequest::DeleteOperatorPolicy(policy_name.clone()))
             .await
         {
-            Ok(false) => Err(no_such("operator policy", name)),
+            Ok(false) => Err(not_found("operator policy", name)),
             outcome => {
                 self.audit("DeleteOperatorPolicy", &policy_name.to_string(), outcome.map(drop))
             }
@@ -146,9 +145,9 @@ impl AmqpAgent {
     /// Adds or replaces a RabbitMQ policy, which sets arguments of the queues and exchanges that it matches. Returns whether anything has changed.
     pub async fn set_policy(&self, definition: &PolicyDefinition) -> Result<bool> {
         self.require_policymaker(&definition.vhost)?;
-        let policy = definition.policy()?;
+        let policy = definition.to_policy()?;
         // A policy can redirect messages, so anybody but an administrator needs permission to write to its targets.
-        if !self.may(Action::Alter, Resource::CLUSTER) {
+        if !self.is_allowed(Action::Alter, Resource::CLUSTER) {
             self.require_policy_targets(&policy)?;
         }
         let subject = definition.audit_subject(&policy);
@@ -172,7 +171,7 @@ impl AmqpAgent {
             .change_topology(TopologyRequest::DeletePolicy(policy_name.clone()))
             .await
         {
-            Ok(false) => Err(no_such("policy", name)),
+            Ok(false) => Err(not_found("policy", name)),
             outcome => self.audit("DeletePolicy", &policy_name.to_string(), outcome.map(drop)),
         }
     }

@@ -35,7 +35,7 @@ impl AmqpAgent {
     pub async fn publish(&self, message: &AmqpMessage) -> Result<()> {
         let AmqpMessage { vhost, exchange, key, headers, body } = message;
         let fits_short_string = headers.keys().chain([exchange, key]).all(|name| name.len() < 256);
-        Kind::Invalid.unless(fits_short_string, "A name or a key has at most 255 bytes.")?;
+        Kind::Invalid.ensure(fits_short_string, "A name or a key has at most 255 bytes.")?;
         let mut table = TableBuilder::default();
         for (name, value) in headers {
             table.put(name, Value::text(value));
@@ -49,7 +49,7 @@ impl AmqpAgent {
             Message { exchange, key, properties, body: body.as_bytes(), ..Message::default() };
         let is_routed = self.publish_and_confirm(vhost, &message).await?;
         Kind::NotFound
-            .unless(is_routed, "No queue is bound for this message; 'walser route' says why.")
+            .ensure(is_routed, "No queue is bound for this message; 'walser route' says why.")
     }
 
     /// Publishes an operator's message to a virtual host, and waits until it is stored. Returns whether it was routed to any queue. Fails if a queue rejects it.
@@ -62,8 +62,8 @@ impl AmqpAgent {
         let is_routed = publisher.publish_mandatory(message)?;
         let outcome = std::future::poll_fn(|context| publisher.poll(context)).await;
         outcome.error.map_or(Ok(()), Err)?;
-        Kind::Conflict.unless(
-            outcome.refused.is_empty(),
+        Kind::Conflict.ensure(
+            outcome.rejected.is_empty(),
             "The message's queue is full, or has just been deleted.",
         )?;
         Ok(is_routed)

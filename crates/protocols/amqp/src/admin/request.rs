@@ -2,7 +2,7 @@
 
 use gateway::Agent;
 use gateway::admin::AdminRequest;
-use gateway::admin::json;
+use gateway::admin::encode_response;
 use serde::{Deserialize, Serialize};
 
 use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
@@ -14,19 +14,19 @@ use crate::session::connection::BindingChange;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AmqpRequest {
-    /// [`AmqpAgent::hosts`]
+    /// [`AmqpAgent::list_vhosts`]
     Hosts,
-    /// [`AmqpAgent::add_host`]
+    /// [`AmqpAgent::add_vhost`]
     AddHost(String),
-    /// [`AmqpAgent::delete_host`]
+    /// [`AmqpAgent::delete_vhost`]
     DeleteHost(String),
-    /// [`AmqpAgent::exchanges`]
+    /// [`AmqpAgent::list_exchanges`]
     Exchanges(Option<String>),
-    /// [`AmqpAgent::bindings`]
+    /// [`AmqpAgent::list_bindings`]
     Bindings(Option<String>),
-    /// [`AmqpAgent::queues`]
+    /// [`AmqpAgent::list_queues`]
     Queues(Option<String>, String, (String, String), usize),
-    /// [`AmqpAgent::queue`]
+    /// [`AmqpAgent::describe_queue`]
     Queue(String, String),
     /// [`AmqpAgent::declare_exchange`]
     DeclareExchange(ExchangeDefinition),
@@ -46,15 +46,15 @@ pub enum AmqpRequest {
     TopicsOfDeadLetters,
     /// [`AmqpAgent::publish`]
     Publish(super::publishing::AmqpMessage),
-    /// [`AmqpAgent::consume`]
+    /// [`AmqpAgent::start_cli_consumer`]
     Consume(String, Option<String>, String),
     /// [`AmqpAgent::import_definitions`] as a dry run.
     Rehearse(serde_json::Value, String),
     /// [`AmqpAgent::export_definitions`]
     Export(Option<String>),
-    /// [`AmqpAgent::set_default_type`]
+    /// [`AmqpAgent::set_default_queue_type`]
     SetDefaultType(String, String),
-    /// [`AmqpAgent::policies`]
+    /// [`AmqpAgent::list_policies`]
     Policies(Option<String>),
     /// [`AmqpAgent::set_policy`]
     SetPolicy(super::policies::PolicyDefinition),
@@ -69,48 +69,60 @@ impl AdminRequest for AmqpRequest {
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = AmqpAgent::new(agent);
         match self {
-            AmqpRequest::Hosts => json(&Ok(agent.hosts())),
-            AmqpRequest::AddHost(vhost) => json(&agent.add_host(&vhost).await),
-            AmqpRequest::DeleteHost(vhost) => json(&agent.delete_host(&vhost).await),
-            AmqpRequest::Exchanges(vhost) => json(&agent.exchanges(vhost.as_deref())),
-            AmqpRequest::Bindings(vhost) => json(&agent.bindings(vhost.as_deref())),
-            AmqpRequest::Queues(vhost, prefix, after, count) => {
-                json(&agent.queues(vhost.as_deref(), &prefix, (&after.0, &after.1), count).await)
+            AmqpRequest::Hosts => encode_response(&Ok(agent.list_vhosts())),
+            AmqpRequest::AddHost(vhost) => encode_response(&agent.add_vhost(&vhost).await),
+            AmqpRequest::DeleteHost(vhost) => encode_response(&agent.delete_vhost(&vhost).await),
+            AmqpRequest::Exchanges(vhost) => {
+                encode_response(&agent.list_exchanges(vhost.as_deref()))
             }
-            AmqpRequest::Queue(vhost, name) => json(&agent.queue(&vhost, &name).await),
+            AmqpRequest::Bindings(vhost) => encode_response(&agent.list_bindings(vhost.as_deref())),
+            AmqpRequest::Queues(vhost, prefix, after, count) => encode_response(
+                &agent.list_queues(vhost.as_deref(), &prefix, (&after.0, &after.1), count).await,
+            ),
+            AmqpRequest::Queue(vhost, name) => {
+                encode_response(&agent.describe_queue(&vhost, &name).await)
+            }
             AmqpRequest::DeclareExchange(exchange) => {
-                json(&agent.declare_exchange(&exchange).await)
+                encode_response(&agent.declare_exchange(&exchange).await)
             }
-            AmqpRequest::DeclareQueue(queue) => json(&agent.declare_queue(&queue).await),
+            AmqpRequest::DeclareQueue(queue) => encode_response(&agent.declare_queue(&queue).await),
             AmqpRequest::SetBinding(binding, is_bind) => {
                 let change = if is_bind { BindingChange::Bind } else { BindingChange::Unbind };
-                json(&agent.set_binding(&binding, change).await)
+                encode_response(&agent.set_binding(&binding, change).await)
             }
-            AmqpRequest::Purge(vhost, name) => json(&agent.purge_queue(&vhost, &name).await),
-            AmqpRequest::DeleteQueue(vhost, name) => json(&agent.delete_queue(&vhost, &name).await),
+            AmqpRequest::Purge(vhost, name) => {
+                encode_response(&agent.purge_queue(&vhost, &name).await)
+            }
+            AmqpRequest::DeleteQueue(vhost, name) => {
+                encode_response(&agent.delete_queue(&vhost, &name).await)
+            }
             AmqpRequest::DeleteExchange(vhost, name) => {
-                json(&agent.delete_exchange(&vhost, &name).await)
+                encode_response(&agent.delete_exchange(&vhost, &name).await)
             }
-            AmqpRequest::Import(file, vhost) => {
-                json(&Box::pin(agent.import_definitions(&file, &vhost, ImportMode::Apply)).await)
+            AmqpRequest::Import(file, vhost) => encode_response(
+                &Box::pin(agent.import_definitions(&file, &vhost, ImportMode::Apply)).await,
+            ),
+            AmqpRequest::Rehearse(file, vhost) => encode_response(
+                &Box::pin(agent.import_definitions(&file, &vhost, ImportMode::DryRun)).await,
+            ),
+            AmqpRequest::Export(vhost) => {
+                encode_response(&agent.export_definitions(vhost.as_deref()))
             }
-            AmqpRequest::Rehearse(file, vhost) => {
-                json(&Box::pin(agent.import_definitions(&file, &vhost, ImportMode::DryRun)).await)
-            }
-            AmqpRequest::Export(vhost) => json(&agent.export_definitions(vhost.as_deref())),
             AmqpRequest::SetDefaultType(vhost, queue_type) => {
-                json(&agent.set_default_type(&vhost, &queue_type).await)
+                encode_response(&agent.set_default_queue_type(&vhost, &queue_type).await)
             }
-            AmqpRequest::Policies(vhost) => json(&agent.policies(vhost.as_deref())),
-            AmqpRequest::SetPolicy(policy) => json(&agent.set_policy(&policy).await),
+            AmqpRequest::Policies(vhost) => encode_response(&agent.list_policies(vhost.as_deref())),
+            AmqpRequest::SetPolicy(policy) => encode_response(&agent.set_policy(&policy).await),
             AmqpRequest::DeletePolicy(vhost, name) => {
-                json(&agent.delete_policy(&vhost, &name).await)
+                encode_response(&agent.delete_policy(&vhost, &name).await)
             }
-            AmqpRequest::Publish(message) => json(&agent.publish(&message).await),
+            AmqpRequest::Publish(message) => encode_response(&agent.publish(&message).await),
             AmqpRequest::Consume(vhost, exchange, name) => {
-                json(&agent.consume(&vhost, exchange.as_deref(), &name).await)
+                encode_response(&agent.start_cli_consumer(&vhost, exchange.as_deref(), &name).await)
             }
-            AmqpRequest::TopicsOfDeadLetters => json(&Ok(agent.all_dead_letter_topics())),
+            AmqpRequest::TopicsOfDeadLetters => {
+                encode_response(&Ok(agent.all_dead_letter_topics()))
+            }
         }
     }
 }

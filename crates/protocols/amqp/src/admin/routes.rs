@@ -4,44 +4,44 @@ use crate::agent::AmqpAgent;
 use crate::session::connection::BindingChange;
 use broker::access::Action;
 use http::api::page::All;
-use http::api::page::limit;
+use http::api::page::page_limit;
 use http::call::Call;
 use http::error::{Result, invalid};
 use http::exchange::{Json, Query};
-use http::routes::{Need, Route, route};
+use http::routes::{RequiredAccess, Route, route};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
 use super::policies::PolicyDefinition;
-use super::{LISTED_MAX, QueueView};
+use super::{LISTED_QUEUES_MAX, QueueView};
 
 /// The routes.
 #[must_use]
 #[rustfmt::skip]
 pub fn routes() -> Vec<Route> {
     use Action::{Alter};
-    use Need::{Cluster, Login};
+    use RequiredAccess::{Cluster, Authenticated};
     vec![
-        route("GET amqp/vhosts", Login, hosts, "Lists the virtual hosts of AMQP and STOMP"),
+        route("GET amqp/vhosts", Authenticated, hosts, "Lists the virtual hosts of AMQP and STOMP"),
         route("POST amqp/vhosts", Cluster(Alter), add_host, "Adds a virtual host"),
         route("DELETE amqp/vhosts/{vhost}", Cluster(Alter), delete_host, "Deletes a virtual host that has no queues"),
-        route("GET amqp/vhosts/{vhost}/queues", Login, queues, "Lists the queues that the caller may describe"),
-        route("GET amqp/vhosts/{vhost}/queues/{queue}", Login, queue, "Describes a queue, if the caller has permission"),
-        route("GET amqp/vhosts/{vhost}/queues/{queue}/activity", Login, activity, "Returns the rates and consumers of a queue, if the caller may describe it"),
-        route("DELETE amqp/vhosts/{vhost}/queues/{queue}", Login, delete_queue, "Deletes a queue, if the caller has permission"),
-        route("DELETE amqp/vhosts/{vhost}/queues/{queue}/messages", Login, purge, "Purges a queue, if the caller may read it"),
-        route("GET amqp/vhosts/{vhost}/exchanges", Login, exchanges, "Lists the exchanges that the caller may describe"),
-        route("DELETE amqp/vhosts/{vhost}/exchanges/{exchange}", Login, delete_exchange, "Deletes an exchange, if the caller has permission"),
-        route("GET amqp/vhosts/{vhost}/bindings", Login, bindings, "Lists the bindings whose source and destination the caller may describe"),
-        route("GET amqp/vhosts/{vhost}/policies", Login, policies, "Lists the policies of a virtual host that the caller sees"),
-        route("DELETE amqp/vhosts/{vhost}/policies/{policy}", Login, delete_policy, "Deletes a policy, if the caller may set it"),
-        route("POST amqp/policies", Login, set_policy, "Sets a policy, if the caller may alter the cluster or is a policymaker"),
-        route("POST amqp/queues", Login, declare_queue, "Declares a queue, if the caller may create it"),
-        route("POST amqp/exchanges", Login, declare_exchange, "Declares an exchange, if the caller may create it"),
-        route("POST amqp/bindings", Login, bind, "Adds a binding, if the caller may read its source and write its destination"),
-        route("POST amqp/messages", Login, publish, "Publishes a message, if the caller may write to its exchange or queue"),
-        route("POST amqp/unbind", Login, unbind, "Removes a binding, if the caller may read its source and write its destination"),
+        route("GET amqp/vhosts/{vhost}/queues", Authenticated, queues, "Lists the queues that the caller may describe"),
+        route("GET amqp/vhosts/{vhost}/queues/{queue}", Authenticated, queue, "Describes a queue, if the caller has permission"),
+        route("GET amqp/vhosts/{vhost}/queues/{queue}/activity", Authenticated, activity, "Returns the rates and consumers of a queue, if the caller may describe it"),
+        route("DELETE amqp/vhosts/{vhost}/queues/{queue}", Authenticated, delete_queue, "Deletes a queue, if the caller has permission"),
+        route("DELETE amqp/vhosts/{vhost}/queues/{queue}/messages", Authenticated, purge, "Purges a queue, if the caller may read it"),
+        route("GET amqp/vhosts/{vhost}/exchanges", Authenticated, exchanges, "Lists the exchanges that the caller may describe"),
+        route("DELETE amqp/vhosts/{vhost}/exchanges/{exchange}", Authenticated, delete_exchange, "Deletes an exchange, if the caller has permission"),
+        route("GET amqp/vhosts/{vhost}/bindings", Authenticated, bindings, "Lists the bindings whose source and destination the caller may describe"),
+        route("GET amqp/vhosts/{vhost}/policies", Authenticated, policies, "Lists the policies of a virtual host that the caller sees"),
+        route("DELETE amqp/vhosts/{vhost}/policies/{policy}", Authenticated, delete_policy, "Deletes a policy, if the caller may set it"),
+        route("POST amqp/policies", Authenticated, set_policy, "Sets a policy, if the caller may alter the cluster or is a policymaker"),
+        route("POST amqp/queues", Authenticated, declare_queue, "Declares a queue, if the caller may create it"),
+        route("POST amqp/exchanges", Authenticated, declare_exchange, "Declares an exchange, if the caller may create it"),
+        route("POST amqp/bindings", Authenticated, bind, "Adds a binding, if the caller may read its source and write its destination"),
+        route("POST amqp/messages", Authenticated, publish, "Publishes a message, if the caller may write to its exchange or queue"),
+        route("POST amqp/unbind", Authenticated, unbind, "Removes a binding, if the caller may read its source and write its destination"),
     ]
 }
 
@@ -93,7 +93,7 @@ fn change_response(changed: bool) -> Json<AmqpChange> {
 async fn hosts(call: Call, (): ()) -> Result<Json<All<VirtualHost>>> {
     Ok(Json(All {
         items: amqp_agent(&call)
-            .hosts()
+            .list_vhosts()
             .iter()
             .map(|name| VirtualHost { name: name.to_string() })
             .collect(),
@@ -101,31 +101,31 @@ async fn hosts(call: Call, (): ()) -> Result<Json<All<VirtualHost>>> {
 }
 
 async fn add_host(call: Call, Json(vhost): Json<VirtualHost>) -> Result<Json<AmqpChange>> {
-    Ok(change_response(amqp_agent(&call).add_host(&vhost.name).await?))
+    Ok(change_response(amqp_agent(&call).add_vhost(&vhost.name).await?))
 }
 
 async fn delete_host(call: Call, (): ()) -> Result<()> {
-    Ok(amqp_agent(&call).delete_host(call.name("vhost")).await.map(drop)?)
+    Ok(amqp_agent(&call).delete_vhost(call.path_param("vhost")).await.map(drop)?)
 }
 
 async fn exchanges(call: Call, (): ()) -> Result<Json<All<ExchangeDefinition>>> {
-    Ok(Json(All { items: amqp_agent(&call).exchanges(Some(call.name("vhost")))? }))
+    Ok(Json(All { items: amqp_agent(&call).list_exchanges(Some(call.path_param("vhost")))? }))
 }
 
 async fn bindings(call: Call, (): ()) -> Result<Json<All<BindingDefinition>>> {
-    Ok(Json(All { items: amqp_agent(&call).bindings(Some(call.name("vhost")))? }))
+    Ok(Json(All { items: amqp_agent(&call).list_bindings(Some(call.path_param("vhost")))? }))
 }
 
 /// Lists one page of a virtual host's queues. The cursor is the name of the last one, if more follow.
 async fn queues(call: Call, Query(query): Query<Queues>) -> Result<Json<AmqpQueues>> {
-    let vhost = call.name("vhost");
-    let count = limit(query.limit, 100)?;
-    if count > LISTED_MAX {
+    let vhost = call.path_param("vhost");
+    let count = page_limit(query.limit, 100)?;
+    if count > LISTED_QUEUES_MAX {
         return Err(invalid("A page has at most 500 queues."));
     }
 
     let mut items = amqp_agent(&call)
-        .queues(Some(vhost), &query.prefix, (vhost, &query.cursor), count + 1)
+        .list_queues(Some(vhost), &query.prefix, (vhost, &query.cursor), count + 1)
         .await?;
     let has_more = items.len() > count;
     items.truncate(count);
@@ -135,11 +135,19 @@ async fn queues(call: Call, Query(query): Query<Queues>) -> Result<Json<AmqpQueu
 }
 
 async fn queue(call: Call, (): ()) -> Result<Json<QueueView>> {
-    Ok(Json(amqp_agent(&call).queue(call.name("vhost"), call.name("queue")).await?))
+    Ok(Json(
+        amqp_agent(&call)
+            .describe_queue(call.path_param("vhost"), call.path_param("queue"))
+            .await?,
+    ))
 }
 
 async fn activity(call: Call, (): ()) -> Result<Json<super::activity::Activity>> {
-    Ok(Json(amqp_agent(&call).activity(call.name("vhost"), call.name("queue")).await?))
+    Ok(Json(
+        amqp_agent(&call)
+            .queue_activity(call.path_param("vhost"), call.path_param("queue"))
+            .await?,
+    ))
 }
 
 async fn declare_queue(call: Call, Json(queue): Json<QueueDefinition>) -> Result<Json<AmqpChange>> {
@@ -163,18 +171,24 @@ async fn unbind(call: Call, Json(binding): Json<BindingDefinition>) -> Result<Js
 
 async fn purge(call: Call, (): ()) -> Result<Json<AmqpDropped>> {
     Ok(Json(AmqpDropped {
-        messages: amqp_agent(&call).purge_queue(call.name("vhost"), call.name("queue")).await?,
+        messages: amqp_agent(&call)
+            .purge_queue(call.path_param("vhost"), call.path_param("queue"))
+            .await?,
     }))
 }
 
 async fn delete_queue(call: Call, (): ()) -> Result<Json<AmqpDropped>> {
     Ok(Json(AmqpDropped {
-        messages: amqp_agent(&call).delete_queue(call.name("vhost"), call.name("queue")).await?,
+        messages: amqp_agent(&call)
+            .delete_queue(call.path_param("vhost"), call.path_param("queue"))
+            .await?,
     }))
 }
 
 async fn delete_exchange(call: Call, (): ()) -> Result<()> {
-    Ok(amqp_agent(&call).delete_exchange(call.name("vhost"), call.name("exchange")).await?)
+    Ok(amqp_agent(&call)
+        .delete_exchange(call.path_param("vhost"), call.path_param("exchange"))
+        .await?)
 }
 
 async fn publish(call: Call, Json(message): Json<super::publishing::AmqpMessage>) -> Result<()> {
@@ -182,7 +196,7 @@ async fn publish(call: Call, Json(message): Json<super::publishing::AmqpMessage>
 }
 
 async fn policies(call: Call, (): ()) -> Result<Json<All<PolicyDefinition>>> {
-    Ok(Json(All { items: amqp_agent(&call).policies(Some(call.name("vhost")))? }))
+    Ok(Json(All { items: amqp_agent(&call).list_policies(Some(call.path_param("vhost")))? }))
 }
 
 async fn set_policy(call: Call, Json(policy): Json<PolicyDefinition>) -> Result<Json<AmqpChange>> {
@@ -190,5 +204,5 @@ async fn set_policy(call: Call, Json(policy): Json<PolicyDefinition>) -> Result<
 }
 
 async fn delete_policy(call: Call, (): ()) -> Result<()> {
-    Ok(amqp_agent(&call).delete_policy(call.name("vhost"), call.name("policy")).await?)
+    Ok(amqp_agent(&call).delete_policy(call.path_param("vhost"), call.path_param("policy")).await?)
 }

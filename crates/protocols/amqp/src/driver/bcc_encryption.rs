@@ -29,7 +29,7 @@ impl QueueManager {
         let salt: [u8; SALT_BYTES] = random.id();
         secret
             .seal(ENCRYPTION_PURPOSE, &[&salt, keys].concat())
-            .ok_or_else(|| Kind::Failed.because("cannot encrypt the BCC keys"))
+            .ok_or_else(|| Kind::Failed.error("cannot encrypt the BCC keys"))
     }
 
     /// Stores the secret for `BCC` routing keys in the cluster's metadata, if this node has generated one that is not there yet. Other nodes need it to decrypt those keys.

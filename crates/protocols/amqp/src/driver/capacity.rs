@@ -67,13 +67,13 @@ impl Drop for CapacityReservation {
 
 /// Whether a queue rejects messages at a limit.
 pub(crate) fn rejects_at_limit(queue: &Queue) -> bool {
-    queue.rules.overflow != Overflow::DropHead && queue.rules.is_limited()
+    queue.arguments.overflow != Overflow::DropHead && queue.arguments.is_limited()
 }
 
 /// Whether a queue with these message counts would reject even the smallest message.
 pub(crate) fn is_full(queue: &Queue, depth: &Depth) -> bool {
     let size_with_one_more = QueueSize { messages: depth.ready + 1, bytes: depth.bytes + 1 };
-    rejects_at_limit(queue) && !size_with_one_more.is_within_limits(&queue.rules)
+    rejects_at_limit(queue) && !size_with_one_more.is_within_limits(&queue.arguments)
 }
 
 impl QueueManager {
@@ -133,9 +133,9 @@ impl QueueManager {
 
                 let stored_size = QueueSize { messages: depth.ready, bytes: depth.bytes };
                 let (fits, size) =
-                    stored_size.plus(reserved_size).fit_messages(&queue.rules, &sizes);
+                    stored_size.plus(reserved_size).fit_messages(&queue.arguments, &sizes);
                 let is_independent_of_reservations =
-                    stored_size.fit_messages(&queue.rules, &sizes).0 == fits;
+                    stored_size.fit_messages(&queue.arguments, &sizes).0 == fits;
                 if is_independent_of_reservations
                     || timeout_at(deadline, changes.changed()).await.is_none()
                 {

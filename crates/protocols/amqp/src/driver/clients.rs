@@ -9,14 +9,11 @@ use serde::{Deserialize, Serialize};
 
 /// One connection.
 pub(crate) struct Client {
-    #[deprecated = "RN:pub:7144029:host:vhost"]
-    pub host: Arc<str>,
+    pub vhost: Arc<str>,
     /// Its number among the connections of its node.
-    #[deprecated = "RN:pub:796588:number:connection_number"]
-    pub number: Option<u64>,
+    pub connection_number: Option<u64>,
     /// Set after the handshake. An operator's request has no handshake, so it is neither listed nor counted against limits.
-    #[deprecated = "RN:pub:5416166:greeting:handshake"]
-    pub greeting: OnceLock<HandshakeInfo>,
+    pub handshake: OnceLock<HandshakeInfo>,
     channels: Mutex<Vec<Weak<dyn ChannelProbe>>>,
 }
 
@@ -52,13 +49,11 @@ pub(crate) trait ChannelProbe: Send + Sync {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChannelView {
-    #[deprecated = "RN:pub:8702517:number:channel_number"]
-    pub number: u16,
+    pub channel_number: u16,
     /// The prefetch count for new consumers.
     pub prefetch: u16,
     pub shared_prefetch: u32,
-    #[deprecated = "RN:pub:132124:confirms:has_confirms"]
-    pub confirms: bool,
+    pub has_confirms: bool,
     pub is_transactional: bool,
     pub unacknowledged: usize,
     pub consumers: Vec<ChannelConsumer>,
@@ -75,10 +70,8 @@ pub(crate) struct ClientView {
     /// Its id in the list of connections.
     pub id: String,
     pub peer: SocketAddr,
-    #[deprecated = "RN:pub:8921081:host:vhost"]
-    pub host: Arc<str>,
-    #[deprecated = "RN:pub:3696742:greeting:handshake"]
-    pub greeting: HandshakeInfo,
+    pub vhost: Arc<str>,
+    pub handshake: HandshakeInfo,
     pub channels: Vec<ChannelView>,
 }
 
@@ -94,12 +87,7 @@ impl HandshakeInfo {
 
 impl Client {
     pub(crate) fn new(vhost: Arc<str>, connection_number: Option<u64>) -> Client {
-        Client {
-            host: vhost,
-            number: connection_number,
-            greeting: OnceLock::new(),
-            channels: Mutex::default(),
-        }
+        Client { vhost, connection_number, handshake: OnceLock::new(), channels: Mutex::default() }
     }
 
     pub(crate) fn add_channel(&self, probe: Weak<dyn ChannelProbe>) {
@@ -115,9 +103,9 @@ impl Client {
 
     /// Returns how much this connection counts against a limit: 1 for a connection limit that applies to it, or the number of its open channels for a channel limit. It counts nothing before its handshake is complete.
     pub(crate) fn limit_usage(&self, limit: &Limit) -> usize {
-        let Some(HandshakeInfo { user, .. }) = self.greeting.get() else { return 0 };
+        let Some(HandshakeInfo { user, .. }) = self.handshake.get() else { return 0 };
         match limit {
-            Limit::HostConnections(vhost) => usize::from(*vhost == self.host),
+            Limit::HostConnections(vhost) => usize::from(*vhost == self.vhost),
             Limit::UserConnections(name) => usize::from(name == user),
             Limit::UserChannels(name) if name == user => {
                 self.channels.lock().iter().filter(|channel| channel.strong_count() > 0).count()

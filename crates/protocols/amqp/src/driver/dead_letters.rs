@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use broker::Partition;
 use broker::activity::drops::DropDetails;
-use broker::entries::{Entry, Window};
+use broker::entries::{Entry, RecordWindow};
 use broker::read::Isolation;
 use broker::topology::Queue;
 use bytes::Bytes;
 use fields::{Properties, Table, TableBuilder, Value};
 use gateway::limits::PACKED_BYTES_MAX;
-use messages::{FIRST_ID, full_id_of};
+use messages::{ORIGINAL_ID_HEADER, full_message_id};
 use records::stamps::{DEAD_LETTER_SOURCES, dead_letter_sources};
 use records::{Offset, Timestamp};
 
@@ -25,7 +25,7 @@ use super::queue_manager::QueueManager;
 use super::route_acls::RouteAclCheck;
 use crate::message::Message;
 use crate::metrics::DropReason;
-use crate::naming::topic_of;
+use crate::naming::queue_topic_name;
 
 /// Why a queue discards a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,16 +40,13 @@ pub(crate) enum DeadLetterCause {
 #[derive(Debug)]
 pub(crate) struct DeadLetter {
     pub offset: Offset,
-    #[deprecated = "RN:pub:3196891:level:priority_level"]
-    pub level: usize,
+    pub priority_level: usize,
     pub cause: DeadLetterCause,
-    #[deprecated = "RN:pub:593799:deliveries:delivery_count"]
-    pub deliveries: i16,
+    pub delivery_count: i16,
     /// The ids of the queues that still lack the dead letter. Empty before the first attempt.
     pub missing_queues: Vec<u64>,
     /// An earlier attempt was rejected by a topic, an ACL or a policy.
-    #[deprecated = "RN:pub:9635228:was_refused:was_rejected"]
-    pub was_refused: bool,
+    pub was_rejected: bool,
 }
 
 impl DeadLetterCause {
@@ -66,8 +63,11 @@ impl DeadLetterCause {
     /// Records in the metrics that the message at `offset` was dropped for this cause, without becoming a dead letter.
     pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
         let id = partition.id();
-        let details =
-            DropDetails { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
+        let details = DropDetails {
+            topic: Some(&id.topic),
+            partition_offset: Some((id.index, offset.0)),
+            detail: "",
+        };
         let reason = match self {
             DeadLetterCause::Rejected => DropReason::Rejected,
             DeadLetterCause::Expired => DropReason::Expired,
@@ -94,14 +94,11 @@ enum DeadLetterOutcome {
 /// The result of one attempt to publish dead letters.
 #[derive(Default)]
 pub(crate) struct DeadLetterAttempt {
-    #[deprecated = "RN:pub:3712754:done:finished"]
-    pub done: Vec<DeadLetter>,
+    pub finished: Vec<DeadLetter>,
     /// The dead letters for the next attempt, in their order.
-    #[deprecated = "RN:pub:1585443:left:to_retry"]
-    pub left: Vec<DeadLetter>,
+    pub to_retry: Vec<DeadLetter>,
     /// The dead letters that can be stored only after a change of a setting, an ACL or a policy.
-    #[deprecated = "RN:pub:2860823:refused:rejected"]
-    pub refused: Vec<DeadLetter>,
+    pub rejected: Vec<DeadLetter>,
     /// The dead letters for which no queue is bound. Only the last attempt before a deletion fills this. Others put them in `to_retry`.
     pub unroutable: Vec<DeadLetter>,
     /// The dead letters without an at-least-once guarantee whose exchange a policy has removed. Their messages become ready again.
@@ -111,8 +108,7 @@ pub(crate) struct DeadLetterAttempt {
     /// Some dead letters have an at-least-once guarantee, but are unroutable or rejected by a topic.
     pub has_undeliverable: bool,
     pub has_failed: bool,
-    #[deprecated = "RN:pub:3806946:is_last:is_last_attempt"]
-    pub is_last: bool,
+    pub is_last_attempt: bool,
 }
 
 /// Makes one attempt to publish `dead_letters` to the dead-letter exchange of `queue`, as many from the front as fit in one batch. Returns them sorted by what has to happen next.
@@ -126,9 +122,9 @@ pub(crate) async fn publish_dead_letters(
     is_last_attempt: bool,
 ) -> DeadLetterAttempt {
     let mut publish_batch = PublishBatch::default();
-    let mut window = Window::default();
+    let mut window = RecordWindow::default();
     let mut outcomes = Vec::new();
-    publish_batch.exceeds_limits = is_last_attempt;
+    publish_batch.ignores_queue_limits = is_last_attempt;
     for dead_letter in &dead_letters {
         if !window.offsets.contains(&dead_letter.offset) {
             let fetched = queue_manager
@@ -149,18 +145,23 @@ pub(crate) async fn publish_dead_letters(
             ("__dlq.errors.topic", partition.id().topic.to_string()),
             ("__dlq.errors.partition", partition.id().index.to_string()),
             ("__dlq.errors.offset", dead_letter.offset.to_string()),
-            ("__dlq.errors.delivery.count", dead_letter.deliveries.to_string()),
+            ("__dlq.errors.delivery.count", dead_letter.delivery_count.to_string()),
             ("__dlq.errors.message", dead_letter.cause.name().to_owned()),
         ];
 
-        let entry =
-            window.since(dead_letter.offset).filter(|entry| entry.offset == dead_letter.offset);
+        let entry = window
+            .first_at_or_after(dead_letter.offset)
+            .filter(|entry| entry.offset == dead_letter.offset);
         outcomes.push(entry.map_or(DeadLetterOutcome::Dropped, |entry| {
             let topic_partition = (&*partition.id().topic, partition.id().index);
-            let message_id =
-                full_id_of(&entry.record(), topic_partition, entry.offset.0, entry.timestamp.0);
+            let message_id = full_message_id(
+                &entry.record(),
+                topic_partition,
+                entry.offset.0,
+                entry.timestamp.0,
+            );
             let origin_headers =
-                [&origin_headers[..], &[(FIRST_ID, message_id.into_owned())]].concat();
+                [&origin_headers[..], &[(ORIGINAL_ID_HEADER, message_id.into_owned())]].concat();
             route_dead_letter(
                 &queue_manager,
                 &mut publish_batch,
@@ -179,39 +180,42 @@ pub(crate) async fn publish_dead_letters(
     drop(window);
     if extend_deny_acls_to_targets(&queue_manager, &queue, &publish_batch).await.is_err() {
         return DeadLetterAttempt {
-            left: dead_letters,
+            to_retry: dead_letters,
             has_failed: true,
-            is_last: is_last_attempt,
+            is_last_attempt,
             ..DeadLetterAttempt::default()
         };
     }
 
     let untried = dead_letters.split_off(outcomes.len());
     // Messages below this offset keep the guarantee of an at-least-once policy that has ended.
-    let retained_end =
-        queue_manager.node().image().topology().kept_letters_end(queue.topic, partition.id().index);
+    let retained_end = queue_manager
+        .node()
+        .image()
+        .topology()
+        .retained_dead_letters_end(queue.topic, partition.id().index);
     let StoreResult { missed: mut all_missed_copies, error, .. } =
         publish_batch.store(queue_manager.clone()).await.check_for_recoveries(&queue_manager);
-    all_missed_copies.sort_unstable_by_key(|copy| copy.number);
+    all_missed_copies.sort_unstable_by_key(|copy| copy.record_index);
 
-    let has_exchange = queue.rules.dead_letter_exchange.is_some();
-    let is_at_least_once = queue.rules.is_at_least_once();
+    let has_exchange = queue.arguments.dead_letter_exchange.is_some();
+    let is_at_least_once = queue.arguments.is_at_least_once();
     let needs_binding =
         |outcome: &DeadLetterOutcome| *outcome == DeadLetterOutcome::Unroutable && is_at_least_once;
     let has_failed = all_missed_copies.iter().any(|copy| copy.cause != MissCause::Rejected)
         || outcomes.is_empty()
         || (!is_last_attempt && outcomes.iter().any(needs_binding));
     let mut attempt =
-        DeadLetterAttempt { has_failed, is_last: is_last_attempt, ..DeadLetterAttempt::default() };
+        DeadLetterAttempt { has_failed, is_last_attempt, ..DeadLetterAttempt::default() };
     for (mut dead_letter, outcome) in dead_letters.into_iter().zip(outcomes) {
         let awaits_binding = needs_binding(&outcome);
         let is_retained = outcome == DeadLetterOutcome::Unroutable
             && !awaits_binding
             && dead_letter.offset.0 < retained_end;
         if is_retained || outcome == DeadLetterOutcome::Denied {
-            dead_letter.was_refused = true;
+            dead_letter.was_rejected = true;
             attempt.has_protected = true;
-            attempt.refused.push(dead_letter);
+            attempt.rejected.push(dead_letter);
             continue;
         }
         if outcome == DeadLetterOutcome::Unroutable && !has_exchange {
@@ -236,10 +240,10 @@ pub(crate) async fn publish_dead_letters(
         attempt.has_undeliverable |= awaits_binding || (is_rejected && is_guaranteed);
 
         if missed_copies.is_empty() && !awaits_binding {
-            attempt.done.push(dead_letter);
+            attempt.finished.push(dead_letter);
         } else if is_rejected {
-            if !dead_letter.was_refused {
-                dead_letter.was_refused = true;
+            if !dead_letter.was_rejected {
+                dead_letter.was_rejected = true;
                 tracing::warn!(
                     topic = &*partition.id().topic,
                     offset = dead_letter.offset.0,
@@ -247,22 +251,22 @@ pub(crate) async fn publish_dead_letters(
                     "a topic refuses a dead letter; its message waits, and counts as unacknowledged"
                 );
             }
-            attempt.refused.push(dead_letter);
+            attempt.rejected.push(dead_letter);
         } else if is_last_attempt && awaits_binding {
             attempt.unroutable.push(dead_letter);
         } else {
-            attempt.left.push(dead_letter);
+            attempt.to_retry.push(dead_letter);
         }
     }
 
-    attempt.left.extend(untried);
+    attempt.to_retry.extend(untried);
     attempt
 }
 
 /// Returns the entries of `missed` for one message. `missed` is sorted by record index.
 fn missed_copies_of(missed: &[MissedCopy], record_index: i32) -> &[MissedCopy] {
-    let start = missed.partition_point(|copy| copy.number < record_index);
-    let end = missed.partition_point(|copy| copy.number <= record_index);
+    let start = missed.partition_point(|copy| copy.record_index < record_index);
+    let end = missed.partition_point(|copy| copy.record_index <= record_index);
     &missed[start..end]
 }
 
@@ -272,8 +276,10 @@ async fn extend_deny_acls_to_targets(
     source: &Queue,
     publish_batch: &PublishBatch,
 ) -> gateway::Result<()> {
-    let topic = |queue: &Queue| topic_of(&queue.declared.name.host, &queue.declared.name.local);
-    for target in publish_batch.first_visits.values() {
+    let topic = |queue: &Queue| {
+        queue_topic_name(&queue.declaration.name.host, &queue.declaration.name.local)
+    };
+    for target in publish_batch.new_dead_letter_targets.values() {
         queue_manager.node().protect_copies(&topic(source), &topic(target)).await?;
     }
     Ok(())
@@ -284,7 +290,7 @@ pub(crate) async fn dead_letter_overflow(
     queue_manager: &Arc<QueueManager>,
     rejected: Vec<(Arc<Queue>, Bytes)>,
 ) {
-    let timestamp = Timestamp(queue_manager.internal_client.stamp_ms());
+    let timestamp = Timestamp(queue_manager.internal_client.message_timestamp_ms());
     let mut publish_batch = PublishBatch::default();
     let mut rejected = rejected.into_iter().peekable();
 
@@ -301,7 +307,7 @@ pub(crate) async fn dead_letter_overflow(
             &[],
         );
         if !matches!(outcome, DeadLetterOutcome::Added(_)) {
-            DropReason::record_rejected_by_full_queue(1, &queue.declared.name);
+            DropReason::record_rejected_by_full_queue(1, &queue.declaration.name);
         }
 
         // A batch has dead letters of only one queue, because that queue's deny ACLs have to follow them.
@@ -312,8 +318,8 @@ pub(crate) async fn dead_letter_overflow(
                 complete_batch.store(queue_manager.clone()).await;
             } else {
                 DropReason::record_rejected_by_full_queue(
-                    complete_batch.batch.record_count().unsigned_abs() as usize,
-                    &queue.declared.name,
+                    complete_batch.builder.record_count().unsigned_abs() as usize,
+                    &queue.declaration.name,
                 );
             }
         }
@@ -333,10 +339,10 @@ fn route_dead_letter(
     origin_headers: &[(&str, String)],
 ) -> DeadLetterOutcome {
     let image = queue_manager.node().image();
-    let queue_name = &queue.declared.name;
-    let now = Timestamp(queue_manager.internal_client.stamp_ms());
+    let queue_name = &queue.declaration.name;
+    let now = Timestamp(queue_manager.internal_client.message_timestamp_ms());
     let Some(exchange) = queue
-        .rules
+        .arguments
         .dead_letter_exchange
         .as_ref()
         .and_then(|exchange_name| image.topology().exchange(&queue_name.host, exchange_name))
@@ -347,12 +353,15 @@ fn route_dead_letter(
     let original = Message::from_record(&entry.record(), entry.timestamp, &queue_name.local);
     let broker_death_count = next_broker_death_count(&original, queue, cause);
     let headers = dead_letter_headers(&original, queue, cause, now);
-    let key = queue.rules.dead_letter_key.as_deref().unwrap_or(original.key);
-    let properties =
-        Properties { headers: Some(headers.table()), expiration: None, ..original.parsed() };
+    let key = queue.arguments.dead_letter_key.as_deref().unwrap_or(original.key);
+    let properties = Properties {
+        headers: Some(headers.table()),
+        expiration: None,
+        ..original.parsed_properties()
+    };
     // The `BCC` routing keys are stored encrypted. A dead-letter routing key of the queue replaces them too.
     let encrypted_bcc =
-        if queue.rules.dead_letter_key.is_none() { original.blind_keys } else { None };
+        if queue.arguments.dead_letter_key.is_none() { original.encrypted_bcc } else { None };
     let decrypted_bcc = encrypted_bcc
         .map(|encrypted| super::bcc_encryption::decrypt_bcc_keys(image.topology(), encrypted));
     let bcc_properties = decrypted_bcc
@@ -372,16 +381,16 @@ fn route_dead_letter(
     }
 
     let route_check = RouteAclCheck {
-        routing: queue_manager,
+        queue_manager,
         topology: image.topology(),
         exchange,
-        keys: &keys,
+        routing_keys: &keys,
         properties: &properties,
         jms: original.jms,
     };
 
     if let Err(denial) = route_check.check_dead_letter(queue) {
-        broker::refusals::note(
+        broker::refusals::record_limit_hit(
             "amqp",
             &format_args!(
                 "a dead letter of queue {queue_name} waits, because of the ACL '{denial}'"
@@ -391,7 +400,7 @@ fn route_dead_letter(
     }
 
     let history = DeathHistory { headers: headers.table(), added_by_broker: broker_death_count };
-    targets.retain(|target| !history.forms_cycle_with(&target.declared.name.local));
+    targets.retain(|target| !history.forms_cycle_with(&target.declaration.name.local));
     // A retry goes only to the queues that were missed. If those are gone, it goes to all that are bound now, and some may get a
     // duplicate.
     if targets.iter().any(|target| missing_queues.contains(&target.id)) {
@@ -405,13 +414,15 @@ fn route_dead_letter(
         exchange: &exchange.name.local,
         key,
         properties: properties.encode().into(),
-        deaths: broker_death_count,
-        blind_keys: encrypted_bcc,
+        broker_death_count,
+        encrypted_bcc,
         ..original.clone()
     };
 
-    let sources =
-        dead_letter_sources(&topic_of(&queue_name.host, &queue_name.local), entry.record().headers);
+    let sources = dead_letter_sources(
+        &queue_topic_name(&queue_name.host, &queue_name.local),
+        entry.record().headers,
+    );
     let origin_headers = &[origin_headers, &[(DEAD_LETTER_SOURCES, sources)]].concat();
 
     // A dead letter is one record of the batch. So it is delayed only if the delay applies to all its queues.
@@ -434,7 +445,9 @@ fn route_dead_letter(
     let new_targets = targets
         .iter()
         .filter(|target| !returns_to_earlier_queue(&image, history.broker_entries(), target));
-    publish_batch.first_visits.extend(new_targets.map(|&target| (target.id, target.clone())));
+    publish_batch
+        .new_dead_letter_targets
+        .extend(new_targets.map(|&target| (target.id, target.clone())));
     let is_first_attempt = missing_queues.is_empty();
     crate::metrics::DEAD_LETTERS
         .fetch_add(is_first_attempt.into(), std::sync::atomic::Ordering::Relaxed);
@@ -449,17 +462,17 @@ fn returns_to_earlier_queue<'a>(
     deaths: impl Iterator<Item = Table<'a>>,
     target: &Queue,
 ) -> bool {
-    let name = &target.declared.name;
+    let name = &target.declaration.name;
     let mut visited_queues = deaths.filter_map(|death| death.get("queue")?.as_text());
     if !visited_queues.any(|queue| *queue == *name.local) {
         return false;
     }
 
     let inherited_acl_sources =
-        image.policy().acls().copies().sources_of(&topic_of(&name.host, &name.local));
+        image.policy().acls().copy_sources().sources_of(&queue_topic_name(&name.host, &name.local));
     visited_queues.all(|earlier_queue| {
         *earlier_queue == *name.local
-            || inherited_acl_sources.contains(&*topic_of(&name.host, earlier_queue))
+            || inherited_acl_sources.contains(&*queue_topic_name(&name.host, earlier_queue))
     })
 }
 
@@ -474,16 +487,20 @@ fn x_death_entries(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
 
 /// Whether an entry of `x-death` is for this queue and this cause.
 fn matches_death(death: &Table<'_>, queue: &Queue, cause: DeadLetterCause) -> bool {
-    death.get("queue") == Some(Value::text(&queue.declared.name.local))
+    death.get("queue") == Some(Value::text(&queue.declaration.name.local))
         && death.get("reason") == Some(Value::text(cause.name()))
 }
 
 /// Returns how many entries of `x-death` the broker has added, once `queue` has dead-lettered the message. A repeated death adds no entry.
 fn next_broker_death_count(message: &Message<'_>, queue: &Queue, cause: DeadLetterCause) -> usize {
-    let headers = message.parsed().headers.unwrap_or_default();
-    let history = DeathHistory { headers, added_by_broker: message.deaths };
+    let headers = message.parsed_properties().headers.unwrap_or_default();
+    let history = DeathHistory { headers, added_by_broker: message.broker_death_count };
     let is_repeated = history.broker_entries().any(|death| matches_death(&death, queue, cause));
-    if is_repeated { message.deaths } else { message.deaths.saturating_add(1) }
+    if is_repeated {
+        message.broker_death_count
+    } else {
+        message.broker_death_count.saturating_add(1)
+    }
 }
 
 /// The `x-death` header of a message.
@@ -515,9 +532,9 @@ fn dead_letter_headers(
     cause: DeadLetterCause,
     now: Timestamp,
 ) -> TableBuilder {
-    let properties = message.parsed();
+    let properties = message.parsed_properties();
     let old_headers = properties.headers.unwrap_or_default();
-    let queue_name = Value::text(&queue.declared.name.local);
+    let queue_name = Value::text(&queue.declaration.name.local);
     let reason = Value::text(cause.name());
     let is_same_death = |entry: &Table<'_>| matches_death(entry, queue, cause);
 
@@ -555,7 +572,7 @@ fn dead_letter_headers(
         header == b"x-death"
             || header.starts_with(b"x-last-death-")
             || header == b"BCC"
-            || (header == b"CC" && queue.rules.dead_letter_key.is_some())
+            || (header == b"CC" && queue.arguments.dead_letter_key.is_some())
     };
 
     let mut headers: TableBuilder =

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use broker::topology::{Binding, Exchange, Hop, Kind, Queue, Topology};
+use broker::topology::{Binding, Exchange, ExchangeType, Hop, Queue, Topology};
 use fields::{Properties, TableBuilder, Value};
 use records::Timestamp;
 
@@ -37,10 +37,10 @@ impl<'a> Delay<'a> {
         let has_no_delay = |Binding { source, .. }: &Binding| {
             topology
                 .exchange(&source.host, &source.local)
-                .is_some_and(|exchange| exchange.kind != Kind::Delayed)
+                .is_some_and(|exchange| exchange.kind != ExchangeType::Delayed)
         };
         let undelayed_queues = match exchange.kind {
-            Kind::Delayed => Vec::new(),
+            ExchangeType::Delayed => Vec::new(),
             _ => route_with_filter(topology, exchange, keys, properties, message.jms, &|hop| {
                 match hop {
                     Hop::Binding(binding) => has_no_delay(binding),
@@ -67,7 +67,7 @@ impl<'a> Delay<'a> {
         // Spring reads the header as a 32-bit integer, whose field type is `I`. `l` has 64 bits.
         let negated_delay =
             Value::Integer(-self.ms, if i32::try_from(self.ms).is_ok() { b'I' } else { b'l' });
-        let old_properties = message.parsed();
+        let old_properties = message.parsed_properties();
         let headers = old_properties.headers.into_iter().flatten();
         let headers: TableBuilder = headers
             .map(|(name, value)| {

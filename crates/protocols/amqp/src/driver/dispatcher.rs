@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::Partition;
-use broker::entries::Window;
-use broker::error::ReadRefusal;
-use broker::queues::{DirectQueue, Holder, progress_names};
-use broker::read::wait_for_more;
+use broker::entries::RecordWindow;
+use broker::error::PartitionReadError;
+use broker::queues::{ConsumerId, DirectQueue, progress_names};
+use broker::read::wait_for_records;
 use broker::topology::{EarlierTtl, Queue, QueueArguments, TopologyRequest};
 use env::clock::sleep;
 use futures_util::FutureExt;
@@ -35,7 +35,7 @@ use self::consumers::ConsumerSet;
 use self::pending_dead_letters::PendingDeadLetters;
 use super::dead_letters::{self, DeadLetter, DeadLetterAttempt};
 use super::queue_manager::QueueManager;
-use super::rpc::{QueueReply, QueueRequest};
+use super::rpc::{QueueRequest, QueueResponse};
 use super::slots::{
     DispatcherKey, DispatcherMessage, IdleSummary, Responder, needs_running_dispatcher,
 };
@@ -79,7 +79,7 @@ struct Dispatcher {
     /// Requests that are handled after the next complete dispatch pass.
     postponed_requests: Vec<(QueueRequest, Responder)>,
     /// The name under which the queue engine holds the records that wait for their dead letters.
-    dead_letter_holder: Holder,
+    dead_letter_holder: ConsumerId,
     dead_letters: PendingDeadLetters,
     /// The queue will be deleted once all its partitions have stored their dead letters.
     is_deleting: bool,
@@ -88,7 +88,7 @@ struct Dispatcher {
     /// A client has declared the queue while it was being deleted. So it is treated as new, and stays until its next last consumer leaves.
     is_redeclared: bool,
     /// The responses to the last consumers of an auto-delete queue. They wait for its deletion.
-    responses_after_deletion: Vec<(Responder, QueueReply)>,
+    responses_after_deletion: Vec<(Responder, QueueResponse)>,
     /// When the dispatcher began. The next two fields say when the queue was last used for `x-expires`, and when it last had any request.
     started_at: Duration,
     last_used_at: Duration,
@@ -103,7 +103,7 @@ struct Dispatcher {
     /// The TTLs that policies have replaced, each with the time at which that happened. A message keeps the TTL that it has arrived with.
     earlier_ttls: Vec<EarlierTtl>,
     /// Set if the last dispatch pass has stopped at records that cannot be read yet, as in tiered storage. The dispatcher must not end because of that: its end would count as a failed delivery of every record that its consumers hold.
-    read_stall: Option<ReadRefusal>,
+    read_stall: Option<PartitionReadError>,
     /// A consumer of a stream queue can take the records of another read at once.
     has_more_to_stream: bool,
     /// The offsets of a stream queue that were no messages at the last count.
@@ -113,7 +113,7 @@ struct Dispatcher {
 /// The state of one priority.
 struct PriorityLevel {
     progress: DirectQueue,
-    read_window: Window,
+    read_window: RecordWindow,
     /// Counts the window against the node's read-ahead budget.
     cache_permit: Option<tokio::sync::OwnedSemaphorePermit>,
     waiting_head: Option<WaitingHead>,
@@ -122,13 +122,13 @@ struct PriorityLevel {
 impl PriorityLevel {
     /// Returns how many records were requeued, or skipped by a selector, and wait for a consumer.
     fn requeued_count(&self) -> i64 {
-        let (ready, _) = self.progress.with(|progress| progress.open_counts());
+        let (ready, _) = self.progress.update(|progress| progress.in_flight_counts());
         ready
     }
 
     /// Returns how many records are with a consumer, or wait to become dead letters.
     fn acquired_count(&self) -> i64 {
-        let (_, acquired) = self.progress.with(|progress| progress.open_counts());
+        let (_, acquired) = self.progress.update(|progress| progress.in_flight_counts());
         acquired
     }
 }
@@ -158,18 +158,25 @@ async fn read_committed(
     queue_manager: &QueueManager,
     partition: &Arc<Partition>,
     from: Offset,
-    stall: &mut Option<ReadRefusal>,
-) -> Result<Window> {
+    stall: &mut Option<PartitionReadError>,
+) -> Result<RecordWindow> {
     let replicas = &queue_manager.internal_client.replicas;
-    match replicas.try_entries(partition, from, broker::read::Isolation::Committed).await {
-        Err(error) if error.awaits_bucket() || matches!(error, ReadRefusal::LostInBucket(_)) => {
+    match replicas.try_read_entries(partition, from, broker::read::Isolation::Committed).await {
+        Err(error)
+            if error.is_waiting_for_bucket()
+                || matches!(error, PartitionReadError::LostInBucket(_)) =>
+        {
             Err(unavailable(stall.insert(error)))
         }
         // The read has opened the log, whose last stable offset turns out to be lower.
         Ok(window) if window.offsets.is_empty() => {
             let start = partition.log_start();
-            let end = partition.last_stable();
-            Err(unavailable(stall.insert(ReadRefusal::OutOfRange { asked: from, start, end })))
+            let end = partition.last_stable_offset();
+            Err(unavailable(stall.insert(PartitionReadError::OutOfRange {
+                requested: from,
+                start,
+                end,
+            })))
         }
         outcome => Ok(outcome?),
     }
@@ -222,29 +229,30 @@ impl Dispatcher {
 
         let earlier_epochs = internal_client
             .replicas
-            .earlier_epochs(&partition, leader_epoch)
+            .end_offsets_of_earlier_epochs(&partition, leader_epoch)
             .await
             .map_err(unavailable)?;
         let epoch_start_offset = earlier_epochs.last().map_or(Offset::ZERO, |(_, end)| *end);
         let first_unfinished = priority_levels
             .iter()
-            .map(|priority_level| priority_level.with(|progress| progress.start()))
+            .map(|priority_level| priority_level.update(|progress| progress.start_offset()))
             .min()
             .unwrap_or_default();
         let may_be_claimed = summary.is_none()
-            && !queue.rules.is_stream()
+            && !queue.arguments.is_stream()
             && first_unfinished.max(partition.log_start()) < epoch_start_offset
             && queue_manager.node().image().brokers().count() > 1;
 
         let now = queue_manager.now();
         let mut dispatcher = Box::new(Dispatcher {
             // With one priority and no limit, the offsets alone tell how many messages wait.
-            backlog: (priority_levels.len() > 1 || queue.rules.is_limited()).then(Backlog::default),
+            backlog: (priority_levels.len() > 1 || queue.arguments.is_limited())
+                .then(Backlog::default),
             priority_levels: priority_levels
                 .into_iter()
                 .map(|progress| PriorityLevel {
                     progress,
-                    read_window: Window::default(),
+                    read_window: RecordWindow::default(),
                     cache_permit: None,
                     waiting_head: None,
                 })
@@ -280,7 +288,7 @@ impl Dispatcher {
             earlier_epochs,
         });
 
-        if let Some(backlog_counts) = summary.and_then(|summary| summary.tally) {
+        if let Some(backlog_counts) = summary.and_then(|summary| summary.backlog_counts) {
             dispatcher.restore_backlog_counts(*backlog_counts);
         }
         Ok(dispatcher)
@@ -302,11 +310,11 @@ impl Dispatcher {
             let seen_high_watermark = [(self.partition.clone(), self.partition.high_watermark())];
             let old_queue = self.queue.clone();
             self.refresh_metadata()?;
-            if deletion_flush.is_some() && old_queue.rules != self.queue.rules {
+            if deletion_flush.is_some() && old_queue.arguments != self.queue.arguments {
                 // The queue's arguments decide which partitions are asked.
                 deletion_flush = None;
             }
-            if self.should_requeue_dead_letters(&old_queue.rules) {
+            if self.should_requeue_dead_letters(&old_queue.arguments) {
                 dead_letter_attempt = None;
                 self.requeue_dead_letters();
             }
@@ -323,8 +331,8 @@ impl Dispatcher {
                     self.earlier_dead_letters_end.min(self.partition.high_watermark());
                 self.store_retained_dead_letters_end(now);
             }
-            if self.queue.rules.has_single_consumer {
-                self.consumers.choose_single_active(self.queue.rules.kind);
+            if self.queue.arguments.has_single_consumer {
+                self.consumers.choose_single_active(self.queue.arguments.kind);
             }
             let is_pass_complete = can_dispatch && self.dispatch().await?;
 
@@ -395,8 +403,8 @@ impl Dispatcher {
                 }
                 () = std::future::poll_fn(|context| self.consumers.poll_memory_granted(context)) => {}
                 _ = requests.recv_many(&mut new_requests, REQUESTS_PER_PASS_MAX) => {}
-                () = wait_for_more(&seen_high_watermark) => {}
-                Some(()) = OptionFuture::from(stall.as_ref().map(ReadRefusal::retry)) => {}
+                () = wait_for_records(&seen_high_watermark) => {}
+                Some(()) = OptionFuture::from(stall.as_ref().map(PartitionReadError::wait_before_retry)) => {}
                 () = sleep(sleep_time) => {}
             }
         }
@@ -405,7 +413,8 @@ impl Dispatcher {
     /// Whether records may be dispatched: the time in which consumers of the previous leader claim their records is over, and the high watermark is known.
     fn can_dispatch(&self, now: Duration) -> bool {
         now >= self.dispatch_starts_at
-            && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark())
+            && (self.partition.closed_log_offsets().is_some()
+                || self.partition.is_high_watermark_current())
     }
 
     /// Puts the messages that wait to be dead-lettered back into the queue, because nothing else has them.
@@ -417,12 +426,12 @@ impl Dispatcher {
     /// Builds the few values that the node keeps while this dispatcher is stopped, so that it can report the queue's length and restart the dispatcher in time.
     fn idle_summary(&self, high_watermark: Offset) -> IdleSummary {
         IdleSummary {
-            epoch: self.leader_epoch,
-            end: high_watermark,
-            ready: self.ready_count(),
-            start: self.first_unfinished_offset(),
+            leader_epoch: self.leader_epoch,
+            high_watermark,
+            ready_count: self.ready_count(),
+            first_unfinished_offset: self.first_unfinished_offset(),
             expires_ms: self.next_expiry_ms(),
-            tally: self.backlog_counts(),
+            backlog_counts: self.backlog_counts(),
         }
     }
 
@@ -435,8 +444,8 @@ impl Dispatcher {
 
         image.topology().earlier_ttls(queue.topic).clone_into(&mut self.earlier_ttls);
         let old_queue = std::mem::replace(&mut self.queue, queue);
-        if !Arc::ptr_eq(&old_queue, &self.queue) && old_queue.rules != self.queue.rules {
-            self.apply_changed_arguments(&old_queue.rules);
+        if !Arc::ptr_eq(&old_queue, &self.queue) && old_queue.arguments != self.queue.arguments {
+            self.apply_changed_arguments(&old_queue.arguments);
         }
         if old_queue.was_consumed && !self.queue.was_consumed {
             // A client has declared the queue again, so it waits for its next consumer.
@@ -449,7 +458,7 @@ impl Dispatcher {
                 .priority_levels
                 .iter()
                 .all(|priority_level| priority_level.progress.is_current());
-        Kind::Unavailable.unless(is_leader, "the queue has a new leader")
+        Kind::Unavailable.ensure(is_leader, "the queue has a new leader")
     }
 
     /// Limits the guarantee of an at-least-once dead-letter policy that has been removed to the messages that exist now.
@@ -464,7 +473,8 @@ impl Dispatcher {
 
         self.next_retained_end_check_at = now + TICK_INTERVAL;
         let image = self.queue_manager.node().image();
-        let Some(provisional) = image.topology().provisional_letters_end(topic, partition) else {
+        let Some(provisional) = image.topology().provisional_dead_letters_end(topic, partition)
+        else {
             return;
         };
 
@@ -473,7 +483,7 @@ impl Dispatcher {
             image.topic_by_id(topic).and_then(|topic_image| topic_image.partition(partition));
         if partition_state.is_some_and(|state| state.leader_epoch == self.leader_epoch) {
             let end = self.partition.high_watermark().0;
-            let request = TopologyRequest::KeepLetters { topic, partition, provisional, end };
+            let request = TopologyRequest::RetainDeadLetters { topic, partition, provisional, end };
             let queue_manager = self.queue_manager.clone();
             self.queue_manager
                 .internal_client
@@ -485,7 +495,11 @@ impl Dispatcher {
     fn retained_dead_letters_end(&self) -> Offset {
         let index = self.partition.id().index;
         Offset(
-            self.queue_manager.node().image().topology().kept_letters_end(self.queue.topic, index),
+            self.queue_manager
+                .node()
+                .image()
+                .topology()
+                .retained_dead_letters_end(self.queue.topic, index),
         )
     }
 
@@ -495,8 +509,8 @@ impl Dispatcher {
     /// The other dead letters of such a queue return after their next attempt.
     fn should_requeue_dead_letters(&self, old_arguments: &QueueArguments) -> bool {
         let deletes_itself =
-            self.queue.rules.expires_ms.is_some() || self.queue.declared.is_auto_delete;
-        self.queue.rules.dead_letter_exchange.is_none()
+            self.queue.arguments.expires_ms.is_some() || self.queue.declaration.is_auto_delete;
+        self.queue.arguments.dead_letter_exchange.is_none()
             && old_arguments.dead_letter_exchange.is_some()
             && self.dead_letters.len() > 0
             && !(deletes_itself
@@ -505,7 +519,7 @@ impl Dispatcher {
 
     /// Resets the cached counts and expiry times, which may be wrong after a policy has changed the queue's settings from `old_arguments`.
     fn apply_changed_arguments(&mut self, old_arguments: &QueueArguments) {
-        let queue_arguments = &self.queue.rules;
+        let queue_arguments = &self.queue.arguments;
         self.backlog =
             (self.backlog.is_some() || queue_arguments.is_limited()).then(Backlog::default);
         self.priority_levels
@@ -565,15 +579,19 @@ impl Dispatcher {
         self.send_deferred_responses();
 
         for priority_level in &mut self.priority_levels {
-            priority_level.read_window = Window::default();
+            priority_level.read_window = RecordWindow::default();
             priority_level.cache_permit = None;
         }
-        self.consumers.iter_mut().for_each(|consumer| consumer.read = None);
+        self.consumers.iter_mut().for_each(|consumer| consumer.cached_read = None);
 
         if self.may_have_records_to_trim() {
             self.trimmed_version = self.progress_version();
             // Deletes in the background the records that all consumers have finished.
-            self.queue_manager.internal_client.drivers.register.review(&self.partition);
+            self.queue_manager
+                .internal_client
+                .drivers
+                .claim_collector
+                .schedule_review(&self.partition);
         }
 
         let is_idle = self.consumers.is_empty()
@@ -586,7 +604,9 @@ impl Dispatcher {
     fn first_unfinished_offset(&self) -> Offset {
         self.priority_levels
             .iter()
-            .map(|priority_level| priority_level.progress.with(|progress| progress.start()))
+            .map(|priority_level| {
+                priority_level.progress.update(|progress| progress.start_offset())
+            })
             .min()
             .unwrap_or_default()
     }
@@ -595,7 +615,7 @@ impl Dispatcher {
     fn progress_version(&self) -> u64 {
         self.priority_levels
             .iter()
-            .map(|priority_level| priority_level.progress.with(|progress| progress.version()))
+            .map(|priority_level| priority_level.progress.update(|progress| progress.version()))
             .sum()
     }
 
@@ -633,22 +653,22 @@ impl Dispatcher {
     /// Applies the result of an attempt to publish dead letters. Marks the records as done whose dead letters are stored or dropped, and makes those ready again whose dead-letter exchange was removed (`orphaned`).
     fn apply_dead_letter_attempt(&mut self, mut attempt: DeadLetterAttempt) {
         self.dead_letters.apply_purge(&mut attempt);
-        for DeadLetter { level: priority_level, offset, .. } in attempt.orphaned.drain(..) {
+        for DeadLetter { priority_level, offset, .. } in attempt.orphaned.drain(..) {
             let offsets = offset..offset.next();
             let holder = &self.dead_letter_holder;
             // `false`: this does not count as a failed delivery.
             self.priority_levels[priority_level]
                 .progress
-                .with(|progress| progress.put_back(holder, offsets.clone(), false));
+                .update(|progress| progress.release_records(holder, offsets.clone(), false));
             self.on_records_requeued(offsets);
         }
 
         // Of several failed attempts in a row, only the first is logged.
         let (finished, is_first_failure) = self.dead_letters.finish_attempt(attempt);
-        for DeadLetter { level: priority_level, offset, .. } in finished {
+        for DeadLetter { priority_level, offset, .. } in finished {
             self.priority_levels[priority_level]
                 .progress
-                .with(|progress| progress.finish(offset..offset.next()));
+                .update(|progress| progress.mark_done(offset..offset.next()));
         }
         if is_first_failure {
             tracing::warn!(
@@ -659,11 +679,11 @@ impl Dispatcher {
     }
 
     /// Makes all records that `holder` has acquired ready again, in every priority level.
-    fn release_records(&mut self, holder: &Holder, kind: ReleaseKind) {
+    fn release_records(&mut self, holder: &ConsumerId, kind: ReleaseKind) {
         let counts_as_delivery = kind == ReleaseKind::FailedDelivery;
         for priority_level in &self.priority_levels {
-            priority_level.progress.with(|progress| {
-                progress.put_back(holder, Offset::ZERO..Offset::MAX, counts_as_delivery);
+            priority_level.progress.update(|progress| {
+                progress.release_records(holder, Offset::ZERO..Offset::MAX, counts_as_delivery);
             });
         }
         self.on_records_requeued(Offset::ZERO..Offset::MAX);

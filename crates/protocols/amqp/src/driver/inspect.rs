@@ -8,7 +8,7 @@ use broker::access::{Action, Resource};
 use broker::queues::progress_names;
 use broker::read::Isolation;
 use broker::topology::{
-    Binding, DEFAULT_HOST, Exchange, Kind as ExchangeKind, Name, Queue, Target, Topology,
+    Binding, DEFAULT_HOST, Exchange, ExchangeType as ExchangeKind, Name, Queue, Target, Topology,
 };
 use broker::{Image, TopicImage};
 use env::clock::timeout;
@@ -16,10 +16,10 @@ use fields::{Properties, TableBuilder, Value};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Gateway, Kind, PartitionId, Result};
-use insight::permission::{PermissionQuery, Verdict};
+use insight::permission::{PermissionDecision, PermissionQuery};
 use insight::{
-    DeliveryStatus, Inspect, Inspector, MessageLocation, Need, Pending, Progress, Question, Reader,
-    RoutePlan, Selector, State, Step,
+    DeliveryState, DeliveryStatus, Inspect, Inspector, MessageLocation, Progress, Question,
+    ReaderBacklog, ReaderProgress, RecordFilter, RequiredPermission, RoutePlan, RouteStep,
 };
 use records::Offset;
 use records::delivery::QueueId;
@@ -28,10 +28,10 @@ use crate::agent::AmqpAgent;
 use crate::driver::capacity;
 use crate::driver::publish_batch::{route_message, validate_routing_keys};
 use crate::driver::queue_manager::QueueManager;
-use crate::driver::rpc::{ConsumerView, Depth, QueueReply, QueueRequest};
+use crate::driver::rpc::{ConsumerView, Depth, QueueRequest, QueueResponse};
 use crate::driver::slots::DispatcherSlot;
 use crate::message::{DispatchInfo, Jms};
-use crate::naming::{exchange_resource, topic_of};
+use crate::naming::{exchange_resource, queue_topic_name};
 
 /// How long a view waits for the dispatchers.
 const QUEUE_STATS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,7 +47,11 @@ pub(crate) struct QueueInspector {
 
 impl Inspect for QueueInspector {
     /// Reports the backlog of each queue partition that this node leads.
-    fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
+    fn reader_backlogs<'a>(
+        &'a self,
+        _: &'a Inspector,
+        _: bool,
+    ) -> BoxFuture<'a, Vec<ReaderBacklog>> {
         Box::pin(async move {
             let node = self.queue_manager.node();
             let deadline = self.queue_manager.now() + QUEUE_STATS_TIMEOUT;
@@ -58,7 +62,7 @@ impl Inspect for QueueInspector {
             let first_live_node =
                 image.brokers().find(|broker| !broker.fenced).map(|broker| broker.id);
             // A stream queue has no backlog, because its consumers remove no message.
-            let queues = image.topology().queues().filter(|queue| !queue.rules.is_stream());
+            let queues = image.topology().queues().filter(|queue| !queue.arguments.is_stream());
             for (queue, topic) in
                 queues.filter_map(|queue| Some((queue, image.topic_by_id(queue.topic)?)))
             {
@@ -80,7 +84,7 @@ impl Inspect for QueueInspector {
     }
 
     /// Reports whether the queue on a message's topic has delivered that message.
-    fn standings<'a>(
+    fn delivery_statuses<'a>(
         &'a self,
         inspector: &'a Inspector,
         location: &'a MessageLocation,
@@ -89,16 +93,16 @@ impl Inspect for QueueInspector {
     }
 
     /// Lists where the undelivered messages of the queue `name` are: one entry for each priority level of each partition that this node leads.
-    fn pending<'a>(
+    fn reader_progress<'a>(
         &'a self,
         inspector: &'a Inspector,
         name: &'a str,
-    ) -> BoxFuture<'a, Vec<Pending>> {
+    ) -> BoxFuture<'a, Vec<ReaderProgress>> {
         let image = self.queue_manager.node().image();
         let mut entries = Vec::new();
         let matching_queues = image.topology().queues().filter(|queue| {
-            name.ends_with(&*queue.declared.name.local)
-                && display_name(&queue.declared.name) == name
+            name.ends_with(&*queue.declaration.name.local)
+                && display_name(&queue.declaration.name) == name
         });
 
         for (queue, topic) in
@@ -108,13 +112,20 @@ impl Inspect for QueueInspector {
                 .queue_manager
                 .partition_indexes(queue)
                 .map(|index| PartitionId::of(topic, index));
-            for partition in partitions.filter(|partition| inspector.led(*partition).is_some()) {
+            for partition in
+                partitions.filter(|partition| inspector.leader_partition(*partition).is_some())
+            {
                 entries.extend(progress_names(queue).enumerate().map(
-                    |(priority_level, progress_name)| Pending {
-                        reader: Reader::new("queue", name, Some(&topic.name), Need::Topic),
+                    |(priority_level, progress_name)| ReaderProgress {
+                        reader: ReaderBacklog::new(
+                            "queue",
+                            name,
+                            Some(&topic.name),
+                            RequiredPermission::Topic,
+                        ),
                         partition,
                         progress: Progress::Queue(progress_name.to_string()),
-                        selector: vec![priority_level.to_string()],
+                        filter_terms: vec![priority_level.to_string()],
                     },
                 ));
             }
@@ -123,12 +134,12 @@ impl Inspect for QueueInspector {
     }
 
     /// Returns a filter for the records of the priority level that `pending` names. `None` if `pending` is not about a known queue, or names no level.
-    fn selects<'a>(&self, pending: &'a Pending) -> Option<Selector<'a>> {
+    fn record_filter<'a>(&self, pending: &'a ReaderProgress) -> Option<RecordFilter<'a>> {
         if pending.reader.backlog.kind != "queue" {
             return None;
         }
 
-        let priority_level: u8 = pending.selector.first()?.parse().ok()?;
+        let priority_level: u8 = pending.filter_terms.first()?.parse().ok()?;
         let queue = self
             .queue_manager
             .node()
@@ -137,15 +148,16 @@ impl Inspect for QueueInspector {
             .queue_of(pending.partition.topic_id())?
             .clone();
         Some(Box::new(move |record| {
-            queue.rules.level_of(DispatchInfo::from_record(record).priority) == priority_level
+            queue.arguments.priority_level(DispatchInfo::from_record(record).priority)
+                == priority_level
         }))
     }
 
-    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
+    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<PermissionDecision> {
         crate::permissions::explain_permission(gateway, query)
     }
 
-    fn route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
+    fn plan_route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
         matches!(&*query.protocol, "amqp" | "stomp").then(|| explain_route(agent, query))
     }
 }
@@ -166,7 +178,7 @@ impl QueueInspector {
         )
         .await?
         {
-            Ok(QueueReply::Counted(depth)) => Some(depth),
+            Ok(QueueResponse::Counted(depth)) => Some(depth),
             _ => None,
         }
     }
@@ -179,14 +191,14 @@ impl QueueInspector {
         topic: &TopicImage,
         partition_index: i32,
         deadline: Option<Duration>,
-    ) -> Reader {
-        let mut report = Reader::new(
+    ) -> ReaderBacklog {
+        let mut report = ReaderBacklog::new(
             "queue",
-            &display_name(&queue.declared.name),
+            &display_name(&queue.declaration.name),
             Some(&topic.name),
-            Need::Topic,
+            RequiredPermission::Topic,
         );
-        report.letter_topics = dead_letter_topics(image.topology(), queue);
+        report.dead_letter_topics = dead_letter_topics(image.topology(), queue);
         let depth = self
             .request_depth(
                 queue,
@@ -205,7 +217,7 @@ impl QueueInspector {
             None
         };
         if depth.is_some_and(|depth| depth.ready + depth.unacknowledged > 0) {
-            report.heads.push((
+            report.first_unsettled_offsets.push((
                 PartitionId::of(topic, partition_index),
                 self.first_unfinished_offset(queue, partition_index).0,
             ));
@@ -218,12 +230,12 @@ impl QueueInspector {
         if let Some(DispatcherSlot::Idle(summary)) =
             self.queue_manager.dispatchers.lock().get(&(queue.topic, queue.id, partition))
         {
-            return summary.start;
+            return summary.first_unfinished_offset;
         }
         let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
         let progress_store = &self.queue_manager.internal_client.drivers.queues;
         let priority_levels = progress_names(queue)
-            .filter_map(|name| progress_store.open_excerpt(&name, id, Offset::ZERO, 1));
+            .filter_map(|name| progress_store.describe_open_queue(&name, id, Offset::ZERO, 1));
         priority_levels.map(|progress| progress.start()).min().unwrap_or_default()
     }
 
@@ -238,7 +250,7 @@ impl QueueInspector {
         let deadline = self.queue_manager.now() + QUEUE_STATS_TIMEOUT;
         let topic = image.topic_by_id(location.partition.topic_id())?;
         let queue = image.topology().queue_of(topic.id)?;
-        let partition = inspector.led(location.partition)?;
+        let partition = inspector.leader_partition(location.partition)?;
         let report =
             self.partition_backlog(&image, queue, topic, partition_index, Some(deadline)).await;
 
@@ -254,13 +266,13 @@ impl QueueInspector {
         {
             return Some(DeliveryStatus::new(
                 report,
-                State::Skipped,
+                DeliveryState::Skipped,
                 "it is full, and refuses messages",
             ));
         }
 
         // Each priority has its own progress.
-        let has_priorities = queue.rules.level_of(u8::MAX) > 0;
+        let has_priorities = queue.arguments.priority_level(u8::MAX) > 0;
         if has_priorities && let Some(offset) = location.offset.map(Offset) {
             let window = self
                 .queue_manager
@@ -269,20 +281,24 @@ impl QueueInspector {
                 .read_entries(&partition, offset, Isolation::Committed)
                 .await
                 .ok()?;
-            priority_level = queue
-                .rules
-                .level_of(DispatchInfo::from_record(&window.since(offset)?.record()).priority);
+            priority_level = queue.arguments.priority_level(
+                DispatchInfo::from_record(&window.first_at_or_after(offset)?.record()).priority,
+            );
         }
 
         let mut status = inspector
-            .in_queue(report, &progress_names(queue).nth(priority_level.into())?, location)
+            .delivery_status_in_queue(
+                report,
+                &progress_names(queue).nth(priority_level.into())?,
+                location,
+            )
             .await;
         if let Some(holder) = status.holder.take() {
             // A consumer holds records under its numeric id. Any other holder is the dispatcher's own, for dead letters.
             let Ok(consumer_id) = holder.parse() else {
                 return Some(DeliveryStatus::new(
                     status.reader,
-                    State::Waiting,
+                    DeliveryState::Waiting,
                     "to become a dead letter",
                 ));
             };
@@ -311,7 +327,7 @@ fn display_name(Name { host: vhost, local }: &Name) -> String {
 /// Returns the topics of some queues that a queue's dead-letter exchange routes to. Without a fixed dead-letter routing key, any queue that is bound to that exchange counts.
 fn dead_letter_topics(
     topology: &Topology,
-    Queue { declared, rules: queue_arguments, .. }: &Queue,
+    Queue { declaration: declared, arguments: queue_arguments, .. }: &Queue,
 ) -> Vec<String> {
     let vhost = &declared.name.host;
     let Some(exchange) = queue_arguments
@@ -329,7 +345,7 @@ fn dead_letter_topics(
             queues
                 .into_iter()
                 .take(DEAD_LETTER_QUEUES_MAX)
-                .map(|queue| &*queue.declared.name.local)
+                .map(|queue| &*queue.declaration.name.local)
                 .collect()
         }
         None => {
@@ -341,7 +357,7 @@ fn dead_letter_topics(
                 .collect()
         }
     };
-    names.into_iter().map(|name| topic_of(vhost, name)).collect()
+    names.into_iter().map(|name| queue_topic_name(vhost, name)).collect()
 }
 
 /// Explains for `walser route` how a message would be routed: one step for each binding on its way, and the topics that it reaches. Steps are left out if the caller may not describe their exchange or queue.
@@ -366,16 +382,16 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
         Some(default_exchange) if name.is_empty() => {
             connection.require_on_queue(Action::Describe, key).map(|()| default_exchange.clone())?
         }
-        _ => connection.exchange(name, Action::Describe)?,
+        _ => connection.authorized_exchange(name, Action::Describe)?,
     };
 
-    Kind::Invalid.unless(
+    Kind::Invalid.ensure(
         query.headers.keys().all(|name| name.len() < 256),
         "The name of a header has at most 255 bytes.",
     )?;
     if first_exchange.is_internal {
         let gets_message = false;
-        let steps = vec![Step::new(
+        let steps = vec![RouteStep::new(
             "exchange",
             &first_exchange.name.local,
             gets_message,
@@ -400,7 +416,8 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
 
     let matched_bindings = matched_bindings.into_inner();
     let queues = route_message(topology, &first_exchange, &[key], &properties, Jms::default());
-    let may_describe = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
+    let may_describe =
+        |resource: String| agent.is_allowed(Action::Describe, Resource::topic(&resource));
     let mut steps = Vec::new();
     let mut exchanges_to_visit = vec![&*first_exchange];
     // Visits the exchanges breadth first; the list grows on the way.
@@ -417,7 +434,7 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
             let exists = topology.exchange(vhost, alternate).is_some();
             (
                 exchange_resource(vhost, alternate),
-                Step::new(
+                RouteStep::new(
                     "exchange",
                     alternate,
                     exists,
@@ -443,20 +460,20 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
                     next_exchange_names.extend(is_match.then_some(&**target));
                     (
                         exchange_resource(vhost, target),
-                        Step::new("exchange", target, is_match, explanation),
+                        RouteStep::new("exchange", target, is_match, explanation),
                     )
                 }
                 Target::Queue(target) => {
-                    let gets_message =
-                        is_match && queues.iter().any(|queue| queue.declared.name.local == *target);
+                    let gets_message = is_match
+                        && queues.iter().any(|queue| queue.declaration.name.local == *target);
                     let explanation = if is_match && !gets_message {
                         format!("{explanation}, but its selector does not")
                     } else {
                         explanation
                     };
                     (
-                        topic_of(vhost, target),
-                        Step::new(
+                        queue_topic_name(vhost, target),
+                        RouteStep::new(
                             "queue",
                             &display_name(&Name::new(vhost, target.clone())),
                             gets_message,
@@ -475,15 +492,17 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
             } else {
                 "there is no such queue"
             };
-            exchange_steps
-                .push((topic_of(vhost, key), Step::new("queue", &name, gets_message, explanation)));
+            exchange_steps.push((
+                queue_topic_name(vhost, key),
+                RouteStep::new("queue", &name, gets_message, explanation),
+            ));
         } else if matching.len() + not_matching.len() == 0 {
             let gets_message = false;
             exchange_steps.insert(
                 0,
                 (
                     exchange_resource(vhost, name),
-                    Step::new("exchange", name, gets_message, "it has no binding"),
+                    RouteStep::new("exchange", name, gets_message, "it has no binding"),
                 ),
             );
         }
@@ -512,7 +531,8 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
         .filter_map(|queue| Some((image.topic_by_id(queue.topic)?.name.clone(), Some(key.into()))));
     let config = agent.gateway().config();
     let is_shared_with_mqtt = (vhost, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE);
-    let mqtt_topic_name = if is_shared_with_mqtt { config.mqtt.name_of_key(key) } else { None };
+    let mqtt_topic_name =
+        if is_shared_with_mqtt { config.mqtt.mqtt_topic_of_routing_key(key) } else { None };
     let mqtt_log_topic = mqtt_topic_name.map(|name| {
         let mapping = config.mqtt.rule_for(&name);
         (mapping.topic.clone(), name.strip_prefix(&*mapping.prefix).map(Into::into))
@@ -523,7 +543,7 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
 /// Says why a binding of an exchange matches a message, or why it does not.
 fn explain_binding(exchange: &Exchange, binding: &Binding, is_match: bool) -> String {
     let name = &exchange.name.local;
-    match (exchange.routing(), is_match) {
+    match (exchange.routing_type(), is_match) {
         (ExchangeKind::ConsistentHash, true) => format!("the hash of '{name}' chooses it"),
         (ExchangeKind::ConsistentHash, false) => format!("the hash of '{name}' chooses another"),
         (ExchangeKind::Fanout, _) => format!("'{name}' is a fanout exchange"),

@@ -49,12 +49,10 @@ pub(crate) struct ProcessStats {
     pub open_files: Option<usize>,
     pub open_files_max: Option<usize>,
     /// Some requests are waiting for memory from the node's budget.
-    #[deprecated = "RN:pub:293303:lacks_memory:is_low_on_memory"]
-    pub lacks_memory: bool,
+    pub is_low_on_memory: bool,
     /// A disk accepts no records once its free space is below this.
     pub disk_reserve_bytes: Option<u64>,
-    #[deprecated = "RN:pub:5998166:ports:listeners"]
-    pub ports: Vec<ListenerInfo>,
+    pub listeners: Vec<ListenerInfo>,
 }
 
 link::request!(NodeStatsRequest, "amqp.census", Read, Background => Result<NodeStatsResponse>);
@@ -105,7 +103,7 @@ fn client_view(
     client: &Client,
     ids: Option<&BTreeSet<String>>,
 ) -> Option<ClientView> {
-    let connection_number = client.number?;
+    let connection_number = client.connection_number?;
     let id = format!("{}-{connection_number}", queue_manager.node().id);
     if ids.is_some_and(|ids| !ids.contains(&id)) {
         return None;
@@ -114,8 +112,8 @@ fn client_view(
     Some(ClientView {
         id,
         peer: queue_manager.all_connections.get(connection_number)?.peer,
-        host: client.host.clone(),
-        greeting: client.greeting.get()?.clone(),
+        vhost: client.vhost.clone(),
+        handshake: client.handshake.get()?.clone(),
         channels: client.channel_views(),
     })
 }
@@ -126,14 +124,14 @@ pub(crate) fn read_process_stats(queue_manager: &QueueManager) -> ProcessStats {
     let replicas = &queue_manager.internal_client.replicas;
     ProcessStats {
         uptime: queue_manager.now().saturating_sub(queue_manager.started_at),
-        processors: monitor::process::processors(),
+        processors: monitor::process::available_cores(),
         resident_bytes: monitor::process::resident_bytes(env),
         memory_bytes_max: monitor::process::memory_bytes_max(env),
         open_files: monitor::process::open_files(env),
         open_files_max: monitor::process::open_files_max(env),
-        lacks_memory: replicas.budget.has_line(),
+        is_low_on_memory: replicas.budget.has_waiting_requests(),
         disk_reserve_bytes: replicas.log_dirs.dirs().filter_map(|dir| dir.reserve_bytes()).max(),
-        ports: queue_manager.listeners.lock().clone(),
+        listeners: queue_manager.listeners.lock().clone(),
     }
 }
 
@@ -149,7 +147,11 @@ impl QueueManager {
         let requests = live_nodes.map(|node| async move {
             (
                 node.id,
-                self.internal_client.router.at_node(node.id, request, RESPONSE_TIMEOUT).await.ok(),
+                self.internal_client
+                    .router
+                    .call_node(node.id, request, RESPONSE_TIMEOUT)
+                    .await
+                    .ok(),
             )
         });
         join_all(Vec::from_iter(requests)).await

@@ -6,7 +6,7 @@ use std::time::Duration;
 use broker::TopicImage;
 use broker::topology::{Queue, TopologyRequest};
 use env::clock::{Deadline, sleep};
-use gateway::limits::RETRY_PAUSE;
+use gateway::limits::RETRY_BACKOFF;
 use gateway::{Kind, PartitionId, Position, Result, unavailable};
 
 use super::queue_manager::QueueManager;
@@ -41,7 +41,7 @@ impl QueueManager {
 
     /// Whether a queue and its topic were made for one connection. Such a topic is deleted without a check for other consumers, because a group that subscribes to a pattern would otherwise leave one behind for each client.
     pub(super) fn is_connection_private(&self, queue: &Queue) -> bool {
-        queue.declared.owner.is_some()
+        queue.declaration.owner.is_some()
             && self.node().image().topology().queue_starts(queue.topic).is_none()
     }
 
@@ -53,7 +53,8 @@ impl QueueManager {
         let mut ranges = Vec::new();
         for (partition_index, _) in (0..).zip(&topic.partitions) {
             let locate = |position| {
-                self.internal_client.locate(PartitionId::of(topic, partition_index), position)
+                self.internal_client
+                    .resolve_offset(PartitionId::of(topic, partition_index), position)
             };
             ranges.push(locate(Position::Start).await?..locate(Position::AfterWritten).await?);
         }
@@ -73,15 +74,15 @@ impl QueueManager {
         let deadline = Deadline::after(COORDINATOR_LOAD_TIMEOUT);
         let first_needed = loop {
             if let Some(offsets) =
-                self.internal_client.drivers.register.first_needed_by_others(topic).await
+                self.internal_client.drivers.claim_collector.first_needed_by_others(topic).await
             {
                 break offsets;
             }
-            Kind::Unavailable.unless(
+            Kind::Unavailable.ensure(
                 !deadline.has_passed(),
                 "cannot tell whether consumer groups need the queue's topic; see 'walser cluster check'",
             )?;
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         };
         Ok(first_needed.into_iter().any(|(partition_index, needed_offset)| {
             let offsets = offset_ranges.and_then(|offset_ranges| {

@@ -7,45 +7,38 @@ use crate::message::SelectorInput;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, Topology, table};
+use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, Topology, parse_table};
 use broker::{Image, NodeId, TopicImage};
 use bytes::Bytes;
 use fields::{Properties, Value};
 use futures_util::{StreamExt, stream};
 use gateway::filter::Selector;
-use gateway::limits::{CALL_TIME_MAX, NODE_WAIT, PACKED_BYTES_MAX};
-use gateway::{Error, Flow, Kind, RecoveryCheck, Result};
+use gateway::limits::{CALL_TIME_MAX, NODE_TIMEOUT, PACKED_BYTES_MAX};
+use gateway::{Error, Kind, RecoveryCheck, Result, WriteFlow};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
 use super::capacity::{CapacityReservation, rejects_at_limit};
 use super::queue_manager::QueueManager;
-use super::rpc::QueueReply;
+use super::rpc::QueueResponse;
 use crate::limits::{ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX, ROUTING_WORDS_MAX};
-use crate::message::{DispatchInfo, Jms, Message, SELECTOR};
-use crate::naming::REPLY_QUEUE;
+use crate::message::{DispatchInfo, Jms, Message, SELECTOR_ARGUMENT};
+use crate::naming::DIRECT_REPLY_QUEUE;
 
 /// Published messages, with the queue partitions that each one goes to.
 pub(crate) struct PublishBatch {
-    #[deprecated = "RN:pub:7756932:batch:builder"]
-    pub batch: BatchBuilder,
+    pub builder: BatchBuilder,
     /// The indexes of the records for each partition, by queue id and partition.
-    #[deprecated = "RN:pub:3388352:parts:indexes_by_partition"]
-    pub parts: BTreeMap<(u64, i32), (Arc<Queue>, Vec<i32>)>,
-    #[deprecated = "RN:pub:8258539:replies:direct_replies"]
-    pub replies: BTreeMap<ReplyAddress, Vec<i32>>,
-    #[deprecated = "RN:pub:2667123:copies:copy_count"]
-    pub copies: usize,
+    pub indexes_by_partition: BTreeMap<(u64, i32), (Arc<Queue>, Vec<i32>)>,
+    pub direct_replies: BTreeMap<ReplyAddress, Vec<i32>>,
+    pub copy_count: usize,
     /// The indexes of the delayed records, in ascending order.
-    #[deprecated = "RN:pub:9169037:delayed:delayed_indexes"]
-    pub delayed: Vec<i32>,
+    pub delayed_indexes: Vec<i32>,
     /// If set, a queue that rejects messages at its limit accepts the records although it is full.
-    #[deprecated = "RN:pub:5714816:exceeds_limits:ignores_queue_limits"]
-    pub exceeds_limits: bool,
+    pub ignores_queue_limits: bool,
     /// The queues that get a dead letter whose message they have not had before, by id.
-    #[deprecated = "RN:pub:1580697:first_visits:new_dead_letter_targets"]
-    pub first_visits: BTreeMap<u64, Arc<Queue>>,
+    pub new_dead_letter_targets: BTreeMap<u64, Arc<Queue>>,
     /// `None` for the node's own messages, which do not wait for free disk space.
-    write_flow: Option<Flow>,
+    write_flow: Option<WriteFlow>,
 }
 
 /// The result of storing a batch. Every copy that is not in `missed` is stored.
@@ -53,25 +46,20 @@ pub(crate) struct PublishBatch {
 pub(crate) struct StoreResult {
     pub missed: Vec<MissedCopy>,
     /// The rejected messages that full queues want as dead letters.
-    #[deprecated = "RN:pub:740305:overflow:to_dead_letter"]
-    pub overflow: Vec<(Arc<Queue>, Bytes)>,
+    pub to_dead_letter: Vec<(Arc<Queue>, Bytes)>,
     /// The full queues, each with the number of messages that it has rejected.
-    #[deprecated = "RN:pub:4094797:full:full_queues"]
-    pub full: Vec<(Arc<Queue>, usize)>,
+    pub full_queues: Vec<(Arc<Queue>, usize)>,
     /// The most serious error. One with an unknown outcome takes precedence over a rejection.
     pub error: Option<Error>,
-    #[deprecated = "RN:pub:8540648:parts:appends"]
-    pub parts: Vec<PartitionAppend>,
+    pub appends: Vec<PartitionAppend>,
     /// The ids of the queues that were deleted before they had their messages.
-    #[deprecated = "RN:pub:9640710:deleted:deleted_queues"]
-    pub deleted: Vec<u64>,
+    pub deleted_queues: Vec<u64>,
 }
 
 /// A copy of a message that a queue lacks.
 pub(crate) struct MissedCopy {
     /// The index of the message in its batch.
-    #[deprecated = "RN:pub:6030909:number:record_index"]
-    pub number: i32,
+    pub record_index: i32,
     /// Zero for a direct reply.
     pub queue_id: u64,
     pub cause: MissCause,
@@ -97,7 +85,7 @@ pub(crate) enum MissCause {
 impl MissCause {
     /// Classifies the error of an append, and counts it if a limit has caused it.
     fn from_error(error: &Error) -> MissCause {
-        error.note_limit("amqp");
+        error.record_if_limit_exceeded("amqp");
         if MissCause::is_permanent_rejection(error) {
             MissCause::Rejected
         } else {
@@ -114,20 +102,20 @@ impl MissCause {
 impl StoreResult {
     /// Checks whether the partition of each append has had an unclean recovery since, which may have discarded the records. If so, they count as missed.
     pub(crate) fn check_for_recoveries(mut self, queue_manager: &QueueManager) -> StoreResult {
-        let appends = std::mem::take(&mut self.parts);
+        let appends = std::mem::take(&mut self.appends);
         for PartitionAppend { queue, record_indexes, recovery_check } in &appends {
-            if let Err(error) = recovery_check.confirm(queue_manager.node()) {
+            if let Err(error) = recovery_check.require_no_recovery_since(queue_manager.node()) {
                 self.record_failure(queue.id, record_indexes, error);
             }
         }
-        self.parts = appends;
+        self.appends = appends;
         self
     }
 
     /// Returns for each stored copy its record index, and whether its queue still existed.
     pub(crate) fn stored_copies(&self) -> impl Iterator<Item = (i32, bool)> {
-        self.parts.iter().flat_map(|append| {
-            let has_queue = !self.deleted.contains(&append.queue.id);
+        self.appends.iter().flat_map(|append| {
+            let has_queue = !self.deleted_queues.contains(&append.queue.id);
             append.record_indexes.iter().map(move |index| (*index, has_queue))
         })
     }
@@ -135,7 +123,7 @@ impl StoreResult {
     /// Records that an error has kept these messages out of a queue.
     fn record_failure(&mut self, queue_id: u64, record_indexes: &[i32], error: Error) {
         let missed_copy = |&record_index| MissedCopy {
-            number: record_index,
+            record_index,
             queue_id,
             cause: MissCause::from_error(&error),
         };
@@ -155,12 +143,12 @@ pub(crate) fn routing_keys<'a>(key: &'a str, properties: &Properties<'a>) -> Vec
 
 /// Fails if a routing key is too long, or if all keys together have too many words.
 pub(crate) fn validate_routing_keys(keys: &[&str]) -> Result<()> {
-    Kind::Invalid.unless(
+    Kind::Invalid.ensure(
         keys.iter().all(|key| key.len() <= u8::MAX.into()),
         "a routing key has at most 255 bytes",
     )?;
     let words: usize = keys.iter().map(|key| key.split('.').count()).sum();
-    Kind::TooLarge.unless(
+    Kind::TooLarge.ensure(
         words <= ROUTING_WORDS_MAX,
         format_args!("the routing keys of a message have at most {ROUTING_WORDS_MAX} words"),
     )
@@ -188,7 +176,8 @@ pub(crate) fn route_with_filter<'a>(
 ) -> Vec<&'a Arc<Queue>> {
     let follows_hop = |hop: Hop<'_>| {
         let Hop::Binding(binding) = hop else { return accepts_hop(hop) };
-        let selector = table(&binding.arguments).get(SELECTOR).and_then(Value::as_text);
+        let selector =
+            parse_table(&binding.arguments).get(SELECTOR_ARGUMENT).and_then(Value::as_text);
         let matches_message = |text| {
             Selector::parse(text)
                 .is_ok_and(|selector| selector.matches(&SelectorInput(properties, jms)))
@@ -200,7 +189,7 @@ pub(crate) fn route_with_filter<'a>(
 
 /// Whether the target queue of a published message still exists. A queue without a name stands for the Kafka topic of an MQTT topic mapping.
 pub(crate) fn target_exists(image: &Image, queue: &Queue) -> bool {
-    if queue.declared.name.local.is_empty() {
+    if queue.declaration.name.local.is_empty() {
         image.topic_by_id(queue.topic).is_some()
     } else {
         image.topology().has_queue(queue)
@@ -216,7 +205,7 @@ pub(crate) struct ReplyAddress {
 
 /// Parses the routing key of RabbitMQ's direct reply-to, `amq.rabbitmq.reply-to.NODE.TOKEN`. `None` for any other key.
 pub(crate) fn parse_reply_address(key: &str) -> Option<ReplyAddress> {
-    let (node, token) = key.strip_prefix(REPLY_QUEUE)?.strip_prefix('.')?.split_once('.')?;
+    let (node, token) = key.strip_prefix(DIRECT_REPLY_QUEUE)?.strip_prefix('.')?.split_once('.')?;
     Some(ReplyAddress {
         node: NodeId(node.parse().ok()?),
         token: u128::from_str_radix(token, 16).ok()?,
@@ -226,30 +215,30 @@ pub(crate) fn parse_reply_address(key: &str) -> Option<ReplyAddress> {
 impl Default for PublishBatch {
     fn default() -> PublishBatch {
         PublishBatch {
-            batch: BatchBuilder::new(Codec::None),
-            parts: BTreeMap::new(),
-            replies: BTreeMap::new(),
-            copies: 0,
-            delayed: Vec::new(),
-            exceeds_limits: false,
-            first_visits: BTreeMap::new(),
+            builder: BatchBuilder::new(Codec::None),
+            indexes_by_partition: BTreeMap::new(),
+            direct_replies: BTreeMap::new(),
+            copy_count: 0,
+            delayed_indexes: Vec::new(),
+            ignores_queue_limits: false,
+            new_dead_letter_targets: BTreeMap::new(),
             write_flow: None,
         }
     }
 }
 
 impl PublishBatch {
-    pub(crate) fn for_client(write_flow: Flow) -> PublishBatch {
+    pub(crate) fn for_client(write_flow: WriteFlow) -> PublishBatch {
         PublishBatch { write_flow: Some(write_flow), ..PublishBatch::default() }
     }
 
     /// Estimates the memory of the batch: its records, and some bookkeeping for each copy.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.batch.size_estimate() + 32 * self.copies
+        self.builder.size_estimate() + 32 * self.copy_count
     }
 
     pub(crate) fn has_capacity_for(&self, message: &Message<'_>) -> bool {
-        self.batch.is_empty() || self.memory_bytes() + message.body.len() <= PACKED_BYTES_MAX
+        self.builder.is_empty() || self.memory_bytes() + message.body.len() <= PACKED_BYTES_MAX
     }
 
     /// Adds a message without addressing it to any queue yet. Returns its record index in the batch.
@@ -260,10 +249,10 @@ impl PublishBatch {
         properties: &Properties<'_>,
         extra_headers: &[(&str, String)],
     ) -> i32 {
-        message.append_to_batch(&mut self.batch, now, properties, extra_headers);
-        let record_index = self.batch.record_count() - 1;
+        message.append_to_batch(&mut self.builder, now, properties, extra_headers);
+        let record_index = self.builder.record_count() - 1;
         if message.due_ms.is_some() {
-            self.delayed.push(record_index);
+            self.delayed_indexes.push(record_index);
         }
         record_index
     }
@@ -283,25 +272,25 @@ impl PublishBatch {
                 Some(1) => 0,
                 Some(partition_count) => client::partition_for_key(key.as_bytes(), partition_count),
             };
-            let entry = self.parts.entry((queue.id, partition));
+            let entry = self.indexes_by_partition.entry((queue.id, partition));
             let (_, record_indexes) = entry.or_insert_with(|| (queue.clone(), Vec::new()));
             record_indexes.push(record_index);
-            self.copies += 1;
+            self.copy_count += 1;
         }
     }
 
     pub(crate) fn add_direct_reply(&mut self, record_index: i32, address: ReplyAddress) {
-        self.replies.entry(address).or_default().push(record_index);
+        self.direct_replies.entry(address).or_default().push(record_index);
     }
 
     /// Appends the messages to their queues, waits for all in-sync replicas, and then sends the direct replies. Returns which copies are missing, because a queue was full or an append has failed.
     pub(crate) async fn store(self, queue_manager: Arc<QueueManager>) -> StoreResult {
         let PublishBatch {
-            batch: builder,
-            parts: indexes_by_partition,
-            replies: direct_replies,
-            delayed,
-            exceeds_limits: ignores_queue_limits,
+            builder,
+            indexes_by_partition,
+            direct_replies,
+            delayed_indexes: delayed,
+            ignores_queue_limits,
             write_flow,
             ..
         } = self;
@@ -309,7 +298,7 @@ impl PublishBatch {
         // The secret has to be in the metadata before any record that it has encrypted.
         let secret_result = queue_manager.register_bcc_secret().await;
         let bytes = match secret_result
-            .and_then(|()| { builder }.build().map_err(|error| Kind::Failed.because(error)))
+            .and_then(|()| { builder }.build().map_err(|error| Kind::Failed.error(error)))
         {
             Ok(bytes) => bytes,
             Err(error) => {
@@ -349,7 +338,7 @@ impl PublishBatch {
                     Err(error) => (vec![(record_indexes.clone(), error)], Vec::new()),
                 };
                 let recovery_check =
-                    RecoveryCheck::now(queue_manager.node(), queue.topic, partition);
+                    RecoveryCheck::capture(queue_manager.node(), queue.topic, partition);
                 (failures, rejected, PartitionAppend { queue, record_indexes, recovery_check })
             },
         );
@@ -359,29 +348,29 @@ impl PublishBatch {
         let mut outcomes = stream::iter(appends).buffer_unordered(concurrency);
         while let Some((failures, rejected, partition_append)) = outcomes.next().await {
             let queue = partition_append.queue.clone();
-            result.parts.push(partition_append);
+            result.appends.push(partition_append);
             // A failure does not count if the queue was deleted meanwhile, because its messages are gone in any case.
             // A topic that the queue does not own still takes them then.
             let may_be_missing = !failures.is_empty() || !queue.owns_topic;
             if may_be_missing && !target_exists(&queue_manager.node().image(), &queue) {
-                result.deleted.push(queue.id);
+                result.deleted_queues.push(queue.id);
             } else {
                 for (record_indexes, error) in failures {
                     result.record_failure(queue.id, &record_indexes, error);
                 }
             }
 
-            if queue.rules.overflow == Overflow::RejectAndDeadLetter {
-                result.overflow.extend(
+            if queue.arguments.overflow == Overflow::RejectAndDeadLetter {
+                result.to_dead_letter.extend(
                     rejected.iter().map(|index| (queue.clone(), records.record_bytes(*index))),
                 );
             }
 
             if !rejected.is_empty() {
-                result.full.push((queue.clone(), rejected.len()));
+                result.full_queues.push((queue.clone(), rejected.len()));
             }
             let missed_copy = |record_index| MissedCopy {
-                number: record_index,
+                record_index,
                 queue_id: queue.id,
                 cause: MissCause::Full,
             };
@@ -399,7 +388,7 @@ impl PublishBatch {
         });
         let rejected = futures_util::future::join_all(Vec::from_iter(reply_calls)).await;
         let missed_copy =
-            |record_index| MissedCopy { number: record_index, queue_id: 0, cause: MissCause::Full };
+            |record_index| MissedCopy { record_index, queue_id: 0, cause: MissCause::Full };
         result.missed.extend(rejected.into_iter().flatten().map(missed_copy));
         result
     }
@@ -416,8 +405,8 @@ pub(crate) async fn send_direct_replies(
         address.token,
         record_indexes.iter().map(|index| records.record_bytes(*index)).collect(),
     );
-    let call = queue_manager.internal_client.router.at_node(address.node, &request, NODE_WAIT);
-    let QueueReply::Updated { sent: accepted_count, .. } = call.await.ok()? else {
+    let call = queue_manager.internal_client.router.call_node(address.node, &request, NODE_TIMEOUT);
+    let QueueResponse::Updated { sent_count: accepted_count, .. } = call.await.ok()? else {
         return Some(Vec::new());
     };
     Some(
@@ -467,7 +456,7 @@ impl<'a> EncodedBatch<'a> {
 
     /// The bytes of a record that count against the limit of a queue.
     pub(crate) fn body_bytes(&self, record_index: i32) -> i64 {
-        DispatchInfo::from_record(&self.get(record_index).record).bytes
+        DispatchInfo::from_record(&self.get(record_index).record).body_bytes
     }
 
     fn record_bytes(&self, record_index: i32) -> Bytes {
@@ -495,7 +484,7 @@ impl<'a> EncodedBatch<'a> {
             batch.push_record(*timestamp, &Record { offset_delta, ..*record });
             count += 1;
         }
-        Ok((batch.build().map_err(|error| Kind::TooLarge.because(error))?, count))
+        Ok((batch.build().map_err(|error| Kind::TooLarge.error(error))?, count))
     }
 }
 
@@ -518,7 +507,7 @@ async fn reject_overflow(
 /// `write_flow` is the client's, which waits while a disk is full; the node's own messages have none. `delayed_indexes` is sorted.
 async fn append_to_partition(
     queue_manager: &QueueManager,
-    write_flow: Option<&Flow>,
+    write_flow: Option<&WriteFlow>,
     queue: &Queue,
     partition: i32,
     records: &EncodedBatch<'_>,
@@ -528,7 +517,7 @@ async fn append_to_partition(
     let internal_client = &queue_manager.internal_client;
     let mut failures = Vec::new();
     let Some(topic) = queue_manager.node().image().topic_by_id(queue.topic).cloned() else {
-        return vec![(record_indexes.to_vec(), Kind::NoTopic.because("The topic was deleted."))];
+        return vec![(record_indexes.to_vec(), Kind::NoTopic.error("The topic was deleted."))];
     };
 
     let bytes_max = queue_manager.batch_bytes_max(&topic);
@@ -563,7 +552,7 @@ async fn append_to_partition(
                             topic_partition,
                             batch,
                             has_delay,
-                            internal_client.router.within(CALL_TIME_MAX),
+                            internal_client.router.deadlines_after(CALL_TIME_MAX),
                         )
                         .await
                 }
@@ -610,10 +599,10 @@ impl QueueManager {
         {
             return Ok(());
         }
-        Kind::Conflict.unless(
+        Kind::Conflict.ensure(
             queue.owns_topic,
             format_args!("delayed messages need delivery.delay=true on topic {}", topic.name),
         )?;
-        Ok(replicas.allow_delays(&topic.name).await?)
+        Ok(replicas.enable_delivery_delay(&topic.name).await?)
     }
 }

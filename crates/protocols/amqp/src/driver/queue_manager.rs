@@ -11,26 +11,26 @@ use std::time::Duration;
 
 use broker::activity::Connections;
 use broker::queues::progress_names;
-use broker::topology::{Declaration, Limit, Queue, TopologyRefusal, TopologyRequest};
+use broker::topology::{Limit, Queue, QueueDeclaration, TopologyError, TopologyRequest};
 use broker::{Node, NodeId, TopicId, TopicRef};
 use bytes::Bytes;
 use env::clock::sleep;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use gateway::Remote;
+use gateway::InternalClient;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::transactions::Transactor;
-use gateway::{Eviction, Kind, RequestDeadlines, Result, incomplete};
+use gateway::{Eviction, Kind, RequestDeadlines, Result, incomplete_response};
 use parking_lot::Mutex;
 use records::delivery::QueueId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::clients::Client;
-use super::rpc::{Depth, QueueReply, QueueRequest};
+use super::rpc::{Depth, QueueRequest, QueueResponse};
 use super::slots::Dispatchers;
 use super::traffic::Traffic;
-use crate::naming::topic_of;
+use crate::naming::queue_topic_name;
 
 /// The longest backoff while a partition has no leader that responds.
 const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(50);
@@ -41,7 +41,7 @@ const CONCURRENT_DELETIONS_MAX: usize = 64;
 
 /// A node's shared state for AMQP and STOMP queues. It acts with the node's permissions, not a client's.
 pub(crate) struct QueueManager {
-    pub(crate) internal_client: Arc<Remote>,
+    pub(crate) internal_client: Arc<InternalClient>,
     pub(crate) dispatchers: Dispatchers,
     pub(super) seals: super::reservations::Seals,
     pub(super) capacity_reservations: super::reservations::ReservationTable,
@@ -92,7 +92,7 @@ pub(crate) enum ExistingTopic {
 
 impl QueueManager {
     pub(crate) fn new(
-        internal_client: Arc<Remote>,
+        internal_client: Arc<InternalClient>,
         all_connections: Arc<Connections>,
     ) -> QueueManager {
         QueueManager {
@@ -128,7 +128,7 @@ impl QueueManager {
         queue: &Queue,
         partition: i32,
         request: QueueRequest,
-    ) -> Result<QueueReply> {
+    ) -> Result<QueueResponse> {
         let dispatcher_request = DispatcherRequest((queue.topic, queue.id, partition), request);
         self.call_partition_leader(queue, partition, &dispatcher_request, CALL_TIME_MAX).await
     }
@@ -141,8 +141,10 @@ impl QueueManager {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Reply> {
-        let deadlines =
-            RequestDeadlines { until: self.now() + timeout, retries_until: Duration::ZERO };
+        let deadlines = RequestDeadlines {
+            attempt_deadline: self.now() + timeout,
+            retry_deadline: Duration::ZERO,
+        };
         let router = &self.internal_client.router;
         let node_epoch = router.link().epoch();
         let mut backoff = Duration::from_millis(1);
@@ -152,18 +154,24 @@ impl QueueManager {
                 let topic =
                     image.topic_by_id(queue.topic).filter(|_| image.topology().has_queue(queue));
                 topic
-                    .ok_or_else(|| TopologyRefusal::no("queue", &queue.declared.name))?
+                    .ok_or_else(|| TopologyError::not_found("queue", &queue.declaration.name))?
                     .name
                     .clone()
             };
             match router
-                .repeat(&(topic_name, partition), request, deadlines, node_epoch, || Ok(()))
+                .call_leader_with_precondition(
+                    &(topic_name, partition),
+                    request,
+                    deadlines,
+                    node_epoch,
+                    || Ok(()),
+                )
                 .await
             {
                 Ok(response) => return Ok(response),
                 Err(error)
                     if error.is(Kind::Conflict)
-                        || self.now() >= deadlines.until
+                        || self.now() >= deadlines.attempt_deadline
                         || (request.effect().needs_epoch()
                             && router.require_epoch(node_epoch).is_err()) =>
                 {
@@ -195,9 +203,9 @@ impl QueueManager {
             .partition_indexes(queue)
             .map(|partition| self.call_dispatcher(queue, partition, request.clone()))
             .collect();
-        let depth_of = |response: Result<QueueReply>| match response? {
-            QueueReply::Counted(depth) => Ok(depth),
-            _ => Err(incomplete()),
+        let depth_of = |response: Result<QueueResponse>| match response? {
+            QueueResponse::Counted(depth) => Ok(depth),
+            _ => Err(incomplete_response()),
         };
         join_all(calls).await.into_iter().map(depth_of).sum()
     }
@@ -218,13 +226,15 @@ impl QueueManager {
         request: TopologyRequest,
     ) -> Result<bool> {
         let node = self.node();
-        Kind::Unavailable
-            .unless(!node.is_cut_off(), "the node cannot reach a majority of the cluster")?;
+        Kind::Unavailable.ensure(
+            !node.is_cut_off_from_quorum(),
+            "the node cannot reach a majority of the cluster",
+        )?;
 
         let route = request.route();
         let restricted_caller = client
             .filter(|agent| route.is_some() && !agent.is_super_user(agent.caller().name()))
-            .and_then(gateway::Agent::sender);
+            .and_then(gateway::Agent::authenticated_caller);
         let author = restricted_caller.map(|caller| broker::topology::Author {
             principal: caller.principal().into(),
             address: caller.address(),
@@ -252,7 +262,7 @@ impl QueueManager {
             _ => request,
         };
         self.internal_client.replicas.change_topology(request, author).await??;
-        self.internal_client.spread_metadata().await;
+        self.internal_client.wait_for_metadata_propagation().await;
 
         let image = node.image();
         let is_topic_kept = |queue: &Arc<Queue>| {
@@ -267,23 +277,23 @@ impl QueueManager {
     /// Builds the metadata request that declares a queue with this `id`, including the topic that it would get.
     pub(crate) fn declare_queue_request(
         &self,
-        declaration: Declaration,
+        declaration: QueueDeclaration,
         id: u64,
         existing_topic: ExistingTopic,
     ) -> Result<TopologyRequest> {
-        let topic_name = topic_of(&declaration.name.host, &declaration.name.local);
+        let topic_name = queue_topic_name(&declaration.name.host, &declaration.name.local);
         let topic =
             self.internal_client.replicas.topic_for_queue(topic_name, declaration.owner.is_some());
-        let topic = Box::new(topic.map_err(|error| Kind::Invalid.because(error))?);
+        let topic = Box::new(topic.map_err(|error| Kind::Invalid.error(error))?);
         let may_adopt = existing_topic == ExistingTopic::Adopt;
-        Ok(TopologyRequest::DeclareQueue { declared: declaration, id, topic, may_adopt })
+        Ok(TopologyRequest::DeclareQueue { declaration, id, topic, may_adopt })
     }
 
     /// Creates the topic `name` if MQTT stores messages there and it is missing. A queue then only reads that topic, whether it is declared before the first MQTT client connects or not.
     async fn create_mqtt_topic_if_missing(&self, name: &str) -> Result<()> {
         if self.is_mqtt_topic(name) {
             self.internal_client
-                .ensure(name, self.internal_client.replicas.create_mqtt_topic(name))
+                .ensure_topic(name, self.internal_client.replicas.create_mqtt_topic(name))
                 .await?;
         }
         Ok(())
@@ -291,7 +301,7 @@ impl QueueManager {
 
     /// Whether the topic stores MQTT's messages.
     pub(super) fn is_mqtt_topic(&self, topic: &str) -> bool {
-        self.node().config().mqtt.rules().any(|mapping| *mapping.topic == *topic)
+        self.node().config().mqtt.mapping_rules().any(|mapping| *mapping.topic == *topic)
     }
 
     /// Deletes the stored consumption progress of a deleted queue whose topic stays, for each partition and priority level.
@@ -364,7 +374,7 @@ impl QueueManager {
         let mut blocking_partitions = Vec::new();
         for (partition, response) in partitions.into_iter().zip(responses) {
             match response {
-                Ok(QueueReply::InUse) => blocking_partitions.push(partition),
+                Ok(QueueResponse::InUse) => blocking_partitions.push(partition),
                 Err(error) if !error.is(Kind::NotFound) => return Err(error),
                 _ => {}
             }
@@ -377,8 +387,8 @@ impl QueueManager {
     fn may_have_dead_letters(&self, queue: &Queue, partition: i32) -> bool {
         let image = self.node().image();
         let has_retained_dead_letters =
-            image.topology().kept_letters_end(queue.topic, partition) > 0;
-        queue.rules.dead_letter_exchange.is_some() || has_retained_dead_letters
+            image.topology().retained_dead_letters_end(queue.topic, partition) > 0;
+        queue.arguments.dead_letter_exchange.is_some() || has_retained_dead_letters
     }
 
     /// Whether a partition reports no unacknowledged message, and so no pending dead letter. The request does not reset the queue's `x-expires` timer.
@@ -388,7 +398,7 @@ impl QueueManager {
             partition,
             QueueRequest::Count { is_client_use: false },
         ));
-        matches!(counting.await, Ok(QueueReply::Counted(Depth { unacknowledged: 0, .. })))
+        matches!(counting.await, Ok(QueueResponse::Counted(Depth { unacknowledged: 0, .. })))
     }
 
     /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.
@@ -397,8 +407,14 @@ impl QueueManager {
         topic: TopicId,
         partition_index: i32,
     ) -> Result<Arc<broker::Partition>> {
-        Kind::Unavailable
-            .unless(!self.node().is_cut_off(), "the leader has lost contact to its cluster")?;
-        Ok(self.internal_client.replicas.topic(TopicRef::Id(topic))?.partition(partition_index)?)
+        Kind::Unavailable.ensure(
+            !self.node().is_cut_off_from_quorum(),
+            "the leader has lost contact to its cluster",
+        )?;
+        Ok(self
+            .internal_client
+            .replicas
+            .topic(TopicRef::Id(topic))?
+            .leader_partition(partition_index)?)
     }
 }

@@ -8,23 +8,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use broker::access::{Acl, Action};
-use broker::security::Decision;
+use broker::security::AccessDecision;
 use broker::topology::{Exchange, Hop, Queue, Route, Topology};
 use fields::Properties;
 
 use super::publish_batch::route_with_filter;
 use super::queue_manager::QueueManager;
 use crate::message::Jms;
-use crate::naming::{exchange_resource, topic_of};
+use crate::naming::{exchange_resource, queue_topic_name};
 
 /// Checks the route of a message against the ACLs, from its first exchange on.
 pub(crate) struct RouteAclCheck<'a> {
-    #[deprecated = "RN:pub:2844311:routing:queue_manager"]
-    pub routing: &'a QueueManager,
+    pub queue_manager: &'a QueueManager,
     pub topology: &'a Topology,
     pub exchange: &'a Exchange,
-    #[deprecated = "RN:pub:9381073:keys:routing_keys"]
-    pub keys: &'a [&'a str],
+    pub routing_keys: &'a [&'a str],
     pub properties: &'a Properties<'a>,
     pub jms: Jms<'a>,
 }
@@ -34,7 +32,7 @@ impl<'a> RouteAclCheck<'a> {
     ///
     /// The check continues through the dead-letter exchanges of queues whose dead letters keep the publisher's routing keys.
     pub(crate) fn check_publisher(&self, publisher: (&str, IpAddr)) -> Result<(), Acl> {
-        let security = &self.routing.internal_client.guard;
+        let security = &self.queue_manager.internal_client.guard;
         let (principal, _) = publisher;
         if !security.has_denials(principal) {
             return Ok(());
@@ -45,10 +43,10 @@ impl<'a> RouteAclCheck<'a> {
         let mut unvisited = vec![self.exchange];
         while let Some(exchange) = unvisited.pop() {
             for queue in self.route_checking_hops(exchange, &|hop| {
-                security.denial_of_hop(self.topology, publisher, vhost, hop)
+                security.acl_denying_hop(self.topology, publisher, vhost, hop)
             })? {
-                if let Some(dead_letter_exchange) = queue.rules.dead_letter_exchange.as_deref()
-                    && queue.rules.dead_letter_key.is_none()
+                if let Some(dead_letter_exchange) = queue.arguments.dead_letter_exchange.as_deref()
+                    && queue.arguments.dead_letter_key.is_none()
                     && seen_exchanges.insert(dead_letter_exchange)
                 {
                     unvisited.extend(
@@ -62,13 +60,13 @@ impl<'a> RouteAclCheck<'a> {
 
     /// Checks the route of a dead letter of `queue`, and returns the first ACL that denies it. A dead letter has no publisher. So the ACLs that count are those of the users who have declared the queue or set its policy (the route's authors), or who may have chosen the routing keys.
     pub(crate) fn check_dead_letter(&self, queue: &Queue) -> Result<(), Acl> {
-        let security = &self.routing.internal_client.guard;
+        let security = &self.queue_manager.internal_client.guard;
         // A broker without authentication has no ACLs to enforce.
         if security.is_open() {
             return Ok(());
         }
 
-        let queue_name = &queue.declared.name;
+        let queue_name = &queue.declaration.name;
         let dead_letter_policies = queue
             .policy
             .iter()
@@ -78,29 +76,30 @@ impl<'a> RouteAclCheck<'a> {
             .chain([Route::Queue(queue_name.clone())]);
         // With the default exchange and a fixed key, the dead letter goes to one queue, and only that queue's ACLs count.
         let targets_one_queue =
-            self.exchange.name.local.is_empty() && queue.rules.dead_letter_key.is_some();
+            self.exchange.name.local.is_empty() && queue.arguments.dead_letter_key.is_some();
         for author in routes.filter_map(|route| self.topology.author(&route)) {
             let exchange = exchange_resource(&queue_name.host, &self.exchange.name.local);
             if !targets_one_queue
-                && let Some(denial) = security.denial(author.who(), Action::Write, &exchange)
+                && let Some(denial) =
+                    security.denying_acl(author.principal_and_address(), Action::Write, &exchange)
             {
                 return Err(denial);
             }
-            self.check_publisher(author.who())?;
+            self.check_publisher(author.principal_and_address())?;
         }
 
         // Clients of other protocols write to the queue's topic directly, with any key.
-        if queue.rules.dead_letter_key.is_none() {
-            let config = self.routing.node().config();
+        if queue.arguments.dead_letter_key.is_none() {
+            let config = self.queue_manager.node().config();
             let policy = security.policy();
-            let source_topic = topic_of(&queue_name.host, &queue_name.local);
+            let source_topic = queue_topic_name(&queue_name.host, &queue_name.local);
             self.route_checking_hops(self.exchange, &|hop| {
                 let Hop::Named(target) = hop else { return None };
-                Decision::denied_writer(
+                AccessDecision::acl_denying_source_writer(
                     &config.security,
                     policy.acls(),
                     &source_topic,
-                    &topic_of(&queue_name.host, target),
+                    &queue_topic_name(&queue_name.host, target),
                 )
                 .cloned()
             })?;
@@ -128,7 +127,7 @@ impl<'a> RouteAclCheck<'a> {
         let queues = route_with_filter(
             self.topology,
             exchange,
-            self.keys,
+            self.routing_keys,
             self.properties,
             self.jms,
             &visit_hop,

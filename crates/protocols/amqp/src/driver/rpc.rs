@@ -16,7 +16,7 @@ pub(crate) struct DispatcherRequest(pub (TopicId, u64, i32), pub QueueRequest);
 
 impl link::Request for DispatcherRequest {
     const NAME: &'static str = "amqp.dispatcher";
-    type Response = gateway::Result<QueueReply>;
+    type Response = gateway::Result<QueueResponse>;
 
     /// Classifies the request, which decides whether it may be retried, and whether a fenced node may send it.
     fn effect(&self) -> Effect {
@@ -39,7 +39,7 @@ impl link::Request for DispatcherRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DirectReplies(pub u128, pub Vec<Bytes>);
 
-link::request!(DirectReplies, "amqp.direct_replies", Write, Data => gateway::Result<QueueReply>);
+link::request!(DirectReplies, "amqp.direct_replies", Write, Data => gateway::Result<QueueResponse>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum QueueRequest {
@@ -76,17 +76,15 @@ pub(crate) enum QueueRequest {
 /// A new consumer of a dispatcher.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AttachRequest {
-    #[deprecated = "RN:pub:7991858:member:consumer_id"]
-    pub member: u64,
+    pub consumer_id: u64,
     /// The node of its connection, with that node's broker epoch.
     pub node: (NodeId, i64),
     pub options: Box<SubscriptionOptions>,
-    #[deprecated = "RN:pub:7148480:who:identity"]
-    pub who: Box<ConsumerView>,
+    pub identity: Box<ConsumerView>,
     pub was_active: bool,
     /// The records that it still holds from an earlier dispatcher.
     pub claims: Vec<DeliveredRange>,
-    pub origin: Origin,
+    pub origin: ConsumerOrigin,
     pub stream: StreamCursor,
 }
 
@@ -114,29 +112,23 @@ pub(crate) struct ConsumerUpdate {
     /// The sequence number of the update among those of its consumer.
     pub sequence: u64,
     /// The consumer gets no more than so many deliveries in all.
-    #[deprecated = "RN:pub:3618581:limit:send_limit"]
-    pub limit: u64,
+    pub send_limit: u64,
     pub settlements: Vec<(DeliveredRange, Outcome)>,
     /// The consumer takes the records that are ready now, and forfeits the rest of its limit.
-    #[deprecated = "RN:pub:9316151:drains:is_drain"]
-    pub drains: bool,
+    pub is_drain: bool,
     /// The consumer gets nothing more, but keeps the records that it holds.
-    #[deprecated = "RN:pub:6518030:cancels:is_cancel"]
-    pub cancels: bool,
+    pub is_cancel: bool,
     /// The consumer detaches. The response waits until its settlements are stored.
-    #[deprecated = "RN:pub:141037:leaves:is_leaving"]
-    pub leaves: bool,
+    pub is_leaving: bool,
     /// The response waits until its settlements are stored.
-    #[deprecated = "RN:pub:3949639:syncs:needs_sync"]
-    pub syncs: bool,
+    pub needs_sync: bool,
 }
 
 /// A range of delivered records with consecutive offsets, as a settlement or a claim names them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeliveredRange {
     pub offsets: Range<i64>,
-    #[deprecated = "RN:pub:6342258:level:priority_level"]
-    pub level: u8,
+    pub priority_level: u8,
     /// The leader epoch of the delivery. After an unclean election, the offsets may be those of other records.
     pub epoch: i32,
 }
@@ -148,8 +140,8 @@ impl DeliveredRange {
 
     /// Extends the range by `next` if that follows directly, with the same priority and epoch. Returns whether it did.
     pub(crate) fn try_extend(&mut self, next: &DeliveredRange) -> bool {
-        let follows = (self.offsets.end, self.level, self.epoch)
-            == (next.offsets.start, next.level, next.epoch);
+        let follows = (self.offsets.end, self.priority_level, self.epoch)
+            == (next.offsets.start, next.priority_level, next.epoch);
         if follows {
             self.offsets.end = next.offsets.end;
         }
@@ -196,8 +188,7 @@ pub struct SubscriptionOptions {
     /// No other consumer may read the queue.
     pub is_exclusive: bool,
     /// The consumer sends no acknowledgements: a message is finished once it is written to the socket.
-    #[deprecated = "RN:pub:8144833:is_settled:no_ack"]
-    pub is_settled: bool,
+    pub no_ack: bool,
     /// The consumer gets copies, and the messages stay.
     pub is_browser: bool,
     /// The subscription does not count as a consumer of the queue. That holds for `basic.get`, browsers and cancelled consumers.
@@ -206,8 +197,7 @@ pub struct SubscriptionOptions {
     pub selector: Option<String>,
     /// Where the consumer begins in a stream queue. Its own node turns that into an offset. Other queues reject it.
     #[serde(skip)]
-    #[deprecated = "RN:pub:1489469:start:stream_start"]
-    pub start: Option<StreamStart>,
+    pub stream_start: Option<StreamStart>,
     /// Which messages of a stream queue the consumer wants.
     #[serde(skip)]
     pub stream_filter: Option<StreamFilter>,
@@ -237,42 +227,35 @@ impl StreamStart {
             "first" => Some(StreamStart::First),
             "last" => Some(StreamStart::Last),
             "next" => Some(StreamStart::Next),
-            age => broker::topology::age_ms(age).filter(|ms| *ms > 0).map(StreamStart::Age),
+            age => broker::topology::parse_age_ms(age).filter(|ms| *ms > 0).map(StreamStart::Age),
         }
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9511296:QueueReply:QueueResponse"]
-pub enum QueueReply {
+pub enum QueueResponse {
     /// The dispatcher has no such consumer. It may be a new dispatcher.
-    #[deprecated = "RN:pub:6171155:Unknown:UnknownConsumer"]
-    Unknown,
+    UnknownConsumer,
     /// An exclusive consumer is in the way, or the new one wants to be exclusive. To [`QueueRequest::StoreDeadLetters`]: dead letters
     /// remain that must not be lost.
     InUse,
     Attached,
     /// The deliveries that follow those that were confirmed.
-    #[deprecated = "RN:pub:9105696:Taken:Fetched"]
-    Taken {
+    Fetched {
         epoch: i32,
         messages: Vec<DispatchedRecord>,
     },
     /// How many deliveries the consumer has got in all, and how many messages wait.
     Updated {
-        #[deprecated = "RN:pub:5589757:sent:sent_count"]
-        sent: u64,
-        #[deprecated = "RN:pub:8688317:ready:ready_count"]
-        ready: i64,
+        sent_count: u64,
+        ready_count: i64,
     },
     /// The counts of the queue. After a purge, they are those from before it.
     Counted(Depth),
     /// To [`QueueRequest::StoreDeadLetters`].
-    #[deprecated = "RN:pub:1678065:Stored:DeadLettersStored"]
-    Stored,
+    DeadLettersStored,
     /// The deliveries and settlements in a second, and the consumers with the messages that each holds.
-    #[deprecated = "RN:pub:7457162:Active:Activity"]
-    Active([f64; 2], Vec<(ConsumerView, Origin, i64)>),
+    Activity([f64; 2], Vec<(ConsumerView, ConsumerOrigin, i64)>),
 }
 
 /// A record for a consumer.
@@ -280,17 +263,13 @@ pub enum QueueReply {
 pub struct DispatchedRecord {
     pub offset: i64,
     pub timestamp: i64,
-    #[deprecated = "RN:pub:7961909:level:priority_level"]
-    pub level: u8,
+    pub priority_level: u8,
     /// The deliveries before this one.
-    #[deprecated = "RN:pub:8707202:failures:failed_deliveries"]
-    pub failures: i16,
+    pub failed_deliveries: i16,
     /// An earlier leader may have delivered it, and could not store that.
-    #[deprecated = "RN:pub:9817463:is_inherited:is_from_earlier_leader"]
-    pub is_inherited: bool,
+    pub is_from_earlier_leader: bool,
     /// No consumer has had it or looked at it.
-    #[deprecated = "RN:pub:3718425:is_first:is_first_delivery"]
-    pub is_first: bool,
+    pub is_first_delivery: bool,
     pub record: Bytes,
 }
 
@@ -337,16 +316,13 @@ pub struct ConsumerView {
 
 /// Where a consumer comes from.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:pub:3308786:Origin:ConsumerOrigin"]
-pub struct Origin {
+pub struct ConsumerOrigin {
     /// The id of its connection.
     pub connection: Option<String>,
     /// A random number that it has at all partitions.
-    #[deprecated = "RN:pub:1160739:number:subscription_token"]
-    pub number: u64,
+    pub subscription_token: u64,
     /// Its prefetch count. `None` if it grants credit instead.
     pub prefetch: Option<u32>,
-    /// See [`SubscriptionOptions::is_settled`].
-    #[deprecated = "RN:pub:4030744:is_settled:no_ack"]
-    pub is_settled: bool,
+    /// See [`SubscriptionOptions::no_ack`].
+    pub no_ack: bool,
 }

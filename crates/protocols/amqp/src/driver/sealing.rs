@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::topology::{Queue, TopologyRequest};
-use broker::{Operation, Partition, PartitionAtEpoch, Seal};
+use broker::{AppendBlocker, Operation, Partition, PartitionAtEpoch};
 use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::{join_all, try_join_all};
-use gateway::limits::{CALL_TIME_MAX, NODE_WAIT};
+use gateway::limits::{CALL_TIME_MAX, NODE_TIMEOUT};
 use gateway::link::{self, Validity};
-use gateway::{Result, incomplete, unavailable};
+use gateway::{Result, incomplete_response, unavailable};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::queue_manager::QueueManager;
 use super::reservations::SealId;
-use super::rpc::{Depth, DispatcherRequest, QueueReply, QueueRequest};
+use super::rpc::{Depth, DispatcherRequest, QueueRequest, QueueResponse};
 
 /// How long a seal waits for the deletion. The leader then asks for a new epoch, which voids it.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -111,7 +111,7 @@ impl QueueManager {
         let leader_epoch = partition.leader_epoch().0;
 
         // The new seal comes first, because a repeated request replaces the earlier one.
-        let seal = partition.seal();
+        let seal = partition.block_appends();
         let (unseal_sender, unseal_receiver) = oneshot::channel();
         self.seals.0.lock().insert(id, unseal_sender);
         let partition_at_epoch =
@@ -123,12 +123,12 @@ impl QueueManager {
             unseal_receiver,
         ));
 
-        let committed = timeout(NODE_WAIT, wait_until_committed(&partition)).await;
+        let committed = timeout(NODE_TIMEOUT, wait_until_committed(&partition)).await;
         committed.ok_or_else(|| unavailable("the replicas of the queue do not answer"))?;
         let count_request = DispatcherRequest(key, QueueRequest::CountAll { for_deletion: true });
         match self.handle_dispatcher_request(count_request, validity).await? {
-            QueueReply::Counted(depth) => Ok(Sealed { depth, leader_epoch }),
-            _ => Err(incomplete()),
+            QueueResponse::Counted(depth) => Ok(Sealed { depth, leader_epoch }),
+            _ => Err(incomplete_response()),
         }
     }
 
@@ -142,7 +142,7 @@ impl QueueManager {
     /// If the deletion is overdue, this asks for a new leader epoch, because only that rules out a late deletion.
     async fn hold_seal(
         self: Arc<QueueManager>,
-        seal: Seal,
+        seal: AppendBlocker,
         id: SealId,
         partition_at_epoch: PartitionAtEpoch,
         mut unseal_receiver: oneshot::Receiver<()>,
@@ -164,12 +164,12 @@ impl QueueManager {
                 return;
             }
             if deadline.has_passed() {
-                let _ = self.node().submit(Operation::RenewLeader(partition_at_epoch)).await;
+                let _ = self.node().submit(Operation::BumpLeaderEpoch(partition_at_epoch)).await;
             }
         }
 
         // The partition itself has to know of the deletion, or it would acknowledge a message.
-        self.node().catch_up().await;
+        self.node().wait_until_applied().await;
         drop(seal);
         drop(unseal_receiver);
         self.seals.0.lock().retain(|_, sender| !sender.is_closed());
@@ -178,7 +178,7 @@ impl QueueManager {
 
 /// Waits until all records of a sealed partition are committed, so that a count includes them.
 async fn wait_until_committed(partition: &Partition) {
-    while partition.open_log().is_some_and(|log| partition.high_watermark() < log.log_end()) {
+    while partition.log_if_open().is_some_and(|log| partition.high_watermark() < log.log_end()) {
         sleep(SEAL_POLL_INTERVAL).await;
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use broker::topology::Owner;
 use broker::{Image, Partition};
 use env::clock::{sleep, timeout};
-use gateway::limits::OBSTACLE_TIME_MAX;
+use gateway::limits::UNAVAILABLE_TIME_MAX;
 use gateway::{Eviction, Kind, Result, unavailable};
 use records::Offset;
 use tokio::sync::{mpsc, oneshot};
@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::capacity::ReleaseCapacity;
 use super::dispatcher::run_dispatcher;
 use super::queue_manager::QueueManager;
-use super::rpc::{Depth, QueueReply, QueueRequest};
+use super::rpc::{Depth, QueueRequest, QueueResponse};
 use super::sealing::Unseal;
 use super::slots::{
     DispatcherKey, DispatcherMessage, DispatcherSlot, IdleSummary, Responder,
@@ -66,16 +66,16 @@ impl QueueManager {
     }
 
     /// Passes RabbitMQ direct replies to their consumer on this node, and responds with how many it has accepted. An empty list says that replies were lost, which cancels the consumer.
-    fn handle_direct_replies(&self, DirectReplies(token, records): DirectReplies) -> QueueReply {
+    fn handle_direct_replies(&self, DirectReplies(token, records): DirectReplies) -> QueueResponse {
         let consumer = self.reply_consumers.lock().get(&token).and_then(Weak::upgrade);
-        let Some(consumer) = consumer else { return QueueReply::Unknown };
+        let Some(consumer) = consumer else { return QueueResponse::UnknownConsumer };
         if records.is_empty() {
             self.reply_consumers.lock().remove(&token);
             consumer.mark_replies_missed(token);
         }
         let accepted =
             records.into_iter().take_while(|record| consumer.deliver_reply(token, record.clone()));
-        QueueReply::Updated { sent: accepted.count() as u64, ready: 0 }
+        QueueResponse::Updated { sent_count: accepted.count() as u64, ready_count: 0 }
     }
 
     /// Passes a request to the dispatcher of a queue's partition on this node, and waits for its response. Counts and purges also cover the delayed messages, which the dispatcher does not see.
@@ -83,7 +83,7 @@ impl QueueManager {
         self: Arc<QueueManager>,
         dispatcher_request: DispatcherRequest,
         validity: gateway::link::Validity,
-    ) -> Result<QueueReply> {
+    ) -> Result<QueueResponse> {
         let DispatcherRequest((topic, queue_id, partition_index), request) = dispatcher_request;
         let is_fetch = matches!(request, QueueRequest::Fetch { .. });
         let (sender, response) = oneshot::channel();
@@ -101,7 +101,7 @@ impl QueueManager {
                 let transactions_ended = Box::pin(wait_for_open_transactions(&self, &partition));
                 let is_stable =
                     timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, transactions_ended).await;
-                Kind::Conflict.unless(
+                Kind::Conflict.ensure(
                     is_stable.is_some(),
                     "messages wait behind an open transaction; purge again when that has ended",
                 )?;
@@ -119,13 +119,13 @@ impl QueueManager {
         let response = if is_fetch {
             timeout(TAKE_WAIT, response)
                 .await
-                .unwrap_or(Ok(QueueReply::Taken { epoch: 0, messages: Vec::new() }))
+                .unwrap_or(Ok(QueueResponse::Fetched { epoch: 0, messages: Vec::new() }))
         } else {
             response.await
         };
 
         let mut response = response.map_err(|_| unavailable("the queue is changing its leader"))?;
-        if let QueueReply::Counted(depth) = &mut response {
+        if let QueueResponse::Counted(depth) = &mut response {
             depth.ready += delayed_count;
             depth.bytes += delayed_bytes;
         }
@@ -152,17 +152,17 @@ impl QueueManager {
             return Ok((0, 0));
         }
         let waiting = match action {
-            DelayedAction::Count => delays.waiting(&partition).await?,
-            DelayedAction::Discard => delays.discard(&partition).await?,
+            DelayedAction::Count => delays.delayed_backlog(&partition).await?,
+            DelayedAction::Discard => delays.discard_delayed(&partition).await?,
         };
-        Ok((waiting.count, if queue.rules.is_limited() { waiting.bytes } else { 0 }))
+        Ok((waiting.count, if queue.arguments.is_limited() { waiting.bytes } else { 0 }))
     }
 
     /// The node's background task for queues. After each change of the metadata, it closes all connections if the node was fenced or is cut off, starts the dispatchers that have work, and deletes the exclusive queues of ended connections.
     ///
     /// It runs as long as the gateway does, and wakes rarely while there is neither a queue nor a connection.
     pub(crate) async fn run_maintenance(self: Arc<QueueManager>) {
-        let mut metadata_changes = self.node().applied.subscribe();
+        let mut metadata_changes = self.node().applied_version.subscribe();
         let mut last_in_contact_at = self.now();
         let live_broker_epochs = |image: &Image| {
             Vec::from_iter(
@@ -180,14 +180,14 @@ impl QueueManager {
             let image = self.node().image();
             let node = self.node();
             let previous_brokers = std::mem::replace(&mut live_brokers, live_broker_epochs(&image));
-            if !node.is_cut_off() {
+            if !node.is_cut_off_from_quorum() {
                 last_in_contact_at = self.now();
             }
 
             // The other nodes have taken this node's exclusive queues and deliveries away, or soon will.
             if previous_brokers.iter().any(|registration| {
                 registration.0 == node.id && !live_brokers.contains(registration)
-            }) || self.now() > last_in_contact_at + OBSTACLE_TIME_MAX
+            }) || self.now() > last_in_contact_at + UNAVAILABLE_TIME_MAX
             {
                 self.evictions.send_replace(Eviction::Lost);
             }
@@ -208,7 +208,7 @@ impl QueueManager {
                     .queues()
                     .filter(|queue| {
                         queue
-                            .declared
+                            .declaration
                             .owner
                             .is_some_and(|owner| self.must_clean_up_after(&image, owner))
                     })
@@ -229,7 +229,7 @@ impl QueueManager {
             self.traffic.update_rates(node, self.now());
             sleep(MAINTENANCE_INTERVAL_MIN).await;
             timeout(
-                if is_unused { OBSTACLE_TIME_MAX } else { MAINTENANCE_INTERVAL_MAX },
+                if is_unused { UNAVAILABLE_TIME_MAX } else { MAINTENANCE_INTERVAL_MAX },
                 metadata_changes.changed(),
             )
             .await;
@@ -254,7 +254,12 @@ impl QueueManager {
 async fn wait_for_open_transactions(queue_manager: &QueueManager, partition: &Arc<Partition>) {
     let end = partition.high_watermark();
     let replicas = &queue_manager.internal_client.replicas;
-    while replicas.stable_end(partition).await.unwrap_or_else(|_| partition.last_stable()) < end {
+    while replicas
+        .last_stable_offset(partition)
+        .await
+        .unwrap_or_else(|_| partition.last_stable_offset())
+        < end
+    {
         sleep(MAINTENANCE_INTERVAL_MIN).await;
     }
 }
@@ -268,7 +273,7 @@ fn send_to_dispatcher(
     let mut slots = queue_manager.dispatchers.lock();
     // Under the lock, so that the count after a seal includes each consumer that has passed here.
     if matches!(request, Some((QueueRequest::Attach(_), _)))
-        && queue_manager.leader_partition(topic, partition_index)?.is_sealed()
+        && queue_manager.leader_partition(topic, partition_index)?.are_appends_blocked()
     {
         return Err(unavailable("the queue is about to be deleted"));
     }
@@ -281,7 +286,7 @@ fn send_to_dispatcher(
         None => None,
     };
     if let Some((QueueRequest::Activity, responder)) = request {
-        drop(responder.send(QueueReply::Active([0.0; 2], Vec::new())));
+        drop(responder.send(QueueResponse::Activity([0.0; 2], Vec::new())));
         return Ok(());
     }
 
@@ -294,16 +299,16 @@ fn send_to_dispatcher(
         .cloned();
     let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
     let partition = queue_manager.leader_partition(topic, partition_index)?;
-    let summary = summary.filter(|summary| summary.epoch == partition.leader_epoch());
+    let summary = summary.filter(|summary| summary.leader_epoch == partition.leader_epoch());
 
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
     let has_new_topic =
         queue.owns_topic && queue_manager.node().image().topology().queue_starts(topic).is_none();
     let may_stay_idle = !needs_running_dispatcher(&queue)
-        && (has_new_topic || queue.rules.is_stream() || summary.is_some());
+        && (has_new_topic || queue.arguments.is_stream() || summary.is_some());
     match (request, idle_ready_count(queue_manager, &partition, summary.as_ref())) {
         (Some((QueueRequest::Count { .. }, responder)), Some(ready)) if may_stay_idle => {
-            drop(responder.send(QueueReply::Counted(Depth { ready, ..Depth::default() })));
+            drop(responder.send(QueueResponse::Counted(Depth { ready, ..Depth::default() })));
         }
         (request, _) => {
             let (requests, inbox) = mpsc::unbounded_channel();
@@ -340,7 +345,7 @@ fn start_and_wake_dispatchers(
             DispatcherSlot::Running(_) => {}
             DispatcherSlot::Idle(summary) if summary.expires_ms.is_some_and(|ms| ms <= now_ms) => {
                 // The summary's count is out of date from now on, which this end offset shows.
-                summary.end = Offset::MAX;
+                summary.high_watermark = Offset::MAX;
                 summary.expires_ms = None;
                 to_start.push(*key);
             }
@@ -372,15 +377,16 @@ fn idle_ready_count(
     partition: &Partition,
     summary: Option<&IdleSummary>,
 ) -> Option<i64> {
-    if partition.at_rest().is_some_and(|(start, end)| start == end) {
+    if partition.closed_log_offsets().is_some_and(|(start, end)| start == end) {
         return Some(0);
     }
     let is_valid = |summary: &&IdleSummary| {
-        summary.end == partition.high_watermark()
-            && (summary.ready == 0 || partition.log_start() <= summary.start)
+        summary.high_watermark == partition.high_watermark()
+            && (summary.ready_count == 0
+                || partition.log_start() <= summary.first_unfinished_offset)
             && summary.expires_ms.is_none_or(|ms| ms > queue_manager.internal_client.now_ms())
     };
-    summary
-        .filter(is_valid)
-        .map(|summary| summary.ready.min(summary.end - partition.log_start()).max(0))
+    summary.filter(is_valid).map(|summary| {
+        summary.ready_count.min(summary.high_watermark - partition.log_start()).max(0)
+    })
 }

@@ -8,20 +8,20 @@ use parking_lot::{Mutex, MutexGuard};
 use records::{LeaderEpoch, Offset};
 use tokio::sync::{mpsc, oneshot};
 
-use super::rpc::{QueueReply, QueueRequest};
+use super::rpc::{QueueRequest, QueueResponse};
 
 /// A request with the channel for its response. `None` asks the dispatcher to look at the metadata again.
 pub(crate) type DispatcherMessage = Option<(QueueRequest, Responder)>;
 /// The caller of a request.
 pub(crate) struct Responder {
-    pub sender: oneshot::Sender<QueueReply>,
+    pub sender: oneshot::Sender<QueueResponse>,
     /// The dispatcher checks this in the step in which it drops messages.
     pub validity: gateway::link::Validity,
 }
 
 impl Responder {
     /// Sends the response. Returns it as the error if the caller has left.
-    pub(crate) fn send(self, response: QueueReply) -> Result<(), QueueReply> {
+    pub(crate) fn send(self, response: QueueResponse) -> Result<(), QueueResponse> {
         self.sender.send(response)
     }
 
@@ -45,35 +45,27 @@ pub(crate) enum DispatcherSlot {
 /// What a dispatcher knew when it ended.
 #[derive(Clone)]
 pub(crate) struct IdleSummary {
-    #[deprecated = "RN:pub:1856351:epoch:leader_epoch"]
-    pub epoch: LeaderEpoch,
+    pub leader_epoch: LeaderEpoch,
     /// The high watermark.
-    #[deprecated = "RN:pub:6849074:end:high_watermark"]
-    pub end: Offset,
-    #[deprecated = "RN:pub:4134491:ready:ready_count"]
-    pub ready: i64,
+    pub high_watermark: Offset,
+    pub ready_count: i64,
     /// The first offset that is not done.
-    #[deprecated = "RN:pub:271720:start:first_unfinished_offset"]
-    pub start: Offset,
+    pub first_unfinished_offset: Offset,
     /// When the first message expires.
     pub expires_ms: Option<i64>,
     /// These save the next dispatcher from reading the backlog again.
-    #[deprecated = "RN:pub:1149926:tally:backlog_counts"]
-    pub tally: Option<Box<BacklogCounts>>,
+    pub backlog_counts: Option<Box<BacklogCounts>>,
 }
 
 /// The counts of a backlog. They stay valid as long as the progress of each priority ends at `progress_ends`.
 #[derive(Clone)]
 pub(crate) struct BacklogCounts {
     /// The end of each priority's progress.
-    #[deprecated = "RN:pub:1857196:ends:progress_ends"]
-    pub ends: Vec<Offset>,
+    pub progress_ends: Vec<Offset>,
     /// The records and the bytes of each priority from there on.
-    #[deprecated = "RN:pub:326757:sums:count_and_bytes_by_level"]
-    pub sums: Vec<(i64, i64)>,
+    pub count_and_bytes_by_level: Vec<(i64, i64)>,
     /// The records are counted up to this offset.
-    #[deprecated = "RN:pub:9347023:end:counted_end"]
-    pub end: Offset,
+    pub counted_end: Offset,
 }
 
 impl Dispatchers {
@@ -99,7 +91,7 @@ impl Dispatchers {
 
 /// Whether the queue needs a running dispatcher even without requests: for expiry, limits, dead letters or auto-delete.
 pub(crate) fn needs_running_dispatcher(queue: &Queue) -> bool {
-    let queue_arguments = &queue.rules;
+    let queue_arguments = &queue.arguments;
     queue_arguments.message_ttl_ms.or(queue_arguments.expires_ms).is_some()
         || queue_arguments.is_limited()
         || queue_arguments.dead_letter_exchange.is_some()

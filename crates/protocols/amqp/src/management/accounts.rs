@@ -1,7 +1,7 @@
 //! Users, their tags and their permissions.
 
 use axum::response::Response;
-use broker::access::{Acl, Action, Change, Credential, Hash, Resource};
+use broker::access::{Acl, Action, Credential, PolicyChange, Resource, ScramHash};
 use gateway::Accounts;
 use http::error::{Result, invalid, no_such};
 use serde_json::json;
@@ -27,7 +27,7 @@ impl ManagementRequest {
         match (method, path) {
             ("GET", ["whoami"]) => {
                 // On a broker without authentication, everybody is an administrator.
-                let tags = agent.sender().map_or_else(
+                let tags = agent.authenticated_caller().map_or_else(
                     || vec![ADMINISTRATOR_TAG],
                     |caller| agent.user_tags(caller.name()),
                 );
@@ -129,16 +129,16 @@ impl ManagementRequest {
         let is_new = !agent.gateway().guard().policy().users().contains_key(name);
         let changes = match (body_field("password"), body_field("password_hash")) {
             (Some(password), _) => {
-                Change::password(name, password, agent.gateway().env().random.id())
+                PolicyChange::set_password(name, password, agent.gateway().env().random.id())
             }
             (None, Some(hash)) => {
                 let credential = Some(
-                    Credential::of_rabbitmq(hash, body_field("hashing_algorithm"))
+                    Credential::from_rabbitmq_hash(hash, body_field("hashing_algorithm"))
                         .map_err(invalid)?,
                 );
-                vec![Change::SetCredential {
+                vec![PolicyChange::SetCredential {
                     user: name.to_owned(),
-                    hash: Hash::Imported,
+                    hash: ScramHash::Imported,
                     credential,
                 }]
             }

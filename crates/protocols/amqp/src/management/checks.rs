@@ -45,14 +45,16 @@ impl ManagementRequest {
     pub(super) async fn run_health_check(&self, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
         let CheckResult { mut reasons, mut fields } = match path {
-            ["alarms"] if agent.may(Action::Describe, Resource::CLUSTER) => {
+            ["alarms"] if agent.is_allowed(Action::Describe, Resource::CLUSTER) => {
                 let mut reasons = self.active_alarms(None).await;
-                reasons.extend(health::critical(agent).await?.iter().map(ToString::to_string));
+                reasons.extend(
+                    health::critical_findings(agent).await?.iter().map(ToString::to_string),
+                );
                 reasons.into()
             }
             ["alarms"] => self.active_alarms(None).await.into(),
             ["local-alarms"] => {
-                self.active_alarms(Some(&node_name(agent.gateway().node()))).await.into()
+                self.active_alarms(Some(&node_name(agent.gateway().node_id()))).await.into()
             }
             ["virtual-hosts" | "is-in-service" | "ready-to-serve-clients"]
             | ["metadata-store", "initialized"]
@@ -71,7 +73,7 @@ impl ManagementRequest {
             ["certificate-expiration", count, unit] => self.check_certificates(count, unit)?.into(),
             _ => return Err(unknown_route("GET", &[&["health", "checks"], path].concat())),
         };
-        reasons.extend(agent.gateway().obstacle().map(str::to_owned));
+        reasons.extend(agent.gateway().unavailable_reason().map(str::to_owned));
 
         if reasons.is_empty() {
             fields["status"] = json!("ok");
@@ -102,7 +104,7 @@ impl ManagementRequest {
         let open_count = gateway.connections().totals().get("amqp").map_or(0, |counts| counts.open);
         let files_max = monitor::process::open_files_max(gateway.env()).unwrap_or(usize::MAX);
         let (max, limit_name) =
-            listeners::Limits::of_queue_clients(&gateway.config(), files_max).total;
+            listeners::Limits::for_amqp_and_stomp(&gateway.config(), files_max).total;
         Vec::from_iter(
             (open_count >= max).then(|| format!("The connections have reached {limit_name}.")),
         )

@@ -39,7 +39,7 @@ fn connection_to_json(connection: &OpenConnection, client: Option<&ClientView>) 
         "recv_oct": connection.bytes_in, "recv_oct_details": { "rate": connection.bytes_in_per_second },
         "send_oct": connection.bytes_out, "send_oct_details": { "rate": connection.bytes_out_per_second },
     });
-    let Some(ClientView { greeting: handshake, channels, .. }) = client else { return json };
+    let Some(ClientView { handshake, channels, .. }) = client else { return json };
 
     json["user"] = json!(*handshake.user);
     json["protocol"] = json!(handshake.protocol);
@@ -61,9 +61,9 @@ fn connection_to_json(connection: &OpenConnection, client: Option<&ClientView>) 
 fn channel_to_json(client: &ClientView, channel: &ChannelView) -> Json {
     let client_name = connection_name(client);
     json!({
-        "name": format!("{client_name} ({})", channel.number), "number": channel.number, "node": node_name_of_connection(&client.id),
-        "user": *client.greeting.user, "vhost": *client.host, "state": "running",
-        "confirm": channel.confirms, "transactional": channel.is_transactional,
+        "name": format!("{client_name} ({})", channel.channel_number), "number": channel.channel_number, "node": node_name_of_connection(&client.id),
+        "user": *client.handshake.user, "vhost": *client.vhost, "state": "running",
+        "confirm": channel.has_confirms, "transactional": channel.is_transactional,
         "prefetch_count": channel.prefetch, "global_prefetch_count": channel.shared_prefetch,
         "consumer_count": channel.consumers.len(), "messages_unacknowledged": channel.unacknowledged,
         "consumer_details": Vec::from_iter(channel.consumers.iter().map(|consumer| json!({ "consumer_tag": consumer.tag, "exclusive": consumer.is_exclusive }))),
@@ -75,14 +75,14 @@ fn channel_to_json(client: &ClientView, channel: &ChannelView) -> Json {
 pub(super) fn add_channel_details(consumer: &mut Json, client: &ClientView) {
     let client_name = connection_name(client);
     let mut details = json!({
-        "connection_name": client_name, "node": node_name_of_connection(&client.id), "user": *client.greeting.user,
+        "connection_name": client_name, "node": node_name_of_connection(&client.id), "user": *client.handshake.user,
         "peer_host": client.peer.ip(), "peer_port": client.peer.port(),
     });
 
     let consumer_channel = client.channels.iter().find_map(|channel| {
         let entry =
             channel.consumers.iter().find(|candidate| consumer["consumer_tag"] == candidate.tag)?;
-        Some((channel.number, entry.is_exclusive))
+        Some((channel.channel_number, entry.is_exclusive))
     });
     if let Some((channel_number, is_exclusive)) = consumer_channel {
         details["name"] = json!(format!("{client_name} ({channel_number})"));
@@ -96,8 +96,8 @@ impl ManagementRequest {
     /// Lists the AMQP and STOMP connections with these ids, or all, over all nodes. Without permission to describe the cluster, the caller gets only its own.
     pub(super) async fn visible_clients(&self, ids: Option<BTreeSet<String>>) -> Vec<ClientView> {
         let mut clients = self.agent.queue_manager.list_cluster_clients(ids).await;
-        if !self.agent.may(Action::Describe, Resource::CLUSTER) {
-            clients.retain(|client| *client.greeting.user == *self.agent.caller().name());
+        if !self.agent.is_allowed(Action::Describe, Resource::CLUSTER) {
+            clients.retain(|client| *client.handshake.user == *self.agent.caller().name());
         }
         clients
     }
@@ -166,7 +166,7 @@ impl ManagementRequest {
     pub(super) async fn list_channels(&self, vhost: Option<&str>) -> Result<Response> {
         self.agent.require_vhost_exists(vhost)?;
         let mut clients = self.visible_clients(None).await;
-        clients.retain(|client| vhost.is_none_or(|vhost| *client.host == *vhost));
+        clients.retain(|client| vhost.is_none_or(|vhost| *client.vhost == *vhost));
         self.respond_with_page(clients.iter().flat_map(channels_as_json).collect())
     }
 

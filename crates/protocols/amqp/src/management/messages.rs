@@ -6,7 +6,7 @@ use broker::access::Action;
 use fields::Properties;
 use http::error::{Code, Result, invalid};
 use http::limits::RECORDS_BYTES_MAX;
-use listeners::Outlet;
+use listeners::ConnectionWriter;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
@@ -68,7 +68,7 @@ fn delivery_to_json(
     bytes_max: usize,
 ) -> Json {
     let message = delivery.message();
-    let mut parsed = message.parsed();
+    let mut parsed = message.parsed_properties();
     let mut properties = json!({
         "headers": parsed.headers.map(|table| table_to_json(table.encoded())),
         "delivery_mode": parsed.delivery_mode, "priority": parsed.priority, "timestamp": parsed.timestamp,
@@ -102,7 +102,9 @@ impl ManagementRequest {
             _ => return Err(invalid("payload_encoding is string or base64")),
         };
         if body.len() > self.agent.gateway().config().amqp.message_bytes_max {
-            return Err(Code::TooLarge.says("The payload is larger than amqp.max.message.bytes."));
+            return Err(
+                Code::TooLarge.with_message("The payload is larger than amqp.max.message.bytes.")
+            );
         }
 
         let headers = json_properties["headers"].as_object();
@@ -164,9 +166,9 @@ impl ManagementRequest {
         let connection = self.agent.connect_as_operator(vhost)?;
         let mut messages = Vec::new();
         let mut bytes = 0;
-        connection.queue(queue, Action::Read)?;
+        connection.authorized_queue(queue, Action::Read)?;
 
-        let mut receiver = Receiver::new(connection, Outlet::default());
+        let mut receiver = Receiver::new(connection, ConnectionWriter::default());
         for _ in 0..count {
             // `false`: the messages stay unsettled until `outcome` is applied below.
             let Some((delivery, remaining)) = receiver.get(queue, false).await? else { break };
@@ -180,7 +182,7 @@ impl ManagementRequest {
                 )));
             }
             messages.push(delivery_to_json(&delivery, remaining, encoding, bytes_max));
-            bytes += delivery.bytes().len();
+            bytes += delivery.record_bytes().len();
         }
 
         receiver.settle(0..=u64::MAX, outcome, None);

@@ -6,7 +6,7 @@ use axum::response::Response;
 use broker::NodeId;
 use broker::access::{Action, Resource};
 use http::error::{Code, Result};
-use monitor::Disk;
+use monitor::DiskStats;
 use serde_json::{Value as Json, json};
 
 use super::request::{ManagementRequest, json_ok, not_found};
@@ -15,9 +15,9 @@ use crate::naming::node_name;
 
 /// Describes the listeners of all nodes in RabbitMQ's JSON.
 pub(super) fn listeners_as_json(processes: &BTreeMap<NodeId, ProcessStats>) -> Vec<Json> {
-    let node_listeners = processes
-        .iter()
-        .flat_map(|(node, process)| process.ports.iter().map(move |listener| (*node, listener)));
+    let node_listeners = processes.iter().flat_map(|(node, process)| {
+        process.listeners.iter().map(move |listener| (*node, listener))
+    });
     let entries = node_listeners.map(|(node, listener)| {
         let is_tls = listener.protocol.ends_with("/ssl") || listener.protocol == "https";
         json!({ "node": node_name(node), "protocol": listener.protocol, "ip_address": listener.address.ip(), "port": listener.address.port(), "tls": is_tls })
@@ -31,14 +31,14 @@ fn add_process_stats(node: &mut Json, process: &ProcessStats) {
     node["mem_used"] = json!(process.resident_bytes);
     node["mem_limit"] = json!(process.memory_bytes_max);
     node["processors"] = json!(process.processors);
-    node["mem_alarm"] = json!(process.lacks_memory);
+    node["mem_alarm"] = json!(process.is_low_on_memory);
     node["fd_used"] = json!(process.open_files);
     node["fd_total"] = json!(process.open_files_max);
     node["disk_free_limit"] = json!(process.disk_reserve_bytes);
 }
 
 /// Adds the free disk space to the JSON of a node. RabbitMQ reports one disk, so the fullest one stands for all.
-fn add_disk_stats(node: &mut Json, disks: &[Disk]) {
+fn add_disk_stats(node: &mut Json, disks: &[DiskStats]) {
     node["disk_free"] = json!(disks.iter().filter_map(|disk| disk.free_bytes).min());
     node["disk_free_alarm"] = json!(disks.iter().any(|disk| disk.is_full));
 }
@@ -48,12 +48,12 @@ impl ManagementRequest {
     pub(super) async fn nodes_as_json(&self) -> Vec<Json> {
         let gateway = self.agent.gateway();
         let (cluster_stats, processes) = tokio::join!(
-            gateway.surveyor().survey(),
+            gateway.stats_collector().cluster_stats(),
             self.agent.queue_manager.cluster_process_stats()
         );
 
         let image = gateway.image();
-        let is_cut_off = self.agent.queue_manager.node().is_cut_off();
+        let is_cut_off = self.agent.queue_manager.node().is_cut_off_from_quorum();
         let nodes = image.brokers().map(|broker| {
             // Without a majority, nobody can mark a node as down.
             let is_silent = is_cut_off && !processes.contains_key(&broker.id);
@@ -90,7 +90,7 @@ impl ManagementRequest {
         let node = nodes.iter().find(|node| node["name"] == name).ok_or_else(not_found)?;
         let bytes = node
             .get("mem_used")
-            .ok_or_else(|| Code::Unavailable.says("The node does not tell its memory."))?;
+            .ok_or_else(|| Code::Unavailable.with_message("The node does not tell its memory."))?;
         Ok(json_ok(json!({ "memory": { "strategy": "rss", "total": { "rss": bytes } } })))
     }
 }

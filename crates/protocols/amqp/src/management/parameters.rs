@@ -43,9 +43,9 @@ impl ManagementRequest {
 
         let parameter = match (method, path) {
             ("GET", [] | [_]) => {
-                let visible_vhosts = agent.hosts();
+                let visible_vhosts = agent.list_vhosts();
                 let mut limits_by_owner = agent.configured_limits(scope);
-                let can_see_all_users = agent.may(Action::Alter, Resource::CLUSTER);
+                let can_see_all_users = agent.is_allowed(Action::Alter, Resource::CLUSTER);
                 limits_by_owner.retain(|owner, _| match scope {
                     LimitScope::Vhost => visible_vhosts.iter().any(|name| **name == **owner),
                     LimitScope::User => can_see_all_users || owner == agent.caller().name(),
@@ -73,7 +73,7 @@ impl ManagementRequest {
         path: &[&str],
     ) -> Result<Response> {
         let agent = &self.agent;
-        let policies = agent.operator_policies(path.first().copied())?;
+        let policies = agent.list_operator_policies(path.first().copied())?;
         let named_policy = policies.iter().find(|policy| path.get(1) == Some(&&*policy.name));
         match (method, path) {
             ("GET", [] | [_]) => Ok(self.respond_with_columns(json!(policies))),
@@ -185,7 +185,7 @@ impl ManagementRequest {
                 acl.allows
                     && matches!(acl.action, Action::All | Action::Read | Action::Write)
                     && (acl.principal == principal || acl.principal == "User:*")
-                    && acl.amqp().is_none_or(|(acl_vhost, _)| acl_vhost == vhost)
+                    && acl.amqp_pattern().is_none_or(|(acl_vhost, _)| acl_vhost == vhost)
             })
         };
 

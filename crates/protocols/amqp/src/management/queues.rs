@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 
 use super::clients::add_channel_details;
 use super::request::{ManagementRequest, no_content};
-use crate::admin::LISTED_MAX;
+use crate::admin::LISTED_QUEUES_MAX;
 use crate::admin::activity::{ActiveConsumer, Activity};
 use crate::admin::definitions::table_to_json;
 use crate::driver::traffic::StatsSubject;
@@ -26,11 +26,11 @@ const CONNECTION_ID_FIELD: &str = "connection";
 fn consumer_to_json(queue: &Queue, active_consumer: &ActiveConsumer) -> Json {
     let mut json = json!({
         "consumer_tag": active_consumer.tag, "prefetch_count": active_consumer.prefetch.unwrap_or(0), "ack_required": active_consumer.acknowledges, "arguments": {},
-        "queue": { "name": *queue.declared.name.local, "vhost": *queue.declared.name.host },
+        "queue": { "name": *queue.declaration.name.local, "vhost": *queue.declaration.name.host },
         "channel_details": { "user": active_consumer.user, "peer_host": active_consumer.address }, CONNECTION_ID_FIELD: active_consumer.connection,
     });
     // The leader does not tell which of several is the single active one.
-    if !queue.rules.has_single_consumer {
+    if !queue.arguments.has_single_consumer {
         json["active"] = json!(true);
     }
     json
@@ -43,14 +43,14 @@ impl ManagementRequest {
         // A virtual host without access is an error and not an empty list, which an autoscaler would take as zero messages.
         if vhost.is_some_and(|vhost| {
             !self.agent.can_access_vhost(vhost)
-                || self.agent.hosts().iter().all(|name| **name != *vhost)
+                || self.agent.list_vhosts().iter().all(|name| **name != *vhost)
         }) {
-            return Err(Code::Denied.says("Access refused."));
+            return Err(Code::Denied.with_message("Access refused."));
         }
 
         let image = self.agent.gateway().image();
         let visible = image.topology().queues().filter(|queue| {
-            let name = &queue.declared.name;
+            let name = &queue.declaration.name;
             vhost.is_none_or(|requested| *requested == *name.host)
                 && self.agent.can_describe_queue(&name.host, &name.local)
         });
@@ -61,7 +61,7 @@ impl ManagementRequest {
     async fn queues_with_details(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
         let subjects = queues
             .iter()
-            .map(|queue| StatsSubject::Queue(queue.declared.name.host.clone(), queue.id));
+            .map(|queue| StatsSubject::Queue(queue.declaration.name.host.clone(), queue.id));
         let subjects = Vec::from_iter(subjects);
 
         let mut entries = self.queues_with_counts(queues).await;
@@ -99,11 +99,11 @@ impl ManagementRequest {
 
     /// Describes queues in RabbitMQ's JSON, with the counts and the consumers that their leaders report.
     pub(super) async fn queues_with_counts(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
-        let cluster_stats = self.agent.gateway().surveyor().survey().await;
+        let cluster_stats = self.agent.gateway().stats_collector().cluster_stats().await;
         let pending_entries = queues.into_iter().map(|queue| {
             self.queue_to_json(cluster_stats.topic(queue.topic).records_per_second, queue)
         });
-        stream::iter(Vec::from_iter(pending_entries)).buffered(LISTED_MAX).collect().await
+        stream::iter(Vec::from_iter(pending_entries)).buffered(LISTED_QUEUES_MAX).collect().await
     }
 
     /// Describes queues with their counts, so that those can be summed. A queue that is deleted meanwhile has no counts, and is left out.
@@ -125,7 +125,7 @@ impl ManagementRequest {
             self.agent.consumer_activity(&queue)
         );
         let mut json = json!(view.definition);
-        let queue_type = queue.rules.kind.name();
+        let queue_type = queue.arguments.kind.name();
         let image = self.agent.gateway().image();
         let leader = image.topic_by_id(queue.topic).and_then(|topic| topic.partition(0)?.leader);
 
@@ -138,9 +138,9 @@ impl ManagementRequest {
             json!(queue.operator_policy.as_ref().map(|policy| &*policy.name.local));
         json["policy"] = json!(view.policy);
         json["state"] = json!(if view.depth.is_some() { "running" } else { "down" });
-        if queue.rules.kind == QueueType::Quorum {
+        if queue.arguments.kind == QueueType::Quorum {
             json["delivery_limit"] =
-                queue.rules.delivery_limit.map_or_else(|| json!("unlimited"), Json::from);
+                queue.arguments.delivery_limit.map_or_else(|| json!("unlimited"), Json::from);
         }
 
         if let Some(depth) = view.depth {
@@ -172,21 +172,22 @@ impl ManagementRequest {
         }
 
         let (page_queues, respond) =
-            self.paginate(self.visible_queues(vhost)?, |queue| &queue.declared.name.local)?;
+            self.paginate(self.visible_queues(vhost)?, |queue| &queue.declaration.name.local)?;
         Ok(respond(self.queues_with_details(page_queues).await))
     }
 
     /// Responds with one queue. An autoscaler would take a missing count as zero, so a queue that is down is an error here.
     pub(super) async fn get_queue(&self, vhost: &str, name: &str) -> Result<Response> {
-        let queue = self.agent.connect_as_operator(vhost)?.queue(name, Action::Describe)?;
+        let queue =
+            self.agent.connect_as_operator(vhost)?.authorized_queue(name, Action::Describe)?;
         let running = self
             .queues_with_details(vec![queue])
             .await
             .pop()
             .filter(|entry| entry["state"] == "running");
-        running
-            .map(|entry| self.respond_with_columns(entry))
-            .ok_or_else(|| Code::Unavailable.says("The leader of the queue does not answer."))
+        running.map(|entry| self.respond_with_columns(entry)).ok_or_else(|| {
+            Code::Unavailable.with_message("The leader of the queue does not answer.")
+        })
     }
 
     pub(super) async fn list_consumers(&self, vhost: Option<&str>) -> Result<Response> {
@@ -200,7 +201,7 @@ impl ManagementRequest {
     pub(super) async fn delete_queue(&self, vhost: &str, name: &str) -> Result<Response> {
         let connection = self.agent.connect_as_operator(vhost)?;
         // The deletion itself accepts a missing queue, but this API responds with 404.
-        connection.queue(name, Action::Delete)?;
+        connection.authorized_queue(name, Action::Delete)?;
         let conditions = DeleteConditions {
             if_unused: self.query.if_unused == "true",
             if_empty: self.query.if_empty == "true",

@@ -59,7 +59,7 @@ pub(super) fn no_content() -> Response {
 }
 
 pub(super) fn not_found() -> Error {
-    Code::NotFound.says("Not Found")
+    Code::NotFound.with_message("Not Found")
 }
 
 impl ManagementRequest {
@@ -169,5 +169,6 @@ impl ManagementRequest {
 }
 
 pub(super) fn unknown_route(method: &str, path: &[&str]) -> Error {
-    Code::NotFound.says(format_args!("Walser does not serve {method} /api/{:.100}", path.join("/")))
+    Code::NotFound
+        .with_message(format_args!("Walser does not serve {method} /api/{:.100}", path.join("/")))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use broker::access::{Action, Resource};
-use broker::topology::Kind;
+use broker::topology::ExchangeType;
 use http::error::Result;
 use serde_json::{Value as Json, json};
 
@@ -14,8 +14,14 @@ use super::statistics::{add_missing_fields, vhost_message_stats_json};
 use crate::driver::traffic::{MessageStats, StatsSubject};
 use crate::naming::{RABBITMQ_VERSION, node_name};
 
-const EXCHANGE_TYPES: [Kind; 6] =
-    [Kind::Direct, Kind::Fanout, Kind::Headers, Kind::Topic, Kind::Delayed, Kind::ConsistentHash];
+const EXCHANGE_TYPES: [ExchangeType; 6] = [
+    ExchangeType::Direct,
+    ExchangeType::Fanout,
+    ExchangeType::Headers,
+    ExchangeType::Topic,
+    ExchangeType::Delayed,
+    ExchangeType::ConsistentHash,
+];
 
 /// Responds with the feature flags. NServiceBus takes `stream_queue` as the sign of a release whose quorum queues can expire messages.
 pub(super) fn feature_flags() -> Response {
@@ -48,7 +54,7 @@ impl ManagementRequest {
             self.agent.queue_manager.cluster_process_stats(),
         );
         let queues = Vec::from_iter(&queues);
-        if !self.agent.may(Action::Describe, Resource::CLUSTER) {
+        if !self.agent.is_allowed(Action::Describe, Resource::CLUSTER) {
             processes.clear();
         }
 
@@ -68,12 +74,12 @@ impl ManagementRequest {
             "product_name": "Walser", "product_version": env!("CARGO_PKG_VERSION"),
             "rabbitmq_version": RABBITMQ_VERSION, "management_version": RABBITMQ_VERSION,
             "erlang_version": "", "erlang_full_version": "", "rates_mode": "basic", "statistics_db_event_queue": 0,
-            "cluster_name": gateway.image().cluster_id(), "node": node_name(gateway.node()),
+            "cluster_name": gateway.image().cluster_id(), "node": node_name(gateway.node_id()),
             "listeners": listeners_as_json(&processes), "contexts": [],
             "exchange_types": EXCHANGE_TYPES.map(|kind| json!({ "name": kind.name(), "enabled": true, "description": "" })),
             "object_totals": {
                 "connections": connections?.total,
-                "exchanges": self.agent.exchanges(None)?.len(), "queues": queues.len(),
+                "exchanges": self.agent.list_exchanges(None)?.len(), "queues": queues.len(),
             },
             "queue_totals": queue_totals(&queues),
             "message_stats": stats,
@@ -90,7 +96,8 @@ impl ManagementRequest {
 
     /// Sums the message statistics of all virtual hosts that the caller may describe. `None` if a node does not respond.
     async fn total_message_stats(&self) -> Option<MessageStats> {
-        let subjects = Vec::from_iter(self.agent.hosts().into_iter().map(StatsSubject::Vhost));
+        let subjects =
+            Vec::from_iter(self.agent.list_vhosts().into_iter().map(StatsSubject::Vhost));
         let mut sum = MessageStats::default();
         for totals in self.agent.queue_manager.cluster_message_stats(&subjects).await? {
             sum.add(&totals);
@@ -100,10 +107,10 @@ impl ManagementRequest {
 
     /// Responds with the virtual host `name`, or with all that the caller may describe, each with its queue totals and message statistics.
     pub(super) async fn list_vhosts(&self, name: Option<&str>) -> Result<Response> {
-        let mut vhosts: Vec<Arc<str>> = self.agent.hosts();
+        let mut vhosts: Vec<Arc<str>> = self.agent.list_vhosts();
         vhosts.retain(|vhost| name.is_none_or(|name| **vhost == *name));
         let mut queues = self.visible_queues(None)?;
-        queues.retain(|queue| vhosts.binary_search(&queue.declared.name.host).is_ok());
+        queues.retain(|queue| vhosts.binary_search(&queue.declaration.name.host).is_ok());
         let queues = self.existing_queues_with_counts(queues).await;
 
         // Both lists are sorted by virtual host.

@@ -71,13 +71,12 @@ impl ManagementRequest {
             ("PUT", ["vhosts", name]) => self.put_vhost(name).await,
             ("DELETE", ["vhosts", name]) => self.delete_vhost(name).await,
 
-            ("GET", ["exchanges"] | ["exchanges", _]) => {
-                self.respond_with_page(self.exchanges_with_stats(&agent.exchanges(vhost)?).await)
-            }
+            ("GET", ["exchanges"] | ["exchanges", _]) => self
+                .respond_with_page(self.exchanges_with_stats(&agent.list_exchanges(vhost)?).await),
             ("GET", ["exchanges", vhost, name]) => {
                 let existing = agent
                     .connect_as_operator(vhost)?
-                    .exchange(exchange_name_from_path(name), Action::Describe)?;
+                    .authorized_exchange(exchange_name_from_path(name), Action::Describe)?;
                 self.respond_or_not_found(
                     self.exchanges_with_stats(&[(&*existing).into()]).await.pop(),
                 )
@@ -87,7 +86,7 @@ impl ManagementRequest {
             )),
             ("DELETE", ["exchanges", vhost, name]) => {
                 let connection = agent.connect_as_operator(vhost)?;
-                connection.exchange(name, Action::Delete)?;
+                connection.authorized_exchange(name, Action::Delete)?;
                 let if_unused = self.query.if_unused == "true";
                 let conditions = DeleteConditions { if_unused, ..DeleteConditions::NONE };
                 connection.delete_exchange(name, conditions).await?;
@@ -122,13 +121,14 @@ impl ManagementRequest {
             }
 
             ("GET", ["policies"] | ["policies", _]) => {
-                Ok(self.respond_with_columns(json!(agent.policies(vhost)?)))
+                Ok(self.respond_with_columns(json!(agent.list_policies(vhost)?)))
             }
             ("GET", ["policies", _, name]) => self.respond_or_not_found(
-                agent.policies(vhost)?.iter().find(|policy| policy.name == *name),
+                agent.list_policies(vhost)?.iter().find(|policy| policy.name == *name),
             ),
             ("PUT", ["policies", vhost, name]) => {
-                let is_new = agent.policies(Some(vhost))?.iter().all(|policy| policy.name != *name);
+                let is_new =
+                    agent.list_policies(Some(vhost))?.iter().all(|policy| policy.name != *name);
                 Ok(agent
                     .set_policy(&self.parse_body_as_definition(vhost, name)?)
                     .await
@@ -172,14 +172,14 @@ impl ManagementRequest {
     fn bindings_with_implicit(&self, vhost: Option<&str>) -> Result<Vec<BindingDefinition>> {
         let implicit_bindings =
             self.visible_queues(vhost)?.into_iter().map(|queue| BindingDefinition {
-                vhost: queue.declared.name.host.to_string(),
+                vhost: queue.declaration.name.host.to_string(),
                 source: String::new(),
-                destination: queue.declared.name.local.to_string(),
+                destination: queue.declaration.name.local.to_string(),
                 destination_type: "queue".to_owned(),
-                routing_key: queue.declared.name.local.to_string(),
+                routing_key: queue.declaration.name.local.to_string(),
                 arguments: Arguments::new(),
             });
-        Ok(implicit_bindings.chain(self.agent.bindings(vhost)?).collect())
+        Ok(implicit_bindings.chain(self.agent.list_bindings(vhost)?).collect())
     }
 
     /// Lists, shows, adds or deletes the bindings between the source and the destination of `requested`. `key` is RabbitMQ's `properties_key`, which names one of them.
@@ -213,7 +213,7 @@ impl ManagementRequest {
                 self.agent.set_binding(&requested, BindingChange::Bind).await?;
                 let mut response = StatusCode::CREATED.into_response();
                 let key = percent_encode(&properties_key(&requested)).replace("%7E", "~");
-                http::response::set(
+                http::response::set_header(
                     &mut response,
                     "location",
                     &format!("{}/{key}", percent_encode(&requested.destination)),
@@ -228,7 +228,7 @@ impl ManagementRequest {
                     .await
                     .map(|_| no_content())?)
             }
-            _ => Err(Code::WrongMethod.says("The route has no such method.")),
+            _ => Err(Code::WrongMethod.with_message("The route has no such method.")),
         }
     }
 
@@ -240,9 +240,9 @@ impl ManagementRequest {
         // An invalid type has to fail before the virtual host is added.
         queue_type.map(parse_is_quorum).transpose()?;
 
-        let is_new = agent.add_host(host).await?;
+        let is_new = agent.add_vhost(host).await?;
         if let Some(queue_type) = queue_type {
-            agent.set_default_type(host, queue_type).await?;
+            agent.set_default_queue_type(host, queue_type).await?;
         }
 
         if is_new && agent.caller().is_user() && !agent.is_super_user(agent.caller().name()) {
@@ -265,10 +265,10 @@ impl ManagementRequest {
         }
 
         for queue in self.visible_queues(Some(vhost))? {
-            self.agent.delete_queue(vhost, &queue.declared.name.local).await?;
+            self.agent.delete_queue(vhost, &queue.declaration.name.local).await?;
         }
 
-        self.agent.delete_host(vhost).await?;
+        self.agent.delete_vhost(vhost).await?;
         for permission in permissions.iter().filter(|permission| permission.vhost == vhost) {
             self.clear_permission(&permission.user, vhost).await?;
         }

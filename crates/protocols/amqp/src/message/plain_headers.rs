@@ -7,7 +7,9 @@ use std::collections::{HashMap, HashSet};
 
 use fields::{Properties, TableBuilder, Value};
 use gateway::limits::HEADERS_MAX;
-use messages::{AMQP_ESCAPE, CONTENT_TYPE, CORRELATION_ID, MESSAGE_ID, REPLY_TO, is_reserved};
+use messages::{
+    AMQP_ESCAPE_PREFIX, CONTENT_TYPE, CORRELATION_ID, MESSAGE_ID, REPLY_TO, is_reserved_header,
+};
 use records::Record;
 
 /// The most headers of a message that are copied. The broker's own headers count against the limit too.
@@ -25,7 +27,7 @@ pub(super) fn plain_copies<'a>(
         .filter_map(|(name, value)| Some((name.into(), value?.into())));
     let table = properties.headers.into_iter().flatten();
     let user_headers = table.filter_map(|(name, value)| {
-        Some((record_header_name(str::from_utf8(name).ok()?), value.plain()?))
+        Some((record_header_name(str::from_utf8(name).ok()?), value.to_untyped_bytes()?))
     });
     standard_headers.chain(user_headers.take(COPIED_HEADERS_MAX))
 }
@@ -42,8 +44,8 @@ fn standard_properties<'a>(properties: &Properties<'a>) -> [(&'static str, Optio
 
 /// Returns the name of the record header that copies an AMQP header. A name that the broker uses itself gets a prefix.
 fn record_header_name(name: &str) -> Cow<'_, str> {
-    if is_reserved(name) || name == MESSAGE_ID {
-        format!("{AMQP_ESCAPE}{name}").into()
+    if is_reserved_header(name) || name == MESSAGE_ID {
+        format!("{AMQP_ESCAPE_PREFIX}{name}").into()
     } else {
         name.into()
     }
@@ -51,8 +53,8 @@ fn record_header_name(name: &str) -> Cow<'_, str> {
 
 /// Whether a record header can be the copy of an AMQP property.
 fn is_copy_header(name: &str) -> bool {
-    !is_reserved(name)
-        || name.starts_with(AMQP_ESCAPE)
+    !is_reserved_header(name)
+        || name.starts_with(AMQP_ESCAPE_PREFIX)
         || [CONTENT_TYPE, CORRELATION_ID, REPLY_TO].contains(&name)
 }
 
@@ -127,7 +129,7 @@ pub(super) fn apply_edited_copies(
 /// Whether every release has written this header as a copy of a property. Records of 1.0.0 lack the others, so their absence is no change.
 fn was_always_copied(name: &str) -> bool {
     let extends = |standard: &&str| name.len() > standard.len() && name.starts_with(standard);
-    !name.starts_with(AMQP_ESCAPE)
+    !name.starts_with(AMQP_ESCAPE_PREFIX)
         && !name.starts_with("__")
         && ![CONTENT_TYPE, CORRELATION_ID, REPLY_TO].iter().any(extends)
 }

@@ -1,18 +1,21 @@
 //! Which permissions the requests of a client need. [`crate::permissions`] decides who has them.
 
-use broker::access::{Action, PURGES, Resource};
+use broker::access::{Action, PURGE_ACL_PREFIX, Resource};
 use broker::topology::{Name, Policy};
 use fields::Value;
 use gateway::{Kind, Result};
 
-use super::connection::{GENERATED_NAME_PREFIX, HostConnection};
+use super::connection::{GENERATED_NAME_PREFIX, VhostConnection};
 use crate::agent::AmqpAgent;
-use crate::naming::{exchange_resource, topic_of};
+use crate::naming::{exchange_resource, queue_topic_name};
 use crate::permissions::{AclTarget, Permissions, is_other_protocol_topic};
 
 impl AmqpAgent {
     fn amqp_permissions(&self) -> Permissions<'_> {
-        Permissions { gateway: self.gateway(), principal_and_address: self.caller().who() }
+        Permissions {
+            gateway: self.gateway(),
+            principal_and_address: self.caller().principal_and_address(),
+        }
     }
 
     /// Whether an ACL on a resource explicitly denies the caller the action.
@@ -56,20 +59,20 @@ impl AmqpAgent {
 
         // With the default exchange as a queue's argument, the key names a queue.
         let named_queue = policy_value("dead-letter-routing-key");
-        let mut resources = Vec::from_iter(named_queue.map(|queue| topic_of(vhost, queue)));
+        let mut resources = Vec::from_iter(named_queue.map(|queue| queue_topic_name(vhost, queue)));
         for (exchange, key) in dead_letter_target
             .into_iter()
             .chain(policy_value("alternate-exchange").map(|exchange| (exchange, None)))
         {
             self.require_forwarding_key(self.caller().name(), &Name::new(vhost, exchange), key)?;
             match (exchange, key) {
-                ("", Some(queue)) => resources.push(topic_of(vhost, queue)),
+                ("", Some(queue)) => resources.push(queue_topic_name(vhost, queue)),
                 ("", None) => {
-                    let names = image.topology().queues().map(|queue| &queue.declared.name);
+                    let names = image.topology().queues().map(|queue| &queue.declaration.name);
                     resources.extend(
                         names
                             .filter(|name| *name.host == *vhost)
-                            .map(|name| topic_of(vhost, &name.local)),
+                            .map(|name| queue_topic_name(vhost, &name.local)),
                     );
                 }
                 (exchange, _) => resources.push(exchange_resource(vhost, exchange)),
@@ -92,7 +95,7 @@ impl AmqpAgent {
     }
 }
 
-impl HostConnection {
+impl VhostConnection {
     /// Fails with RabbitMQ's error text unless the client may perform an action on the queue or the exchange `name`. `kind` says which of the two it is, and `acl_target` gives its names in ACLs.
     fn require_permission<'a>(
         &self,
@@ -108,13 +111,13 @@ impl HostConnection {
             return Ok(());
         }
 
-        let target = acl_target(self.host(), name);
+        let target = acl_target(self.vhost(), name);
         let decision = agent.amqp_permissions().decide(action, &target);
         if security.permits_if(caller, || decision.is_allowed()) {
             return Ok(());
         }
         let resource = target.resource;
-        security.refuse(caller, action, Resource::topic(&resource), &decision);
+        security.audit_denied_decision(caller, action, Resource::topic(&resource), &decision);
 
         let verb = match action {
             Action::Read => "read",
@@ -131,7 +134,7 @@ impl HostConnection {
         };
         let user = caller.name();
         let action = action.name();
-        Err(Kind::Denied.because(format_args!(
+        Err(Kind::Denied.error(format_args!(
             "{verb} access to {kind} {} refused for user '{user}': it lacks '{action}' on topic {resource}{cause}",
             self.qualified_name(name)
         )))
@@ -143,20 +146,20 @@ impl HostConnection {
             let image = self.agent().gateway().image();
             image
                 .topology()
-                .queue(self.host(), name)
-                .is_some_and(|queue| queue.declared.owner == Some(self.owner()))
+                .queue(self.vhost(), name)
+                .is_some_and(|queue| queue.declaration.owner == Some(self.owner()))
         }
     }
 
     /// Whether a queue has received dead letters from a queue that the client may not read.
     fn has_dead_letters_from_denied_queue(&self, queue: &str) -> bool {
         let security = self.agent().gateway().guard();
-        let (principal, address) = self.agent().caller().who();
+        let (principal, address) = self.agent().caller().principal_and_address();
         security.has_denials(principal)
             && security
                 .policy()
                 .acls()
-                .denying_source(principal, address, &topic_of(self.host(), queue))
+                .find_source_denial(principal, address, &queue_topic_name(self.vhost(), queue))
                 .is_some()
     }
 
@@ -172,8 +175,7 @@ impl HostConnection {
     }
 
     /// Fails unless the client may publish to a queue through the default exchange.
-    #[deprecated = "RN:pub:1137391:require_sending_to:require_publish_to_queue"]
-    pub fn require_sending_to(&self, queue: &str) -> Result<()> {
+    pub fn require_publish_to_queue(&self, queue: &str) -> Result<()> {
         if self.owns_generated_queue(queue) {
             Ok(())
         } else {
@@ -198,18 +200,18 @@ impl HostConnection {
 
         // A RabbitMQ permission (a pattern) does not cover the topics of other protocols.
         let has_only_pattern_permission =
-            !agent.may(Action::Write, Resource::topic(&exchange_resource(self.host(), "")));
+            !agent.is_allowed(Action::Write, Resource::topic(&exchange_resource(self.vhost(), "")));
         for name in image
             .topology()
             .queues()
-            .map(|queue| &queue.declared.name)
-            .filter(|name| name.host == *self.host())
+            .map(|queue| &queue.declaration.name)
+            .filter(|name| name.host == *self.vhost())
         {
-            let topic = topic_of(&name.host, &name.local);
+            let topic = queue_topic_name(&name.host, &name.local);
             if agent.is_explicitly_denied(Action::Write, &topic)
                 || (has_only_pattern_permission && agent.is_other_protocol_topic(&topic))
             {
-                self.require_sending_to(&name.local)?;
+                self.require_publish_to_queue(&name.local)?;
             }
         }
         Ok(())
@@ -217,15 +219,20 @@ impl HostConnection {
 
     /// Fails if a deny ACL for purges covers this queue. Otherwise reading includes purging, as in RabbitMQ.
     pub(super) fn require_purge_permission(&self, name: &str) -> Result<()> {
-        let topic = topic_of(self.host(), name);
+        let topic = queue_topic_name(self.vhost(), name);
         let Some(acl) = self.agent().amqp_permissions().purge_deny_acl(&topic) else {
             return Ok(());
         };
 
         let caller = self.agent().caller();
         let security = self.agent().gateway().guard();
-        security.denied(caller, "purge", &format!("{PURGES}{topic}"), &acl.to_string());
-        Err(Kind::Denied.because(format_args!(
+        security.audit_denial(
+            caller,
+            "purge",
+            &format!("{PURGE_ACL_PREFIX}{topic}"),
+            &acl.to_string(),
+        );
+        Err(Kind::Denied.error(format_args!(
             "purge of queue {} refused for user '{}': {acl}",
             self.qualified_name(name),
             caller.name()
@@ -235,8 +242,8 @@ impl HostConnection {
     /// Whether a new queue would take a name that its user may not take as a topic. Other
     /// protocols must then stay out of its topic: their clients may mean another topic of that name.
     pub(super) fn needs_amqp_only_topic(&self, queue: &str) -> bool {
-        let topic = topic_of(self.host(), queue);
+        let topic = queue_topic_name(self.vhost(), queue);
         let is_ordinary_name = topic == queue && !queue.starts_with(GENERATED_NAME_PREFIX);
-        is_ordinary_name && !self.agent().may(Action::Create, Resource::topic(&topic))
+        is_ordinary_name && !self.agent().is_allowed(Action::Create, Resource::topic(&topic))
     }
 }

@@ -19,13 +19,13 @@ use bytes::Bytes;
 use env::clock::{Deadline, sleep};
 use futures_util::future::{OptionFuture, join, join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use gateway::limits::{COMMIT_TIMEOUT, NODE_WAIT};
+use gateway::limits::{COMMIT_TIMEOUT, NODE_TIMEOUT};
 use gateway::transactions::Transaction;
-use gateway::{Error, Flow, Kind, RecoveryCheck, Result, TopicAndPartition};
-use listeners::Reservation;
+use gateway::{Error, Kind, RecoveryCheck, Result, TopicAndPartition, WriteFlow};
+use listeners::TransactionMemory;
 use records::sequence;
 
-use super::connection::HostConnection;
+use super::connection::VhostConnection;
 use super::publisher::{Publisher, route_into_batch};
 use super::receiver::{Receiver, Settlement};
 use crate::driver::capacity::{CapacityReservation, rejects_at_limit};
@@ -47,12 +47,11 @@ const REPLY_BACKOFF: Duration = Duration::from_millis(20);
 /// The backoff while the node of a requester does not respond.
 const CANCEL_BACKOFF: Duration = Duration::from_millis(500);
 
-/// The messages of a transaction that is about to commit. Dropping it before [`Commit::finish`] rolls them back.
-#[deprecated = "RN:pub:5785587:Commit:TransactionCommit"]
-pub struct Commit {
-    connection: HostConnection,
-    write_flow: Flow,
-    memory: Reservation,
+/// The messages of a transaction that is about to commit. Dropping it before [`TransactionCommit::finish`] rolls them back.
+pub struct TransactionCommit {
+    connection: VhostConnection,
+    write_flow: WriteFlow,
+    memory: TransactionMemory,
     batches: Vec<PublishBatch>,
     routed_count: u64,
     unroutable_count: usize,
@@ -81,8 +80,8 @@ struct CommitPlan<'a> {
     queue_manager: &'a Arc<QueueManager>,
     /// The capacity that the commit has reserved in queues with a limit.
     reservations: parking_lot::Mutex<Vec<CapacityReservation>>,
-    write_flow: &'a Flow,
-    /// See [`Commit::has_mandatory`].
+    write_flow: &'a WriteFlow,
+    /// See [`TransactionCommit::has_mandatory`].
     has_mandatory: bool,
     targets: Vec<TargetPartition<'a>>,
     /// How many partitions are written at a time.
@@ -100,24 +99,24 @@ struct StoredCommit<'a> {
 
 /// The error of a commit whose outcome is unknown. Each protocol closes the connection for it.
 fn unknown_outcome_error(cause: &Error) -> Error {
-    Kind::TimedOut.because(format_args!("the outcome of the commit is unknown: {}", cause.message))
+    Kind::TimedOut.error(format_args!("the outcome of the commit is unknown: {}", cause.message))
 }
 
 /// The error of a commit that has certainly failed. Unless a queue has rejected it, the client should try another node.
 fn rollback_error(cause: &Error) -> Error {
     let kind =
         if MissCause::is_permanent_rejection(cause) { cause.kind } else { Kind::Unavailable };
-    kind.because(format_args!("{}; the transaction is rolled back", cause.message))
+    kind.error(format_args!("{}; the transaction is rolled back", cause.message))
 }
 
-impl Commit {
+impl TransactionCommit {
     /// Begins the commit of an AMQP or STOMP transaction, whose messages the reservation `memory` covers. The publisher has to be idle, so that the order of messages holds.
     #[must_use]
-    pub fn new(publisher: &Publisher, mut memory: Reservation) -> Commit {
+    pub fn new(publisher: &Publisher, mut memory: TransactionMemory) -> TransactionCommit {
         memory.begin_commit();
         let connection = publisher.connection.clone();
         let write_flow = publisher.write_flow.clone();
-        Commit {
+        TransactionCommit {
             connection,
             write_flow,
             memory,
@@ -128,7 +127,7 @@ impl Commit {
         }
     }
 
-    /// Like [`Commit::add`], for a message that must not be dropped with a queue that is deleted meanwhile.
+    /// Like [`TransactionCommit::add`], for a message that must not be dropped with a queue that is deleted meanwhile.
     pub async fn add_mandatory(&mut self, message: &Message<'_>) -> Result<bool> {
         let is_routed = self.add(message).await?;
         self.has_mandatory |= is_routed;
@@ -139,8 +138,8 @@ impl Commit {
     pub async fn add(&mut self, message: &Message<'_>) -> Result<bool> {
         if self.batches.last().is_none_or(|batch| !batch.has_capacity_for(message)) {
             if let Some(full_batch) = self.batches.last() {
-                Kind::TooLarge.unless(
-                    self.memory.grow(BYTES_PER_COPY * full_batch.copies),
+                Kind::TooLarge.ensure(
+                    self.memory.grow(BYTES_PER_COPY * full_batch.copy_count),
                     "the transaction needs more memory than the node has for it",
                 )?;
                 // Routing more at once would hold other connections up.
@@ -169,8 +168,8 @@ impl Commit {
         self,
         receiver: &mut Receiver,
         settlements: &[Settlement],
-    ) -> Result<Reservation> {
-        let Commit {
+    ) -> Result<TransactionMemory> {
+        let TransactionCommit {
             connection,
             write_flow,
             batches: mut publish_batches,
@@ -180,11 +179,11 @@ impl Commit {
             has_mandatory,
         } = self;
         let queue_manager = &**connection.queue_manager();
-        publish_batches.retain(|batch| !batch.batch.is_empty());
+        publish_batches.retain(|batch| !batch.builder.is_empty());
         if !publish_batches.is_empty() {
             connection
                 .agent()
-                .pay(
+                .charge_quota_and_wait(
                     QuotaKind::Produce,
                     publish_batches.iter().map(PublishBatch::memory_bytes).sum(),
                 )
@@ -200,10 +199,10 @@ impl Commit {
         let mut replies = Vec::new();
         for publish_batch in publish_batches {
             encoded_batches
-                .push(publish_batch.batch.build().map_err(|error| Kind::TooLarge.because(error))?);
-            delayed_indexes.push(publish_batch.delayed);
-            indexes_by_partition.push(publish_batch.parts);
-            replies.push(publish_batch.replies);
+                .push(publish_batch.builder.build().map_err(|error| Kind::TooLarge.error(error))?);
+            delayed_indexes.push(publish_batch.delayed_indexes);
+            indexes_by_partition.push(publish_batch.indexes_by_partition);
+            replies.push(publish_batch.direct_replies);
         }
 
         let records = Vec::from_iter(encoded_batches.iter().map(EncodedBatch::parse));
@@ -267,8 +266,9 @@ impl Commit {
         let (settle_result, _) = join(settling, closing).await;
 
         // A recovery of a partition since the append may have discarded the messages.
-        let recovery_result =
-            recovery_checks.iter().try_for_each(|check| check.confirm(plan.queue_manager.node()));
+        let recovery_result = recovery_checks
+            .iter()
+            .try_for_each(|check| check.require_no_recovery_since(plan.queue_manager.node()));
         settle_result.and(recovery_result).map_err(|error| unknown_outcome_error(&error))?;
         Ok(memory)
     }
@@ -281,7 +281,7 @@ async fn send_replies_or_cancel(
     records: &EncodedBatch<'_>,
     mut record_indexes: Vec<i32>,
 ) {
-    let mut deadline = Deadline::after(NODE_WAIT);
+    let mut deadline = Deadline::after(NODE_TIMEOUT);
     // Without a response, the requester may have the replies, so they are not sent again.
     while queue_manager.node().image().is_alive(address.node)
         && !deadline.has_passed()
@@ -291,7 +291,7 @@ async fn send_replies_or_cancel(
         match rejected.len() {
             0 => return,
             // The requester makes progress, so it gets more time.
-            count if count < record_indexes.len() => deadline = Deadline::after(NODE_WAIT),
+            count if count < record_indexes.len() => deadline = Deadline::after(NODE_TIMEOUT),
             _ => {}
         }
         record_indexes = rejected;
@@ -405,10 +405,10 @@ impl<'a> CommitPlan<'a> {
     /// Checks the size and length limits of one queue, reserves capacity there, and prepares its topic for delayed messages. `targets` are the queue's partitions.
     async fn prepare_queue(&self, targets: &[TargetPartition<'a>]) -> Result<()> {
         let TargetPartition { queue, topic, batch_bytes_max, .. } = &targets[0];
-        let name = &queue.declared.name;
+        let name = &queue.declaration.name;
         let mut has_delay = false;
         for part in targets.iter().flat_map(|target| &target.batches) {
-            Kind::TooLarge.unless(
+            Kind::TooLarge.ensure(
                 part.record_indexes
                     .iter()
                     .all(|index| part.records.encoded_size(*index) <= *batch_bytes_max),
@@ -427,7 +427,7 @@ impl<'a> CommitPlan<'a> {
             let reservation = self.queue_manager.reserve_capacity(queue, sizes).await?;
             let rejected_count = reservation.message_fits.iter().filter(|fits| !**fits).count();
             DropReason::record_rejected_by_full_queue(rejected_count, name);
-            Kind::Conflict.unless(rejected_count == 0, format_args!("queue {name} is full"))?;
+            Kind::Conflict.ensure(rejected_count == 0, format_args!("queue {name} is full"))?;
             self.reservations.lock().push(reservation);
         }
         if has_delay {
@@ -442,13 +442,14 @@ impl<'a> CommitPlan<'a> {
         let node = self.queue_manager.node();
         let targets = self.targets.iter();
         let mut checks = Vec::from_iter(
-            targets.map(|target| RecoveryCheck::now(node, target.topic.id, target.partition)),
+            targets.map(|target| RecoveryCheck::capture(node, target.topic.id, target.partition)),
         );
 
         if let Some(transaction_state) = node.image().topic(TRANSACTION_STATE_TOPIC) {
             let indexes = (0..).take(transaction_state.partitions.len());
-            checks
-                .extend(indexes.map(|index| RecoveryCheck::now(node, transaction_state.id, index)));
+            checks.extend(
+                indexes.map(|index| RecoveryCheck::capture(node, transaction_state.id, index)),
+            );
         }
         checks
     }
@@ -466,7 +467,9 @@ impl<'a> CommitPlan<'a> {
         let topic = &*target.topic;
         let partition = target.partition;
         let append = move |batch, _| async move {
-            let write = |deadlines| producer.append_surely((topic, partition), batch, deadlines);
+            let write = |deadlines| {
+                producer.append_with_definite_rejection((topic, partition), batch, deadlines)
+            };
             write_flow.write((&topic.name, partition), write).await.map(drop)
         };
         let storing = async move {
@@ -516,7 +519,7 @@ impl<'a> CommitPlan<'a> {
 
                     transaction.abort().await;
                     append_result.err().unwrap_or_else(|| {
-                        Kind::Ended.because("the coordinator has aborted each attempt")
+                        Kind::Ended.error("the coordinator has aborted each attempt")
                     })
                 }
             };
@@ -540,7 +543,9 @@ impl<'a> CommitPlan<'a> {
     async fn wait_until_writable(&self, attempt: u32) -> Result<()> {
         let mut work = Vec::new();
         for target in &self.targets {
-            if attempt > 0 || self.write_flow.lacks_room((&target.topic.name, target.partition)) {
+            if attempt > 0
+                || self.write_flow.has_full_or_failed_disk((&target.topic.name, target.partition))
+            {
                 work.push(async move {
                     let topic_partition = target.topic_partition();
                     let outcome = self

@@ -7,12 +7,12 @@ use std::time::Duration;
 use broker::Image;
 use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
-    Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Owner, Queue,
-    QueueArguments, Target, TopologyRefusal, TopologyRequest,
+    Binding, Exchange, ExchangeType as ExchangeKind, Limit, Name, Owner, Queue, QueueArguments,
+    QueueDeclaration, Target, TopologyError, TopologyRequest,
 };
 use fields::Table;
-use gateway::limits::HELD_AFTER;
-use gateway::{Eviction, Flow, Kind, Result};
+use gateway::limits::BLOCKED_AFTER;
+use gateway::{Eviction, Kind, Result, WriteFlow};
 use tokio::sync::watch;
 
 use crate::agent::AmqpAgent;
@@ -20,8 +20,8 @@ use crate::driver::clients::{Client, HandshakeInfo};
 use crate::driver::queue_manager::{ExistingTopic, QueueManager};
 use crate::driver::rpc::{Depth, QueueRequest};
 use crate::driver::traffic::VhostTraffic;
-use crate::message::{SELECTOR, check_selector};
-use crate::naming::{exchange_resource, topic_of};
+use crate::message::{SELECTOR_ARGUMENT, validate_selector};
+use crate::naming::{exchange_resource, queue_topic_name};
 
 /// The names that the broker chooses begin with this.
 pub(crate) const GENERATED_NAME_PREFIX: &str = "amq.gen-";
@@ -30,8 +30,7 @@ const QUEUE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client's connection to a virtual host. Clones share it.
 #[derive(Clone)]
-#[deprecated = "RN:pub:7638284:HostConnection:VhostConnection"]
-pub struct HostConnection(Arc<ConnectionState>);
+pub struct VhostConnection(Arc<ConnectionState>);
 
 struct ConnectionState {
     agent: AmqpAgent,
@@ -45,7 +44,7 @@ struct ConnectionState {
     /// the cluster may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
-    write_flow: Flow,
+    write_flow: WriteFlow,
 }
 
 /// Who a connection is for.
@@ -97,7 +96,7 @@ pub enum ForcedClose {
 pub struct NewQueue<'a> {
     /// Empty for a name that the broker chooses.
     pub name: &'a str,
-    /// See [`Declaration::is_durable`].
+    /// See [`QueueDeclaration::is_durable`].
     pub is_durable: bool,
     /// The queue belongs to the connection.
     pub is_exclusive: bool,
@@ -126,35 +125,35 @@ pub struct NewExchange<'a> {
 
 impl AmqpAgent {
     /// Opens a client's connection to a virtual host. A user without access gets the same kind of error as for a missing virtual host.
-    pub fn connect(self, vhost: &str) -> Result<HostConnection> {
+    pub fn connect(self, vhost: &str) -> Result<VhostConnection> {
         let user = self.caller().name();
-        Kind::NotFound.unless(
+        Kind::NotFound.ensure(
             self.can_access_vhost(vhost),
             format_args!("access to vhost '{vhost}' refused for user '{user}'"),
         )?;
         self.connect_as(vhost, ConnectionKind::Client)
-            .inspect(|connection| broker::activity::note_host(connection.host()))
+            .inspect(|connection| broker::activity::record_vhost(connection.vhost()))
     }
 
     /// Registers a connection to a virtual host, without checking that the user may enter it. The connection gets an `owner` id, which its exclusive queues carry.
-    pub(crate) fn connect_as(self, vhost: &str, kind: ConnectionKind) -> Result<HostConnection> {
+    pub(crate) fn connect_as(self, vhost: &str, kind: ConnectionKind) -> Result<VhostConnection> {
         let evictions = self.queue_manager.evictions.subscribe();
-        self.require_service()?;
+        self.require_node_available()?;
         let image = self.gateway().image();
-        let node = self.gateway().node();
+        let node = self.gateway().node_id();
         Kind::NotFound
-            .unless(image.topology().has_host(vhost), format_args!("vhost {vhost} not found"))?;
+            .ensure(image.topology().has_host(vhost), format_args!("vhost {vhost} not found"))?;
 
         let owner = Owner {
             node,
             epoch: image.broker(node).map_or(-1, |broker| broker.epoch),
             token: self.gateway().env().random.next_u64(),
         };
-        let client = Arc::new(Client::new(vhost.into(), broker::activity::current_number()));
+        let client = Arc::new(Client::new(vhost.into(), broker::activity::current_connection_id()));
         self.queue_manager.connections.lock().insert(owner.token, client.clone());
-        Ok(HostConnection(Arc::new(ConnectionState {
-            write_flow: self.flow(),
-            traffic: self.queue_manager.traffic.for_vhost(&client.host),
+        Ok(VhostConnection(Arc::new(ConnectionState {
+            write_flow: self.new_write_flow(),
+            traffic: self.queue_manager.traffic.for_vhost(&client.vhost),
             agent: self,
             client,
             owner,
@@ -173,7 +172,7 @@ impl Drop for ConnectionState {
     }
 }
 
-impl HostConnection {
+impl VhostConnection {
     /// The agent that acts with the client's permissions.
     #[must_use]
     pub fn agent(&self) -> &AmqpAgent {
@@ -182,16 +181,15 @@ impl HostConnection {
 
     /// The connection's virtual host.
     #[must_use]
-    #[deprecated = "RN:pub:7792801:host:vhost"]
-    pub fn host(&self) -> &Arc<str> {
-        &self.0.client.host
+    pub fn vhost(&self) -> &Arc<str> {
+        &self.0.client.vhost
     }
 
     /// The name of the connection's user. On a broker without authentication, that is the name that the client has given.
     pub(crate) fn user(&self) -> &str {
         self.0
             .client
-            .greeting
+            .handshake
             .get()
             .map_or_else(|| self.agent().caller().name(), |handshake| &handshake.user)
     }
@@ -206,8 +204,8 @@ impl HostConnection {
 
     /// Marks the handshake as complete, so that the connection is listed and counts against limits. Fails if its virtual host or its user now has too many connections in the cluster.
     pub(crate) async fn complete_handshake(&self, handshake: HandshakeInfo) -> Result<()> {
-        let vhost = self.host();
-        let user = &self.0.client.greeting.get_or_init(|| handshake).user;
+        let vhost = self.vhost();
+        let user = &self.0.client.handshake.get_or_init(|| handshake).user;
 
         let reason = if let Some(max) =
             self.queue_manager().exceeded_limit(Limit::HostConnections(vhost.clone())).await
@@ -224,14 +222,13 @@ impl HostConnection {
         } else {
             return Ok(());
         };
-        broker::refusals::note("amqp", &reason);
-        Err(Kind::Denied.because(reason))
+        broker::refusals::record_limit_hit("amqp", &reason);
+        Err(Kind::Denied.error(reason))
     }
 
     /// The parent of the write flows of all its publishers. It tells whether any of them waits for disk space.
     #[must_use]
-    #[deprecated = "RN:pub:8269968:flow:write_flow"]
-    pub fn flow(&self) -> &Flow {
+    pub fn write_flow(&self) -> &WriteFlow {
         &self.0.write_flow
     }
 
@@ -245,37 +242,35 @@ impl HostConnection {
 
     /// The connection's id in the list of connections.
     pub(crate) fn id(&self) -> Option<String> {
-        self.0.client.number.map(|number| format!("{}-{number}", self.0.owner.node))
+        self.0.client.connection_number.map(|number| format!("{}-{number}", self.0.owner.node))
     }
 
     /// Records for the list of connections which exchange the client publishes to, or which queue behind the default exchange. A checksum avoids doing that again for every message to the same target.
     pub(crate) fn record_publish_target(&self, exchange: &str, key: &str) {
         let (name, resource_name): (_, fn(&str, &str) -> String) = match exchange {
-            "" => (key, topic_of),
+            "" => (key, queue_topic_name),
             _ => (exchange, exchange_resource),
         };
         let checksum =
             records::crc::crc32c_parts(&[name.as_bytes(), &[exchange.is_empty().into()]]);
         if self.0.last_target_checksum.swap(checksum, Ordering::Relaxed) != checksum {
-            broker::activity::note_write(&resource_name(self.host(), name));
+            broker::activity::record_topic_write(&resource_name(self.vhost(), name));
         }
     }
 
     pub(crate) fn qualified_name(&self, local: &str) -> Name {
-        Name::new(self.host().clone(), local)
+        Name::new(self.vhost().clone(), local)
     }
 
     /// Returns a future that ends when the node wants the connection closed.
-    #[deprecated = "RN:pub:610370:evicted:until_evicted"]
-    pub fn evicted(&self) -> impl Future<Output = Eviction> + Send + use<> {
+    pub fn until_evicted(&self) -> impl Future<Output = Eviction> + Send + use<> {
         let mut evictions = self.0.evictions.clone();
         async move { evictions.changed().await.map_or(Eviction::Stopping, |()| *evictions.borrow()) }
     }
 
     /// Returns a future that ends when the node or an operator wants the connection closed. Only the task of the connection may call this.
-    #[deprecated = "RN:pub:7094530:forced_close:until_forced_close"]
-    pub fn forced_close(&self) -> impl Future<Output = ForcedClose> + Send + use<> {
-        let evicted = self.evicted();
+    pub fn until_forced_close(&self) -> impl Future<Output = ForcedClose> + Send + use<> {
+        let evicted = self.until_evicted();
         let close_requested = broker::activity::close_requested();
         async move {
             tokio::select! {
@@ -290,17 +285,20 @@ impl HostConnection {
     }
 
     /// Runs the last `work` of a closing connection. `None` if it exceeds `timeout`, which restarts while an append waits for disk space. During such a wait the connection's exclusive queues are deleted at once, instead of after `work`.
-    #[deprecated = "RN:pub:434369:finish:run_final_work"]
-    pub async fn finish<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn run_final_work<T>(
+        &self,
+        timeout: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let delete_queues_if_blocked = async {
-            while !self.flow().is_held() {
-                env::clock::sleep(HELD_AFTER).await;
+            while !self.write_flow().is_blocked() {
+                env::clock::sleep(BLOCKED_AFTER).await;
             }
             Box::pin(self.close()).await;
             std::future::pending().await
         };
         tokio::select! {
-            outcome = self.flow().finish(timeout, work) => outcome,
+            outcome = self.write_flow().finish_with_timeout(timeout, work) => outcome,
             never = delete_queues_if_blocked => never,
         }
     }
@@ -312,7 +310,7 @@ impl HostConnection {
             let exclusive_queues = image
                 .topology()
                 .queues()
-                .filter(|queue| queue.declared.owner == Some(self.0.owner));
+                .filter(|queue| queue.declaration.owner == Some(self.0.owner));
             self.queue_manager().delete_exclusive_queues(exclusive_queues.cloned().collect()).await;
         }
     }
@@ -320,35 +318,35 @@ impl HostConnection {
     /// Whether a queue exists. The client must not learn that without a permission on it.
     #[must_use]
     pub fn has_queue(&self, name: &str) -> bool {
-        self.agent().gateway().image().topology().queue(self.host(), name).is_some()
+        self.agent().gateway().image().topology().queue(self.vhost(), name).is_some()
     }
 
     /// Looks up a queue, and checks that the client may perform `action` on it. Another connection's exclusive queue is locked, except that an operator may describe it, and an administrator may change it.
-    #[deprecated = "RN:pub:7588593:queue:authorized_queue"]
-    pub fn queue(&self, name: &str, action: Action) -> Result<Arc<Queue>> {
+    pub fn authorized_queue(&self, name: &str, action: Action) -> Result<Arc<Queue>> {
         self.require_on_queue(action, name)?;
-        let queue = self.agent().gateway().image().topology().queue(self.host(), name).cloned();
+        let queue = self.agent().gateway().image().topology().queue(self.vhost(), name).cloned();
         let queue =
-            queue.ok_or_else(|| TopologyRefusal::no("queue", &self.qualified_name(name)))?;
+            queue.ok_or_else(|| TopologyError::not_found("queue", &self.qualified_name(name)))?;
         let may_override_lock = || {
             self.0.is_operator
                 && (action == Action::Describe
-                    || self.agent().may(Action::Alter, Resource::CLUSTER))
+                    || self.agent().is_allowed(Action::Alter, Resource::CLUSTER))
         };
-        if queue.declared.owner.is_none_or(|owner| owner == self.0.owner) || may_override_lock() {
+        if queue.declaration.owner.is_none_or(|owner| owner == self.0.owner) || may_override_lock()
+        {
             Ok(queue)
         } else {
-            Err(TopologyRefusal::locked(&queue.declared.name).into())
+            Err(TopologyError::locked(&queue.declaration.name).into())
         }
     }
 
     /// Looks up an exchange, and checks that the client may perform `action` on it.
-    #[deprecated = "RN:pub:2368277:exchange:authorized_exchange"]
-    pub fn exchange(&self, name: &str, action: Action) -> Result<Arc<Exchange>> {
+    pub fn authorized_exchange(&self, name: &str, action: Action) -> Result<Arc<Exchange>> {
         self.require_on_exchange(action, name)?;
         let exchange =
-            self.agent().gateway().image().topology().exchange(self.host(), name).cloned();
-        Ok(exchange.ok_or_else(|| TopologyRefusal::no("exchange", &self.qualified_name(name)))?)
+            self.agent().gateway().image().topology().exchange(self.vhost(), name).cloned();
+        Ok(exchange
+            .ok_or_else(|| TopologyError::not_found("exchange", &self.qualified_name(name)))?)
     }
 
     /// Applies a change of the topology within the user's limits, and audits it as `operation`. Returns whether anything has changed.
@@ -376,7 +374,7 @@ impl HostConnection {
         if !matches!(outcome, Ok(true)) {
             return outcome;
         }
-        self.agent().pay(QuotaKind::Mutations, 1).await;
+        self.agent().charge_quota_and_wait(QuotaKind::Mutations, 1).await;
         self.agent().audit(operation, &self.qualified_name(name).to_string(), outcome)
     }
 
@@ -390,21 +388,21 @@ impl HostConnection {
         }
 
         self.require_on_queue(Action::Create, &name)?;
-        let existing = gateway.image().topology().queue(self.host(), &name).cloned();
-        let is_abandoned = match existing.filter(|queue| queue.declared.is_auto_delete) {
+        let existing = gateway.image().topology().queue(self.vhost(), &name).cloned();
+        let is_abandoned = match existing.filter(|queue| queue.declaration.is_auto_delete) {
             Some(queue) => Box::pin(self.has_outlasted_consumers(&queue)).await?,
             None => false,
         };
 
         // An existing queue needs fewer permissions. With a later image, the request could create it after a deletion.
         let image = gateway.image();
-        let exists = image.topology().queue(self.host(), &name).is_some();
-        Kind::Denied.unless(
+        let exists = image.topology().queue(self.vhost(), &name).is_some();
+        Kind::Denied.ensure(
             exists || !new_queue.name.starts_with("amq."),
             format_args!("queue name '{name}' contains reserved prefix 'amq.*'"),
         )?;
 
-        let declaration = Declaration {
+        let declaration = QueueDeclaration {
             name: self.qualified_name(&name),
             is_durable: new_queue.is_durable,
             is_auto_delete: new_queue.is_auto_delete,
@@ -412,7 +410,7 @@ impl HostConnection {
             arguments: new_queue.arguments.encoded().to_vec(),
         };
 
-        Kind::Invalid.unless(
+        Kind::Invalid.ensure(
             !(new_queue.name.is_empty() && declaration.is_stream()),
             "Cannot declare a server-named queue for type rabbit_stream_queue",
         )?;
@@ -428,8 +426,8 @@ impl HostConnection {
         }
 
         self.0.has_exclusive_queues.fetch_or(new_queue.is_exclusive, Ordering::Relaxed);
-        let topic = topic_of(self.host(), &name);
-        let existing_topic = if self.agent().may(Action::Read, Resource::topic(&topic)) {
+        let topic = queue_topic_name(self.vhost(), &name);
+        let existing_topic = if self.agent().is_allowed(Action::Read, Resource::topic(&topic)) {
             ExistingTopic::Adopt
         } else {
             ExistingTopic::Forbid
@@ -443,17 +441,17 @@ impl HostConnection {
             topic.configs.insert(broker::config::AMQP_ONLY.to_owned(), "true".to_owned());
         }
         self.change_topology_from(&image, "DeclareQueue", &name, request).await?;
-        let queue = self.queue(&name, Action::Create)?;
+        let queue = self.authorized_queue(&name, Action::Create)?;
         let is_new = queue.id == id;
 
         // An auto-delete queue that has outlasted its consumers now waits for its next one, like a new queue. Otherwise it would be deleted with the messages that this client sends now.
         if is_abandoned {
-            let forget_consumer = TopologyRequest::ForgetConsumer(queue.topic, queue.id);
+            let forget_consumer = TopologyRequest::ClearConsumed(queue.topic, queue.id);
             Box::pin(self.queue_manager().change_topology(forget_consumer)).await?;
         }
 
         // A dispatcher takes each message that is older than itself for a possible dead letter, which keeps the queue from expiring. So it is started before the first message.
-        if is_new && queue.rules.is_at_least_once() {
+        if is_new && queue.arguments.is_at_least_once() {
             env::clock::timeout(
                 QUEUE_OPEN_TIMEOUT,
                 Box::pin(self.queue_manager().open_queue(&queue)),
@@ -467,11 +465,11 @@ impl HostConnection {
     async fn has_outlasted_consumers(&self, queue: &Queue) -> Result<bool> {
         let may_be_abandoned = queue.was_consumed && !self.0.is_operator;
         // A queue with a dead-letter exchange may be in a slow deletion, which the count waits for.
-        if !may_be_abandoned && queue.rules.dead_letter_exchange.is_none() {
+        if !may_be_abandoned && queue.arguments.dead_letter_exchange.is_none() {
             return Ok(false);
         }
 
-        match self.count(queue).await {
+        match self.count_messages(queue).await {
             Ok(depth) => Ok(may_be_abandoned && depth.consumers.is_empty()),
             Err(error) if error.is(Kind::NotFound) => Ok(false),
             Err(error) => Err(error),
@@ -482,35 +480,33 @@ impl HostConnection {
     fn require_dead_letter_route(&self, exchange: &str, key: Option<&str>) -> Result<()> {
         self.agent().require_forwarding_key(self.user(), &self.qualified_name(exchange), key)?;
         match key {
-            Some(queue) if exchange.is_empty() => self.require_sending_to(queue),
+            Some(queue) if exchange.is_empty() => self.require_publish_to_queue(queue),
             // Without a key of their own, dead letters can reach any queue through the default exchange.
             _ => self.require_forwarding_acls(exchange),
         }
     }
 
     /// Counts the messages and the consumers of a queue. That restarts its `x-expires` timer, unless an operator asks.
-    #[deprecated = "RN:pub:2455402:count:count_messages"]
-    pub async fn count(&self, queue: &Queue) -> Result<Depth> {
+    pub async fn count_messages(&self, queue: &Queue) -> Result<Depth> {
         self.queue_manager()
             .sum_depth(queue, QueueRequest::Count { is_client_use: !self.0.is_operator })
             .await
     }
 
     /// Drops the messages of a queue that wait for a consumer. Returns their number.
-    #[deprecated = "RN:pub:1251546:purge:purge_queue"]
-    pub async fn purge(&self, name: &str) -> Result<i64> {
-        let queue = self.queue(name, Action::Read)?;
+    pub async fn purge_queue(&self, name: &str) -> Result<i64> {
+        let queue = self.authorized_queue(name, Action::Read)?;
         self.require_purge_permission(name)?;
-        Kind::Invalid.unless(
-            !queue.rules.is_stream(),
-            format_args!("queue.purge not supported by stream queues: {}", queue.declared.name),
+        Kind::Invalid.ensure(
+            !queue.arguments.is_stream(),
+            format_args!("queue.purge not supported by stream queues: {}", queue.declaration.name),
         )?;
         let outcome = self
             .queue_manager()
             .sum_depth(&queue, QueueRequest::Purge)
             .await
             .map(|depth| depth.ready);
-        self.agent().audit("PurgeQueue", &queue.declared.name.to_string(), outcome)
+        self.agent().audit("PurgeQueue", &queue.declaration.name.to_string(), outcome)
     }
 
     /// Deletes a queue, if it exists, with the flags of AMQP's `queue.delete`. Returns how many ready messages it had.
@@ -523,18 +519,18 @@ impl HostConnection {
     /// With `conditions`, the queue is sealed against messages and consumers between the final check and the deletion.
     pub async fn delete_queue_with(&self, name: &str, conditions: DeleteConditions) -> Result<i64> {
         let DeleteConditions { if_unused, if_empty } = conditions;
-        let queue = match self.queue(name, Action::Delete) {
+        let queue = match self.authorized_queue(name, Action::Delete) {
             Err(error) if error.is(Kind::NotFound) => return Ok(0),
             queue => queue?,
         };
         let check = |depth: &Depth| {
-            let name = &queue.declared.name;
-            Kind::Conflict.unless(
+            let name = &queue.declaration.name;
+            Kind::Conflict.ensure(
                 !if_unused || depth.consumers.is_empty(),
                 format_args!("queue {name} in use"),
             )?;
             Kind::Conflict
-                .unless(!if_empty || depth.ready == 0, format_args!("queue {name} not empty"))
+                .ensure(!if_empty || depth.ready == 0, format_args!("queue {name} not empty"))
         };
 
         // This first check avoids sealing a queue that is in use. Without conditions, a deletion needs no leader.
@@ -554,7 +550,7 @@ impl HostConnection {
             Depth::default()
         };
         check(&depth)?;
-        if queue.rules.dead_letter_exchange.is_some() {
+        if queue.arguments.dead_letter_exchange.is_some() {
             // A partition without a leader has no pending dead letters, because those are only in the leader's memory.
             let partitions_with_leader = self
                 .queue_manager()
@@ -568,7 +564,7 @@ impl HostConnection {
             flush_result.map_err(|error| {
                 gateway::unavailable(format!(
                     "cannot store the dead letters of queue {} ({}); repair or delete its dead-letter queue",
-                    queue.declared.name, error.message
+                    queue.declaration.name, error.message
                 ))
             })?;
         }
@@ -584,7 +580,7 @@ impl HostConnection {
     }
 
     fn has_leader(&self, queue: &Queue, partition: i32) -> bool {
-        let topic = self.agent().gateway().current(queue.topic);
+        let topic = self.agent().gateway().topic_by_id(queue.topic);
         let index = partition.unsigned_abs();
         topic.is_ok_and(|topic| {
             topic.partitions.get(index as usize).is_some_and(|partition| partition.leader.is_some())
@@ -592,13 +588,12 @@ impl HostConnection {
     }
 
     /// Deletes a queue that the broker has declared for a subscription of this client. If the queue is exclusive to this connection, that needs no permission.
-    #[deprecated = "RN:pub:4134285:discard:delete_subscription_queue"]
-    pub async fn discard(&self, queue: &Queue) -> Result<()> {
-        if queue.declared.owner == Some(self.0.owner) {
+    pub async fn delete_subscription_queue(&self, queue: &Queue) -> Result<()> {
+        if queue.declaration.owner == Some(self.0.owner) {
             Box::pin(self.queue_manager().flush_dead_letters(queue)).await?;
             self.queue_manager().delete_queue(queue).await
         } else {
-            self.delete_queue_with(&queue.declared.name.local, DeleteConditions::NONE)
+            self.delete_queue_with(&queue.declaration.name.local, DeleteConditions::NONE)
                 .await
                 .map(drop)
         }
@@ -606,8 +601,8 @@ impl HostConnection {
 
     /// Declares an exchange for the client. Returns whether it is new.
     pub async fn declare_exchange(&self, new_exchange: NewExchange<'_>) -> Result<bool> {
-        let kind = ExchangeKind::named(new_exchange.kind).ok_or_else(|| {
-            Kind::Invalid.because(format_args!("unknown exchange type '{}'", new_exchange.kind))
+        let kind = ExchangeKind::from_name(new_exchange.kind).ok_or_else(|| {
+            Kind::Invalid.error(format_args!("unknown exchange type '{}'", new_exchange.kind))
         })?;
         self.require_on_exchange(Action::Create, new_exchange.name)?;
 
@@ -663,7 +658,7 @@ impl HostConnection {
         match &target {
             // Only the permission and the lock matter here; the topology deals with a missing queue.
             Target::Queue(name) => self
-                .queue(name, Action::Write)
+                .authorized_queue(name, Action::Write)
                 .map(drop)
                 .or_else(|error| if error.is(Kind::NotFound) { Ok(()) } else { Err(error) })?,
             Target::Exchange(name) => self.require_on_exchange(Action::Write, name)?,
@@ -677,8 +672,8 @@ impl HostConnection {
             self.agent().require_forwarding_key(self.user(), &self.qualified_name(name), None)?;
         }
 
-        if let Some(selector) = arguments.get(SELECTOR) {
-            check_selector(selector.as_text().unwrap_or_default())?;
+        if let Some(selector) = arguments.get(SELECTOR_ARGUMENT) {
+            validate_selector(selector.as_text().unwrap_or_default())?;
         }
         let binding = Binding {
             source: self.qualified_name(source),
@@ -699,10 +694,9 @@ impl HostConnection {
 
     /// Returns the bindings that lead to a queue.
     #[must_use]
-    #[deprecated = "RN:pub:9416531:bindings_of:bindings_to"]
-    pub fn bindings_of(&self, queue: &Queue) -> Vec<Arc<Binding>> {
+    pub fn bindings_to(&self, queue: &Queue) -> Vec<Arc<Binding>> {
         let image = self.agent().gateway().image();
-        let name = &queue.declared.name;
+        let name = &queue.declaration.name;
         image
             .topology()
             .bindings_to(&name.host, &Target::Queue(name.local.clone()))

@@ -10,19 +10,19 @@ use std::task::{Context, Poll, ready};
 use broker::Image;
 use broker::access::{Action, QuotaKind};
 use broker::activity::drops::DropDetails;
-use broker::security::Decision;
-use broker::security::{Author, Destination};
+use broker::security::AccessDecision;
+use broker::security::{Destination, RecordAuthor};
 use broker::topology::{
-    DEFAULT_HOST, Declaration, Exchange, Queue, QueueArguments, SHARED_EXCHANGE, TopologyRefusal,
+    DEFAULT_HOST, Exchange, Queue, QueueArguments, QueueDeclaration, SHARED_EXCHANGE, TopologyError,
 };
 use fields::{Properties, TableBuilder};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gateway::{Error, Flow, Kind, Result};
+use gateway::{Error, Kind, Result, WriteFlow};
 use parking_lot::Mutex;
 use records::Timestamp;
 
-use super::connection::HostConnection;
+use super::connection::VhostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
 use crate::driver::publish_batch::{
@@ -37,8 +37,8 @@ use crate::metrics::{DropReason, PUBLISHED, QUEUE_FULL_DETAIL};
 
 /// Publishes the messages of one channel. It gives them sequence numbers, from 1.
 pub struct Publisher {
-    pub(crate) connection: HostConnection,
-    pub(crate) write_flow: Flow,
+    pub(crate) connection: VhostConnection,
+    pub(crate) write_flow: WriteFlow,
     last_sequence: u64,
     /// The sequence numbers of the unreported messages that have to reach a queue.
     mandatory_sequences: VecDeque<u64>,
@@ -66,14 +66,11 @@ struct InFlightBatch {
 
 /// What became of the messages up to a sequence number.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7588725:Progress:PublishProgress"]
-pub struct Progress {
+pub struct PublishProgress {
     /// All messages up to this sequence number are in their queues, except those in `rejected`.
-    #[deprecated = "RN:pub:8998433:through:last_sequence"]
-    pub through: u64,
+    pub last_sequence: u64,
     /// A queue has rejected these messages, or may not have them. They are in order.
-    #[deprecated = "RN:pub:6971158:refused:rejected"]
-    pub refused: Vec<u64>,
+    pub rejected: Vec<u64>,
     /// Why some messages may be missing. A full queue is no error.
     pub error: Option<Error>,
 }
@@ -81,8 +78,8 @@ pub struct Progress {
 impl Publisher {
     /// Creates a publisher for one channel of a connection.
     #[must_use]
-    pub fn new(connection: HostConnection) -> Publisher {
-        let write_flow = connection.flow().part();
+    pub fn new(connection: VhostConnection) -> Publisher {
+        let write_flow = connection.write_flow().child();
         Publisher {
             connection,
             write_flow,
@@ -96,15 +93,13 @@ impl Publisher {
 
     /// The sequence number of the last message.
     #[must_use]
-    #[deprecated = "RN:pub:2827761:last:last_sequence"]
-    pub fn last(&self) -> u64 {
+    pub fn last_sequence(&self) -> u64 {
         self.last_sequence
     }
 
     /// The memory of the messages that are not stored yet.
     #[must_use]
-    #[deprecated = "RN:pub:1596310:bytes:pending_bytes"]
-    pub fn bytes(&self) -> usize {
+    pub fn pending_bytes(&self) -> usize {
         let waiting: usize =
             self.waiting_batches.iter().map(|waiting| waiting.batch.memory_bytes()).sum();
         waiting + self.in_flight_batch.as_ref().map_or(0, |storing| storing.bytes)
@@ -113,7 +108,7 @@ impl Publisher {
     /// Whether further messages should wait until some are stored.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        !self.waiting_batches.is_empty() && self.bytes() >= PUBLISHER_BYTES_MAX
+        !self.waiting_batches.is_empty() && self.pending_bytes() >= PUBLISHER_BYTES_MAX
     }
 
     /// Whether all messages are reported.
@@ -124,9 +119,8 @@ impl Publisher {
 
     /// Whether the publisher's messages wait for free disk space. Nothing that can free some should wait for them.
     #[must_use]
-    #[deprecated = "RN:pub:6214010:is_held:is_waiting_for_disk"]
-    pub fn is_held(&self) -> bool {
-        self.write_flow.is_held()
+    pub fn is_waiting_for_disk(&self) -> bool {
+        self.write_flow.is_blocked()
     }
 
     /// Routes a message, and queues it for [`Publisher::poll`] to store. Returns whether any queue gets it. A message that fails gets no sequence number.
@@ -166,14 +160,14 @@ impl Publisher {
     }
 
     /// Fails if [`Publisher::publish`] would. A transaction can ask this when a message arrives.
-    #[deprecated = "RN:pub:7113118:check:validate_message"]
-    pub fn check(&self, message: &Message<'_>) -> Result<()> {
+    pub fn validate_message(&self, message: &Message<'_>) -> Result<()> {
         let image = self.connection.agent().gateway().image();
-        validate_and_authorize(&self.connection, &image, message, &message.parsed()).map(drop)
+        validate_and_authorize(&self.connection, &image, message, &message.parsed_properties())
+            .map(drop)
     }
 
     /// Stores the published messages, one batch at a time. Ready with the outcome of each batch: up to which sequence number messages are done, and which of them were rejected. Pending while there is nothing to report.
-    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Progress> {
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<PublishProgress> {
         if self.in_flight_batch.is_none()
             && let Some(WaitingBatch { batch, sequences }) = self.waiting_batches.pop_front()
         {
@@ -190,19 +184,19 @@ impl Publisher {
                 result
                     .missed
                     .iter()
-                    .filter_map(|copy| sequences.get(copy.number.unsigned_abs() as usize)),
+                    .filter_map(|copy| sequences.get(copy.record_index.unsigned_abs() as usize)),
             );
 
             // The misses that no full queue explains are direct replies.
             let mut missed_replies =
                 result.missed.iter().filter(|copy| copy.cause == MissCause::Full).count();
-            for (queue, rejected_count) in &result.full {
-                DropReason::record_rejected_by_full_queue(*rejected_count, &queue.declared.name);
+            for (queue, rejected_count) in &result.full_queues {
+                DropReason::record_rejected_by_full_queue(*rejected_count, &queue.declaration.name);
                 missed_replies = missed_replies.saturating_sub(*rejected_count);
             }
             DropReason::Full.record_drops(missed_replies, DropDetails::detail(QUEUE_FULL_DETAIL));
 
-            if !result.deleted.is_empty() {
+            if !result.deleted_queues.is_empty() {
                 let is_mandatory =
                     |sequence: &u64| self.mandatory_sequences.binary_search(sequence).is_ok();
                 rejected.extend(messages_without_queue(&result, sequences).filter(is_mandatory));
@@ -229,7 +223,7 @@ impl Publisher {
                 .mandatory_sequences
                 .partition_point(|sequence| *sequence <= self.reported_sequence),
         );
-        Poll::Ready(Progress { through: self.reported_sequence, refused: rejected, error })
+        Poll::Ready(PublishProgress { last_sequence: self.reported_sequence, rejected, error })
     }
 }
 
@@ -246,19 +240,19 @@ fn messages_without_queue(result: &StoreResult, sequences: &[u64]) -> impl Itera
 
 /// Builds the record header that names the publisher of a delayed message. That user's deny ACLs are checked again when the message is due. `None` on a broker without authentication.
 fn author_header(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     message: &Message<'_>,
 ) -> Option<(&'static str, String)> {
-    let caller = connection.agent().sender()?;
-    let exchange = crate::naming::exchange_resource(connection.host(), message.exchange);
+    let caller = connection.agent().authenticated_caller()?;
+    let exchange = crate::naming::exchange_resource(connection.vhost(), message.exchange);
     let destination = if message.exchange.is_empty() {
         Destination::Topic
     } else {
         Destination::Exchange(&exchange)
     };
     Some((
-        records::stamps::AUTHOR,
-        Author::new(caller.who(), caller.user_id(), destination).encode(),
+        records::stamps::AUTHOR_HEADER,
+        RecordAuthor::new(caller.principal_and_address(), caller.user_id(), destination).encode(),
     ))
 }
 
@@ -266,23 +260,23 @@ fn author_header(
 ///
 /// A message can take up to three records: a plain one, a delayed one, and a copy for MQTT subscribers. `batch_for` supplies the batch, given their number. It is not called for an unroutable message.
 pub(crate) fn route_into_batch<'a>(
-    connection: &HostConnection,
-    write_flow: &Flow,
+    connection: &VhostConnection,
+    write_flow: &WriteFlow,
     message: &Message<'_>,
     batch_for: impl FnOnce(usize) -> &'a mut PublishBatch,
 ) -> Result<bool> {
     let properties =
-        Properties::parse(&message.properties).map_err(|error| Kind::Invalid.because(error))?;
+        Properties::parse(&message.properties).map_err(|error| Kind::Invalid.error(error))?;
     let gateway = connection.agent().gateway();
     let image = gateway.image();
     let (exchange, keys) = validate_and_authorize(connection, &image, message, &properties)?;
 
     // The bindings of a node that is cut off may be out of date.
-    Kind::Unavailable.unless(
-        !connection.queue_manager().node().is_cut_off(),
+    Kind::Unavailable.ensure(
+        !connection.queue_manager().node().is_cut_off_from_quorum(),
         "the node cannot reach a majority of the cluster",
     )?;
-    write_flow.require_epoch()?;
+    write_flow.require_not_fenced()?;
 
     let reply_address =
         if message.exchange.is_empty() { parse_reply_address(message.key) } else { None };
@@ -295,8 +289,8 @@ pub(crate) fn route_into_batch<'a>(
     if message.exchange.is_empty()
         && let Some(queue) = queues.iter().find(|queue| is_on_compacted_topic(queue))
     {
-        let name = &queue.declared.name;
-        return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
+        let name = &queue.declaration.name;
+        return Err(Kind::Conflict.error(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
     }
 
     let mqtt_target = mqtt_copy_target(connection, &image, message);
@@ -331,14 +325,14 @@ pub(crate) fn route_into_batch<'a>(
             };
             encrypted = queues
                 .iter()
-                .any(|queue| keeps_routing_keys(&queue.rules))
+                .any(|queue| keeps_routing_keys(&queue.arguments))
                 .then(encrypt)
                 .transpose()?;
             let encrypted_bcc = encrypted.as_deref();
             let properties = Properties { headers: Some(visible_headers.table()), ..properties };
             message_without_bcc = Message {
                 properties: properties.encode().into(),
-                blind_keys: encrypted_bcc,
+                encrypted_bcc,
                 ..message.clone()
             };
             (&message_without_bcc, properties)
@@ -396,32 +390,32 @@ pub(crate) fn route_into_batch<'a>(
 ///
 /// `None` for other exchanges, if an ACL denies the MQTT topic, or if the Kafka topic does not exist because nobody has subscribed yet.
 fn mqtt_copy_target(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     image: &Image,
     message: &Message<'_>,
 ) -> Option<(Arc<Queue>, String)> {
-    if message.exchange != SHARED_EXCHANGE || **connection.host() != *DEFAULT_HOST {
+    if message.exchange != SHARED_EXCHANGE || **connection.vhost() != *DEFAULT_HOST {
         return None;
     }
 
     let agent = connection.agent();
     let config = connection.agent().gateway().config();
-    let mqtt_topic = config.mqtt.name_of_key(message.key)?;
+    let mqtt_topic = config.mqtt.mqtt_topic_of_routing_key(message.key)?;
     let mapping = config.mqtt.rule_for(&mqtt_topic);
     let identity = (agent.caller().principal(), agent.caller().address(), "");
-    let decision = agent.gateway().guard().explain_names(
+    let decision = agent.gateway().guard().explain_mqtt_topic(
         identity,
         Action::Write,
         (&mqtt_topic, &mapping.topic),
     );
-    let is_denied = matches!(decision, Decision::Rule(acl) if !acl.allows);
+    let is_denied = matches!(decision, AccessDecision::Acl(acl) if !acl.allows);
     if is_denied {
         return None;
     }
 
     let log_topic = image.topic(&mapping.topic)?;
 
-    let declaration = Declaration {
+    let declaration = QueueDeclaration {
         name: connection.qualified_name(""),
         is_durable: true,
         is_auto_delete: false,
@@ -429,14 +423,14 @@ fn mqtt_copy_target(
         arguments: Vec::new(),
     };
     Some((
-        Arc::new(Queue::on(log_topic.id, declaration)),
+        Arc::new(Queue::on_topic(log_topic.id, declaration)),
         mqtt_topic.strip_prefix(&*mapping.prefix)?.to_owned(),
     ))
 }
 
 /// Validates a message, and checks that the client may publish it. Returns its exchange and its routing keys.
 fn validate_and_authorize<'a, 'b>(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     image: &'b Image,
     message: &Message<'a>,
     properties: &Properties<'a>,
@@ -444,7 +438,7 @@ fn validate_and_authorize<'a, 'b>(
     let keys = routing_keys(message.key, properties);
     validate_routing_keys(&keys)?;
     let properties_fit = message.properties.len() <= PROPERTIES_BYTES_MAX;
-    Kind::TooLarge.unless(
+    Kind::TooLarge.ensure(
         properties_fit,
         format_args!("the properties of a message take at most {PROPERTIES_BYTES_MAX} bytes"),
     )?;
@@ -454,13 +448,13 @@ fn validate_and_authorize<'a, 'b>(
         "" => keys
             .iter()
             .filter(|key| parse_reply_address(key).is_none())
-            .try_for_each(|key| connection.require_sending_to(key))?,
+            .try_for_each(|key| connection.require_publish_to_queue(key))?,
         exchange => connection.require_on_exchange(Action::Write, exchange)?,
     }
 
     for name in ["CC", "BCC"] {
         let header_type = properties.header(name).map_or("array", |value| value.type_name());
-        Kind::Invalid.unless(
+        Kind::Invalid.ensure(
             header_type == "array",
             format_args!(
                 "invalid message: {{unacceptable_type_in_header,\"{name}\",{header_type}}}"
@@ -468,44 +462,46 @@ fn validate_and_authorize<'a, 'b>(
         )?;
     }
 
-    if let Some((claimed, caller)) = properties.user_id.zip(connection.agent().sender()) {
+    if let Some((claimed, caller)) =
+        properties.user_id.zip(connection.agent().authenticated_caller())
+    {
         let claimed = String::from_utf8_lossy(claimed);
         let user = caller.name();
-        Kind::Invalid.unless(
+        Kind::Invalid.ensure(
             claimed == user,
             format_args!("user_id property set to '{claimed}' but authenticated user was '{user}'"),
         )?;
     }
 
-    let exchange = image.topology().exchange(connection.host(), message.exchange);
+    let exchange = image.topology().exchange(connection.vhost(), message.exchange);
     let exchange = exchange.ok_or_else(|| {
-        TopologyRefusal::no("exchange", &connection.qualified_name(message.exchange))
+        TopologyError::not_found("exchange", &connection.qualified_name(message.exchange))
     })?;
-    Kind::Denied.unless(
+    Kind::Denied.ensure(
         !exchange.is_internal,
         format_args!("cannot publish to internal exchange {}", exchange.name),
     )?;
     connection.require_publish_keys(image.topology(), exchange, &keys)?;
 
     // The message must not reach a queue through bindings or dead letters if an ACL denies the publisher that.
-    if let Some(caller) = connection.agent().sender() {
+    if let Some(caller) = connection.agent().authenticated_caller() {
         let queue_manager = connection.queue_manager();
         let route_check = RouteAclCheck {
-            routing: queue_manager,
+            queue_manager,
             topology: image.topology(),
             exchange,
-            keys: &keys,
+            routing_keys: &keys,
             properties,
             jms: message.jms,
         };
-        if let Err(denial) = route_check.check_publisher(caller.who()) {
-            queue_manager.internal_client.guard.denied(
+        if let Err(denial) = route_check.check_publisher(caller.principal_and_address()) {
+            queue_manager.internal_client.guard.audit_denial(
                 caller,
                 "write",
                 &format!("exchange {}", exchange.name),
                 &denial.to_string(),
             );
-            return Err(Kind::Denied.because(format_args!("write access refused for user '{}': the message would be passed on against the ACL '{denial}'", caller.name())));
+            return Err(Kind::Denied.error(format_args!("write access refused for user '{}': the message would be passed on against the ACL '{denial}'", caller.name())));
         }
     }
     expiration_ms(properties).map(|_| (&**exchange, keys))
@@ -513,16 +509,16 @@ fn validate_and_authorize<'a, 'b>(
 
 /// Waits for the produce quota, stores a publish batch, and dead-letters the messages that full queues have rejected. Copies that a recovery may have discarded meanwhile count as missed.
 async fn store_batch(
-    connection: HostConnection,
+    connection: VhostConnection,
     publish_batch: PublishBatch,
     bytes: usize,
 ) -> StoreResult {
-    connection.agent().pay(QuotaKind::Produce, bytes).await;
+    connection.agent().charge_quota_and_wait(QuotaKind::Produce, bytes).await;
     let mut result = publish_batch.store(connection.queue_manager().clone()).await;
-    if !result.overflow.is_empty() {
+    if !result.to_dead_letter.is_empty() {
         Box::pin(dead_letters::dead_letter_overflow(
             connection.queue_manager(),
-            std::mem::take(&mut result.overflow),
+            std::mem::take(&mut result.to_dead_letter),
         ))
         .await;
     }

@@ -20,19 +20,19 @@ use std::time::Duration;
 use broker::access::Action;
 use broker::topology::TopologyRequest;
 use env::clock::{Deadline, Timer, timeout};
-use listeners::Outlet;
+use listeners::ConnectionWriter;
 
-pub use self::events::{Allowance, Delivery, Event, Subscription};
+pub use self::events::{Delivery, FlowControl, ReceiverEvent, SubscriptionId};
 use self::state::{ChannelState, SharedChannelState};
 use self::subscription::{Phase, SubscriptionState};
-use super::connection::HostConnection;
+use super::connection::VhostConnection;
 use crate::driver::rpc::{Outcome, SubscriptionOptions};
 use crate::driver::traffic::MessageEvent as Counted;
 use crate::limits::GETTERS_MAX;
 use crate::limits::STALL_TIME;
 use crate::limits::SUBSCRIPTIONS_MAX;
-use crate::message::check_selector;
-use crate::naming::REPLY_QUEUE;
+use crate::message::validate_selector;
+use crate::naming::DIRECT_REPLY_QUEUE;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Kind, Result};
 
@@ -47,14 +47,13 @@ pub struct Settlement {
     /// What becomes of the messages.
     pub outcome: Outcome,
     /// If set, only the messages of this subscription are settled.
-    #[deprecated = "RN:pub:5372122:only:only_subscription"]
-    pub only: Option<Subscription>,
+    pub only_subscription: Option<SubscriptionId>,
 }
 
 /// Receives messages from queues for one channel. Dropping it requeues all that is not settled.
 pub struct Receiver {
-    connection: HostConnection,
-    writer: Outlet,
+    connection: VhostConnection,
+    writer: ConnectionWriter,
     shared: Arc<SharedChannelState>,
     /// The subscriptions behind [`Receiver::get`], the last used one last.
     get_subscriptions: Vec<GetSubscription>,
@@ -65,13 +64,13 @@ pub struct Receiver {
 /// The subscription that serves `basic.get` for one queue.
 struct GetSubscription {
     queue_id: u64,
-    subscription: Subscription,
+    subscription: SubscriptionId,
 }
 
 impl Receiver {
     /// Creates a receiver without subscriptions. Its deliveries are written to `writer`.
     #[must_use]
-    pub fn new(connection: HostConnection, writer: Outlet) -> Receiver {
+    pub fn new(connection: VhostConnection, writer: ConnectionWriter) -> Receiver {
         let shared = Arc::new(SharedChannelState::new(connection.traffic().clone()));
         Receiver { connection, writer, shared, get_subscriptions: Vec::new(), timer: None }
     }
@@ -97,16 +96,16 @@ impl Receiver {
         });
         timeout(CALL_TIME_MAX, waiting)
             .await
-            .ok_or_else(|| Kind::TimedOut.because("the leader of the queue does not answer"))
+            .ok_or_else(|| Kind::TimedOut.error("the leader of the queue does not answer"))
     }
 
     /// Settles the no-ack deliveries that the socket has taken. If others remain, the task is woken when the socket takes more.
     fn settle_sent_deliveries(&self, state: &mut ChannelState, context: &Context<'_>) {
         if state.has_unsent() {
-            state.settle_sent_deliveries(self.writer.handed());
+            state.settle_sent_deliveries(self.writer.send_progress());
         }
         if state.has_unsent() {
-            self.writer.watch(context);
+            self.writer.wake_on_progress(context);
         }
     }
 
@@ -115,21 +114,21 @@ impl Receiver {
         &mut self,
         name: &str,
         options: SubscriptionOptions,
-        flow_control: Allowance,
-    ) -> Result<Subscription> {
-        let queue = self.connection.queue(name, Action::Read)?;
+        flow_control: FlowControl,
+    ) -> Result<SubscriptionId> {
+        let queue = self.connection.authorized_queue(name, Action::Read)?;
         let queue_manager = self.connection.queue_manager().clone();
         if let Some(selector) = &options.selector {
-            check_selector(selector)?;
+            validate_selector(selector)?;
         }
 
         // The consumer would remove the messages that it means to replay.
-        Kind::Invalid.unless(
-            options.start.is_none() || queue.rules.is_stream(),
+        Kind::Invalid.ensure(
+            options.stream_start.is_none() || queue.arguments.is_stream(),
             format_args!(
                 "invalid arg 'x-stream-offset' for queue {} of queue type rabbit_{}_queue",
-                queue.declared.name,
-                queue.rules.kind.name()
+                queue.declaration.name,
+                queue.arguments.kind.name()
             ),
         )?;
         self.record_read_activity(&queue);
@@ -153,9 +152,9 @@ impl Receiver {
             return Err(error);
         }
         // The metadata records the first consumer, so that any later leader deletes the queue once it has none.
-        if is_consumer && queue.declared.is_auto_delete && queue.declared.owner.is_none() {
+        if is_consumer && queue.declaration.is_auto_delete && queue.declaration.owner.is_none() {
             Box::pin(
-                queue_manager.change_topology(TopologyRequest::NoteConsumer(queue.topic, queue.id)),
+                queue_manager.change_topology(TopologyRequest::MarkConsumed(queue.topic, queue.id)),
             )
             .await?;
         }
@@ -166,14 +165,14 @@ impl Receiver {
     fn register_subscription(
         &mut self,
         mut subscription: SubscriptionState,
-    ) -> Result<Subscription> {
+    ) -> Result<SubscriptionId> {
         let image = self.connection.queue_manager().node().image();
         subscription.topic = subscription
             .queue
             .as_ref()
             .and_then(|queue| Some(image.topic_by_id(queue.topic)?.name.clone()));
         let mut state = self.shared.lock();
-        Kind::Busy.unless(
+        Kind::Busy.ensure(
             state.subscription_count() < SUBSCRIPTIONS_MAX,
             format_args!("a channel has at most {SUBSCRIPTIONS_MAX} consumers"),
         )?;
@@ -181,7 +180,7 @@ impl Receiver {
     }
 
     /// Begins to consume RabbitMQ's direct replies. Also returns the routing key for them, which has this node's id and a secret token.
-    pub fn subscribe_to_replies(&mut self) -> Result<(Subscription, String)> {
+    pub fn subscribe_to_replies(&mut self) -> Result<(SubscriptionId, String)> {
         let queue_manager = self.connection.queue_manager().clone();
         let token = u128::from_le_bytes(queue_manager.node().env.random.id());
         let id = self
@@ -190,32 +189,31 @@ impl Receiver {
             .reply_consumers
             .lock()
             .insert(token, Arc::<SharedChannelState>::downgrade(&self.shared));
-        Ok((id, format!("{REPLY_QUEUE}.{}.{token:032x}", queue_manager.node().id)))
+        Ok((id, format!("{DIRECT_REPLY_QUEUE}.{}.{token:032x}", queue_manager.node().id)))
     }
 
     /// Ends a subscription, and waits until the dispatchers know. The client keeps the messages that it has, and gets those that are written.
-    pub async fn cancel(&mut self, id: Subscription) -> Result<()> {
+    pub async fn cancel(&mut self, id: SubscriptionId) -> Result<()> {
         self.shared.lock().stop_subscription(id);
         self.flush().await
     }
 
     /// Sets the prefetch count or the credit of a subscription.
-    pub fn set_flow_control(&mut self, id: Subscription, flow_control: Allowance) {
+    pub fn set_flow_control(&mut self, id: SubscriptionId, flow_control: FlowControl) {
         self.shared.lock().set_flow_control(id, flow_control, Phase::Active);
     }
 
     /// Sets the credit of a subscription, and lets it use that only for the messages that are ready now. [`MessageEvent::Drained`] follows.
-    pub fn drain(&mut self, id: Subscription, flow_control: Allowance) {
+    pub fn drain(&mut self, id: SubscriptionId, flow_control: FlowControl) {
         self.shared.lock().set_flow_control(id, flow_control, Phase::Draining);
     }
 
     /// Limits the messages of all subscriptions together that are not settled. Zero means no limit.
-    #[deprecated = "RN:pub:5004596:share_prefetch:set_shared_prefetch"]
-    pub fn share_prefetch(&mut self, count: u32) {
+    pub fn set_shared_prefetch(&mut self, count: u32) {
         self.shared.lock().set_shared_prefetch(count);
     }
 
-    /// The limit of [`Receiver::share_prefetch`].
+    /// The limit of [`Receiver::set_shared_prefetch`].
     #[must_use]
     pub fn shared_prefetch(&self) -> u32 {
         self.shared.lock().shared_prefetch
@@ -224,7 +222,7 @@ impl Receiver {
     /// Records activity on the queue's topic.
     fn record_read_activity(&self, queue: &broker::topology::Queue) {
         if let Some(topic) = self.connection.agent().gateway().image().topic_by_id(queue.topic) {
-            broker::activity::note_topic(&topic.name);
+            broker::activity::record_topic_read(&topic.name);
         }
     }
 
@@ -232,10 +230,10 @@ impl Receiver {
     ///
     /// The subscriptions for the last few queues stay attached, so that the next call is fast.
     pub async fn get(&mut self, name: &str, no_ack: bool) -> Result<Option<(Delivery, i64)>> {
-        let queue = self.connection.queue(name, Action::Read)?;
-        Kind::Invalid.unless(
-            !queue.rules.is_stream(),
-            format_args!("basic.get not supported by stream queues: {}", queue.declared.name),
+        let queue = self.connection.authorized_queue(name, Action::Read)?;
+        Kind::Invalid.ensure(
+            !queue.arguments.is_stream(),
+            format_args!("basic.get not supported by stream queues: {}", queue.declaration.name),
         )?;
         self.record_read_activity(&queue);
 
@@ -246,7 +244,7 @@ impl Receiver {
                 self.subscribe(
                     name,
                     SubscriptionOptions { is_transient: true, ..SubscriptionOptions::default() },
-                    Allowance::Credit(0),
+                    FlowControl::Credit(0),
                 )
                 .await?
             }
@@ -285,34 +283,32 @@ impl Receiver {
     }
 
     /// Returns the next delivery, or the end or the completed drain of a subscription. Callers poll only while their client can take more.
-    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Event> {
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<ReceiverEvent> {
         let mut state = self.shared.lock();
         let Some(event) = state.next_event(self.connection.queue_manager().now()) else {
             return state.register_waker(context);
         };
-        crate::metrics::DELIVERED.fetch_add(matches!(event, Event::Delivery(_)).into(), Relaxed);
+        crate::metrics::DELIVERED
+            .fetch_add(matches!(event, ReceiverEvent::Delivery(_)).into(), Relaxed);
         Poll::Ready(event)
     }
 
     /// Records that the last frame of the last delivery is written. Callers do so before they write anything else.
-    #[deprecated = "RN:pub:5017330:note_written:mark_delivery_written"]
-    pub fn note_written(&self) {
+    pub fn mark_delivery_written(&self) {
         self.shared.lock().mark_delivery_written(|| {
-            self.writer.mark(&self.connection.queue_manager().no_ack_socket_token)
+            self.writer.record_delivery_end(&self.connection.queue_manager().no_ack_socket_token)
         });
     }
 
     /// Gives up on a delivery whose last frame will not be written. It goes back to its queue, unless the client has to settle it.
-    #[deprecated = "RN:pub:5491828:drop_unfinished:release_unwritten_delivery"]
-    pub fn drop_unfinished(&mut self) {
+    pub fn release_unwritten_delivery(&mut self) {
         self.shared.lock().release_unwritten_delivery();
     }
 
     /// Whether a browsing subscription has messages that its client is not taking.
     #[must_use]
-    #[deprecated = "RN:pub:3678369:has_copies:has_buffered_browser_messages"]
-    pub fn has_copies(&self) -> bool {
-        self.shared.lock().has_copies
+    pub fn has_buffered_browser_messages(&self) -> bool {
+        self.shared.lock().has_buffered_browser_messages
     }
 
     /// Does the work that goes on even if the client takes nothing: settles the no-ack deliveries that the socket has taken, and gives back the buffered messages of stalled consumers. Fails once a delivery has exceeded its acknowledgement timeout.
@@ -322,7 +318,7 @@ impl Receiver {
         // Only registers the task for a wake-up.
         let _ = state.register_waker::<()>(context);
         self.settle_sent_deliveries(&mut state, context);
-        while state.has_mail || state.has_unsettled() {
+        while state.may_have_buffered || state.has_unsettled() {
             let timer = self.timer.get_or_insert_with(|| Timer::at(Deadline::after(STALL_TIME)));
             if timer.poll(context).is_pending() {
                 break;
@@ -335,7 +331,7 @@ impl Receiver {
             if let Some(ms) =
                 state.exceeded_ack_timeout(now, default_timeout).map(|timeout| timeout.as_millis())
             {
-                return Err(Kind::Conflict.because(format_args!("delivery acknowledgement timed out. Timeout value used: {ms} ms. The settings are x-consumer-timeout and amqp.consumer.timeout.ms")));
+                return Err(Kind::Conflict.error(format_args!("delivery acknowledgement timed out. Timeout value used: {ms} ms. The settings are x-consumer-timeout and amqp.consumer.timeout.ms")));
             }
         }
         Ok(())
@@ -343,21 +339,19 @@ impl Receiver {
 
     /// Whether the client has a message that it has not settled.
     #[must_use]
-    #[deprecated = "RN:pub:5285041:holds:is_unsettled"]
-    pub fn holds(&self, tag: u64) -> bool {
+    pub fn is_unsettled(&self, tag: u64) -> bool {
         self.shared.lock().subscription_of(tag).is_some()
     }
 
     /// The subscription of an unsettled message.
     #[must_use]
-    pub fn subscription_of(&self, tag: u64) -> Option<Subscription> {
+    pub fn subscription_of(&self, tag: u64) -> Option<SubscriptionId> {
         self.shared.lock().subscription_of(tag)
     }
 
     /// The tags of all unsettled messages of a subscription.
     #[must_use]
-    #[deprecated = "RN:pub:6552128:tags_of:unsettled_tags"]
-    pub fn tags_of(&self, id: Subscription) -> Vec<u64> {
+    pub fn unsettled_tags(&self, id: SubscriptionId) -> Vec<u64> {
         self.shared.lock().unsettled_tags(id)
     }
 
@@ -366,7 +360,7 @@ impl Receiver {
         &mut self,
         tags: RangeInclusive<u64>,
         outcome: Outcome,
-        only_subscription: Option<Subscription>,
+        only_subscription: Option<SubscriptionId>,
     ) {
         self.shared.lock().settle(tags, outcome, only_subscription);
     }
@@ -376,9 +370,9 @@ impl Receiver {
         let state = self.shared.lock();
         let is_lost = |settlement: &Settlement| {
             settlement.outcome.is_final()
-                && state.has_disconnected_delivery(&settlement.tags, settlement.only)
+                && state.has_disconnected_delivery(&settlement.tags, settlement.only_subscription)
         };
-        Kind::Unavailable.unless(
+        Kind::Unavailable.ensure(
             !settlements.iter().any(is_lost),
             "an acknowledged message is back in its queue",
         )
@@ -392,7 +386,11 @@ impl Receiver {
             let mut state = self.shared.lock();
             let lost_before = state.lost_settlements;
             for settlement in settlements {
-                state.settle(settlement.tags.clone(), settlement.outcome, settlement.only);
+                state.settle(
+                    settlement.tags.clone(),
+                    settlement.outcome,
+                    settlement.only_subscription,
+                );
             }
             state.request_sync();
             lost_before
@@ -415,8 +413,7 @@ impl Receiver {
     }
 
     /// Uses up a delivery tag, for a delivery that comes from no queue.
-    #[deprecated = "RN:pub:7928158:take_tag:allocate_tag"]
-    pub fn take_tag(&mut self) -> u64 {
+    pub fn allocate_tag(&mut self) -> u64 {
         let mut shared = self.shared.lock();
         shared.last_tag += 1;
         shared.last_tag
@@ -455,11 +452,11 @@ impl Drop for Receiver {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.close();
-        state.settle_sent_deliveries(self.writer.handed());
+        state.settle_sent_deliveries(self.writer.send_progress());
         // Nobody would settle the rest if it were sent.
         if state.has_unsent() {
-            self.writer.cut();
-            state.settle_sent_deliveries(self.writer.handed());
+            self.writer.abort();
+            state.settle_sent_deliveries(self.writer.send_progress());
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Topic permissions: the routing keys that a user may use at a topic exchange. They only restrict what ACLs allow.
 
-use broker::topology::{Exchange, Kind as ExchangeKind, Name, Topology};
+use broker::topology::{Exchange, ExchangeType as ExchangeKind, Name, Topology};
 use gateway::{Error, Kind, Result};
 
-use super::connection::HostConnection;
+use super::connection::VhostConnection;
 use crate::agent::AmqpAgent;
 
 impl AmqpAgent {
     /// Logs that a RabbitMQ topic permission has denied a routing key, and returns the error for the client.
     fn routing_key_denied(&self, user: &str, verb: &str, key: &str, exchange: &Name) -> Error {
         let resource = format!("topic '{key}' in exchange {exchange}");
-        self.gateway().guard().denied(self.caller(), verb, &resource, "a topic permission");
-        Kind::Denied.because(format_args!("{verb} access to {resource} refused for user '{user}'"))
+        self.gateway().guard().audit_denial(self.caller(), verb, &resource, "a topic permission");
+        Kind::Denied.error(format_args!("{verb} access to {resource} refused for user '{user}'"))
     }
 
     /// Fails unless a user's RabbitMQ topic permission, if it has one, lets the broker forward messages to an exchange: as dead letters, through a binding, or as to an alternate exchange. Without a fixed `key`, those messages can have any routing key.
@@ -35,7 +35,7 @@ impl AmqpAgent {
     }
 }
 
-impl HostConnection {
+impl VhostConnection {
     /// Fails if the client's RabbitMQ topic permission forbids a routing key of a message, including those of `CC` and `BCC`. Such a permission applies only to topic exchanges.
     pub(super) fn require_publish_keys(
         &self,
@@ -45,7 +45,7 @@ impl HostConnection {
     ) -> Result<()> {
         let permission = topology.parameters().topic_permission(self.user(), &exchange.name);
         let Some(permission) = permission else { return Ok(()) };
-        if exchange.routing() != ExchangeKind::Topic {
+        if exchange.routing_type() != ExchangeKind::Topic {
             return Ok(());
         }
 
@@ -64,7 +64,7 @@ impl HostConnection {
         let exchange = image.topology().exchange(&source.host, &source.local);
         // An exchange that is missing here may exist by the time that the controller decides.
         let may_be_topic_exchange =
-            exchange.is_none_or(|exchange| exchange.routing() == ExchangeKind::Topic);
+            exchange.is_none_or(|exchange| exchange.routing_type() == ExchangeKind::Topic);
 
         match image.topology().parameters().topic_permission(self.user(), &source) {
             Some(permission) if may_be_topic_exchange && !permission.may_read(key) => {

@@ -20,7 +20,7 @@ impl AmqpAgent {
         let topology = image.topology();
         // Each is the current number and the cluster's maximum.
         let [queue_usage, exchange_usage, binding_usage] = image.topology().usage();
-        let can_create_all = self.may(Action::Create, Resource::CLUSTER);
+        let can_create_all = self.is_allowed(Action::Create, Resource::CLUSTER);
         let can_create =
             |target: AclTarget<'_>| can_create_all || self.is_allowed_on(Action::Create, &target);
         let can_create_queue = |name: &Name| can_create(AclTarget::queue(&name.host, &name.local));
@@ -36,11 +36,14 @@ impl AmqpAgent {
         };
 
         let (kind, usage, count_for_user): (_, _, &dyn Fn() -> usize) = match request {
-            TopologyRequest::DeclareQueue { declared: declaration, .. }
+            TopologyRequest::DeclareQueue { declaration, .. }
                 if topology.queue(&declaration.name.host, &declaration.name.local).is_none() =>
             {
                 ("queues", queue_usage, &|| {
-                    topology.queues().filter(|queue| can_create_queue(&queue.declared.name)).count()
+                    topology
+                        .queues()
+                        .filter(|queue| can_create_queue(&queue.declaration.name))
+                        .count()
                 })
             }
             TopologyRequest::DeclareExchange(exchange)
@@ -55,7 +58,7 @@ impl AmqpAgent {
             }
             // The search for an equal binding is made only if the limit can be reached at all.
             TopologyRequest::Bind(new_binding)
-                if !share::admits(binding_usage, 1, || binding_usage.0)
+                if !share::fits_user_limit(binding_usage, 1, || binding_usage.0)
                     && topology
                         .bindings_to(&new_binding.source.host, &new_binding.target)
                         .all(|binding| **binding != *new_binding) =>
@@ -70,8 +73,8 @@ impl AmqpAgent {
             _ => return Ok(()),
         };
 
-        Kind::Busy.unless(
-            share::admits(usage, 1, count_for_user),
+        Kind::Busy.ensure(
+            share::fits_user_limit(usage, 1, count_for_user),
             format_args!("the user has its share of the cluster's {} {kind}", usage.1),
         )
     }

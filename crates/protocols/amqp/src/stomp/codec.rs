@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use listeners::{Input, Output};
+use listeners::{InputBuffer, OutputBuffer};
 
 pub use super::error::Error;
 use super::error::{error, require, require_within_limit};
@@ -74,10 +74,9 @@ fn head_lines(head: &[u8]) -> Result<impl Iterator<Item = &str>, Error> {
 
 impl FrameSplitter {
     /// Takes the next complete frame out of the input, if there is one. Line ends between frames are heartbeats, and are skipped.
-    #[deprecated = "RN:pub:8118071:cut:next_frame"]
-    pub fn cut(
+    pub fn next_frame(
         &mut self,
-        input: &mut Input,
+        input: &mut InputBuffer,
         body_bytes_max: usize,
     ) -> Result<Option<Bytes>, Error> {
         input.take(input.bytes().iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
@@ -204,7 +203,7 @@ impl<'a> Frame<'a> {
             let (name, value) =
                 line.split_once(':').ok_or_else(|| error(PARSE_ERROR, "A header has no colon."))?;
             let name = unescape(name, version)?;
-            if frame.get(&name).is_none() {
+            if frame.header(&name).is_none() {
                 frame.headers.push((name, unescape(value, version)?));
             }
         }
@@ -213,14 +212,13 @@ impl<'a> Frame<'a> {
 
     /// The value of the header with this name.
     #[must_use]
-    #[deprecated = "RN:pub:590951:get:header"]
-    pub fn get(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
     }
 
     /// The value of a boolean header. `None` if it is missing, or neither `true` nor `false`.
     pub(crate) fn bool_header(&self, name: &str) -> Option<bool> {
-        self.get(name).and_then(|value| value.to_ascii_lowercase().parse().ok())
+        self.header(name).and_then(|value| value.to_ascii_lowercase().parse().ok())
     }
 
     /// Parses the header `name` as a number. `None` if the frame does not have it.
@@ -230,18 +228,18 @@ impl<'a> Frame<'a> {
     ) -> Result<Option<T>, Error> {
         let invalid =
             |_| error("Invalid header", format_args!("'{name}' is no number, or is too large."));
-        self.get(name).map(|value| value.trim().parse().map_err(invalid)).transpose()
+        self.header(name).map(|value| value.trim().parse().map_err(invalid)).transpose()
     }
 }
 
 /// Writes one frame.
 pub(crate) struct Writer<'a> {
-    output: &'a mut Output,
+    output: &'a mut OutputBuffer,
     version: Version,
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) fn new(output: &'a mut Output, version: Version, command: &str) -> Writer<'a> {
+    pub(crate) fn new(output: &'a mut OutputBuffer, version: Version, command: &str) -> Writer<'a> {
         output.tail().extend(command.bytes().chain(*b"\n"));
         Writer { output, version }
     }
@@ -286,14 +284,14 @@ impl<'a> Writer<'a> {
     /// Ends the frame with `content-length` and a body. `body` must be a slice of `owner`, so that it need not be copied.
     pub(crate) fn end_with_body(&mut self, body: &[u8], owner: &Bytes) {
         self.header("content-length", &body.len().to_string()).output.tail().push(b'\n');
-        self.output.put_part(body, owner);
+        self.output.put_payload_slice(body, owner);
         self.output.tail().extend(b"\0\n");
     }
 }
 
 /// Appends an `ERROR` frame, with the summary as its `message` header and the details as its body.
 pub(crate) fn put_error(
-    output: &mut Output,
+    output: &mut OutputBuffer,
     version: Version,
     Error { summary, details, receipt }: Error,
 ) {
@@ -354,7 +352,7 @@ mod tests {
     #[test]
     fn a_value_cannot_add_a_header() {
         let written = |version| {
-            let mut output = Output::default();
+            let mut output = OutputBuffer::default();
             Writer::new(&mut output, version, "M").header("a", "b\nack:1").header("c", "\0").end();
             output.tail().escape_ascii().to_string()
         };

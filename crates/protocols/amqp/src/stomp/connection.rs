@@ -4,22 +4,22 @@
 
 use std::task::{Context, Poll};
 
-use broker::security::Logout;
+use broker::security::LogoutWatcher;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gateway::Kind;
-use listeners::{Duplex, Input, Mailbox, Outlet, Protocol};
+use listeners::{ConnectionWriter, DuplexConnection, DuplexProtocol, InputBuffer, Mailbox};
 
 use super::codec::{FrameSplitter, Version, put_error};
 use super::error::{Error, error, require};
 use super::limits::CLOSING_TIME;
 use super::session::Session;
-use crate::session::connection::{ForcedClose, HostConnection};
+use crate::session::connection::{ForcedClose, VhostConnection};
 
 pub(crate) struct ClientConnection {
-    pub connection: HostConnection,
-    writer: Outlet,
+    pub connection: VhostConnection,
+    writer: ConnectionWriter,
     version: Version,
     splitter: FrameSplitter,
     body_bytes_max: usize,
@@ -27,14 +27,14 @@ pub(crate) struct ClientConnection {
     mailbox: Mailbox<Option<Bytes>>,
     session: Option<BoxFuture<'static, Result<(), Error>>>,
     forced_close: BoxFuture<'static, ForcedClose>,
-    logout: Logout,
+    logout: LogoutWatcher,
 }
 
 impl ClientConnection {
     /// Creates the state of a STOMP connection whose handshake is complete, with the session that carries out its frames.
     pub(crate) fn new(
-        connection: HostConnection,
-        writer: Outlet,
+        connection: VhostConnection,
+        writer: ConnectionWriter,
         version: Version,
     ) -> ClientConnection {
         let mailbox = Mailbox::default();
@@ -43,8 +43,8 @@ impl ClientConnection {
             Session::new(connection.clone(), writer.clone(), version).run(mailbox.clone()).boxed(),
         );
         ClientConnection {
-            logout: connection.agent().logout(),
-            forced_close: connection.forced_close().boxed(),
+            logout: connection.agent().watch_logout(),
+            forced_close: connection.until_forced_close().boxed(),
             connection,
             writer,
             version,
@@ -56,18 +56,21 @@ impl ClientConnection {
     }
 
     /// Serves the connection until it ends. Then lets the session finish its frames, reports a failure, and closes the socket.
-    pub(crate) async fn run(mut self, mut duplex: Duplex) {
+    pub(crate) async fn run(mut self, mut duplex: DuplexConnection) {
         let gateway = self.connection.agent().gateway().clone();
-        duplex.input.charge_to(gateway.budget().payer(self.connection.agent().caller(), "stomp"));
+        duplex
+            .input
+            .charge_to(gateway.budget().quota_owner(self.connection.agent().caller(), "stomp"));
         let mut failure = duplex.run(gateway.budget(), &mut self).await.flatten();
 
         if let Some(session) = self.session.take() {
             // `None` tells the session that no more frames come.
             self.mailbox.push(None, &self.writer, 0);
             // A node without its cluster cannot store anything, so the session gets only a moment to finish.
-            let finish_timeout = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
+            let finish_timeout =
+                gateway.unavailable_reason().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
             let session_result =
-                duplex.finish(self.connection.finish(finish_timeout, session)).await;
+                duplex.finish(self.connection.run_final_work(finish_timeout, session)).await;
             if let Some(Err(error)) = session_result {
                 failure = Some(error);
             }
@@ -88,9 +91,9 @@ impl ClientConnection {
     }
 }
 
-impl Protocol for ClientConnection {
+impl DuplexProtocol for ClientConnection {
     /// `None` after DISCONNECT.
-    type End = Option<Error>;
+    type CloseReason = Option<Error>;
     const NAME: &'static str = "stomp";
 
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
@@ -102,19 +105,21 @@ impl Protocol for ClientConnection {
     }
 
     /// Passes the next complete frame to the session. Returns whether there was one.
-    fn take(&mut self, input: &mut Input) -> Result<bool, Option<Error>> {
-        let Some(frame) = self.splitter.cut(input, self.body_bytes_max)? else { return Ok(false) };
+    fn take_frame(&mut self, input: &mut InputBuffer) -> Result<bool, Option<Error>> {
+        let Some(frame) = self.splitter.next_frame(input, self.body_bytes_max)? else {
+            return Ok(false);
+        };
         let bytes = frame.len();
         self.mailbox.push(Some(frame), &self.writer, bytes);
         Ok(true)
     }
 
-    fn incomplete(&self, _: &Input) -> (usize, usize) {
+    fn partial_message_bytes(&self, _: &InputBuffer) -> (usize, usize) {
         (0, self.splitter.frame_len_max(self.body_bytes_max))
     }
 
     /// Drives the session. An `Err` ends the connection: with the error to report, or with `None` after DISCONNECT.
-    fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
+    fn poll_work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
         if let Poll::Ready(cause) = self.forced_close.poll_unpin(context) {
             let cause = match cause {
                 ForcedClose::NodeStops => "The node stops.",
@@ -138,7 +143,7 @@ impl Protocol for ClientConnection {
 impl From<gateway::Error> for Error {
     /// Converts an error of the broker to a STOMP ERROR frame, with the summary that RabbitMQ uses. `connection_forced` makes clients connect again, perhaps to another node.
     fn from(cause: gateway::Error) -> Error {
-        cause.note_limit("stomp");
+        cause.record_if_limit_exceeded("stomp");
         let summary = match cause.kind {
             Kind::Denied => "access_refused",
             Kind::NotFound | Kind::NoTopic => "not_found",

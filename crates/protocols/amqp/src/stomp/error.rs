@@ -33,5 +33,5 @@ pub(crate) fn require_within_limit(
     details: impl Display,
 ) -> Result<(), Error> {
     require(condition, summary, details)
-        .inspect_err(|error| broker::refusals::note("stomp", &error.details))
+        .inspect_err(|error| broker::refusals::record_limit_hit("stomp", &error.details))
 }

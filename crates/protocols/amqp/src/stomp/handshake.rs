@@ -16,7 +16,7 @@ use broker::topology::DEFAULT_HOST;
 use env::clock::timeout;
 use env::net::{Listener, Stream};
 use gateway::Gateway;
-use listeners::{Counts, Duplex, Input, Limits, Service, Serving, Tls, websocket};
+use listeners::{Counts, DuplexConnection, InputBuffer, Limits, Service, Serving, Tls, websocket};
 
 use super::codec::{Frame, FrameSplitter, Version, Writer, put_error};
 use super::connection::ClientConnection;
@@ -29,7 +29,7 @@ use crate::driver::clients::HandshakeInfo;
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
     let supervisor = gateway.env().supervisor.clone();
     let connection_table = gateway.connections().clone();
-    let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
+    let limits = move |_| Limits::for_amqp_and_stomp(&gateway.config(), open_files_max);
     Service::new(
         Counts::new("stomp", limits, Some(&crate::metrics::STOMP_CONNECTIONS)),
         &connection_table,
@@ -68,7 +68,7 @@ async fn accept_connection(
 ) -> io::Result<Serving> {
     let security = gateway.guard();
     let mut connection_info = Entrance::new(FrontEnd::Amqp, peer.ip());
-    let mut input = Input::default();
+    let mut input = InputBuffer::default();
     let (mut stream, certificate_identity) =
         listeners::secure_with_login(security, stream, &mut connection_info, tls, &[b"http/1.1"])
             .await?;
@@ -87,12 +87,12 @@ async fn accept_connection(
         stream = Box::pin(websocket::accept(stream, input.take_all(), options)).await?;
     }
 
-    let mut duplex = Duplex::new(stream, input);
+    let mut duplex = DuplexConnection::new(stream, input);
     let mut splitter = FrameSplitter::default();
     let first_frame = loop {
-        match splitter.cut(&mut duplex.input, HEAD_BYTES_MAX).transpose() {
+        match splitter.next_frame(&mut duplex.input, HEAD_BYTES_MAX).transpose() {
             Some(first_frame) => break first_frame,
-            None => duplex.fill().await?,
+            None => duplex.flush_and_read().await?,
         }
     };
 
@@ -116,7 +116,7 @@ async fn accept_connection(
         }
         Err(error) => {
             tracing::debug!(%peer, reason = error.details, "STOMP client refused");
-            duplex.outlet().write(|output| put_error(output, Version::V10, error));
+            duplex.writer().write(|output| put_error(output, Version::V10, error));
             (Box::pin(duplex.close()), None)
         }
     })
@@ -126,7 +126,7 @@ async fn accept_connection(
 async fn handle_connect(
     gateway: &Arc<Gateway>,
     connection_counts: &Counts,
-    duplex: &mut Duplex,
+    duplex: &mut DuplexConnection,
     peer_identity: (Entrance, Option<Caller>),
     bytes: &[u8],
 ) -> Result<ClientConnection, Error> {
@@ -136,7 +136,7 @@ async fn handle_connect(
         "Illegal command",
         "You must log in using CONNECT first.",
     )?;
-    let offered = frame.get("accept-version").unwrap_or("1.0");
+    let offered = frame.header("accept-version").unwrap_or("1.0");
     let version = Version::ALL
         .into_iter()
         .rfind(|version| offered.split(',').any(|offer| offer.trim() == version.name()));
@@ -152,7 +152,7 @@ async fn handle_connect(
             }
         })
     };
-    let intervals = frame.get("heart-beat").unwrap_or("0,0").split_once(',').and_then(
+    let intervals = frame.header("heart-beat").unwrap_or("0,0").split_once(',').and_then(
         |(client_interval, server_interval)| {
             parse_interval(client_interval).zip(parse_interval(server_interval))
         },
@@ -161,12 +161,12 @@ async fn handle_connect(
         error("Bad CONNECT", "heart-beat is two numbers with a comma between them.")
     })?;
 
-    let user = frame.get("login");
+    let user = frame.header("login");
     let caller = listeners::log_in(
         gateway.guard(),
         peer_identity,
         user,
-        frame.get("passcode").unwrap_or_default().as_bytes(),
+        frame.header("passcode").unwrap_or_default().as_bytes(),
     )
     .await;
     let caller = caller.and_then(Result::ok).ok_or_else(|| {
@@ -175,13 +175,13 @@ async fn handle_connect(
             format_args!("Access refused for user '{:.100}'", user.unwrap_or_default()),
         )
     })?;
-    if let Some(reason) = connection_counts.refusal_of(&caller) {
+    if let Some(reason) = connection_counts.user_limit_error(&caller) {
         return Err(error("Too many connections", reason));
     }
 
     // Many clients send the address of the server as `host`, so an unknown name means the default virtual host.
     let vhost = frame
-        .get("host")
+        .header("host")
         .filter(|name| gateway.image().topology().has_host(name))
         .unwrap_or(DEFAULT_HOST);
     let connection =
@@ -191,7 +191,7 @@ async fn handle_connect(
         connection.complete_handshake(HandshakeInfo::new("STOMP", connection.user())).await;
     limit_check.map_err(|rejection| error("Too many connections", rejection.message))?;
 
-    duplex.outlet().write(|output| {
+    duplex.writer().write(|output| {
         let mut frame = Writer::new(output, Version::V10, "CONNECTED");
         frame
             .header("server", concat!("Walser/", env!("CARGO_PKG_VERSION")))
@@ -204,6 +204,6 @@ async fn handle_connect(
             )
             .end();
     });
-    duplex.beat(b"\n", server_interval, 2 * client_interval);
-    Ok(ClientConnection::new(connection, duplex.outlet().clone(), version))
+    duplex.enable_heartbeats(b"\n", server_interval, 2 * client_interval);
+    Ok(ClientConnection::new(connection, duplex.writer().clone(), version))
 }

@@ -77,7 +77,7 @@ pub(crate) fn properties_of(
         .filter(|(name, _)| !is_stomp_header(name))
         .map(|(name, value)| (name.as_bytes(), Value::text(value)));
     let table: TableBuilder = user_headers.collect();
-    let header_bytes = |name| frame.get(name).map(str::as_bytes);
+    let header_bytes = |name| frame.header(name).map(str::as_bytes);
     let properties = Properties {
         content_type: header_bytes("content-type"),
         content_encoding: header_bytes("content-encoding"),
@@ -89,7 +89,7 @@ pub(crate) fn properties_of(
         correlation_id: header_bytes("correlation-id"),
         reply_to: reply_queue
             .or(frame
-                .get("reply-to")
+                .header("reply-to")
                 .map(|address| address.strip_prefix(REPLY_QUEUE_PREFIX).unwrap_or(address)))
             .map(str::as_bytes),
         expiration: header_bytes("expiration"),
@@ -143,8 +143,8 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
         // A header whose name STOMP uses itself gets a prefix, unless the message has that prefixed name too.
         match is_stomp_header(name) {
             true if properties.header(&format!("{COLLISION_PREFIX}{name}")).is_some() => {}
-            true => put(&format!("{COLLISION_PREFIX}{name}"), value.plain().as_deref()),
-            false => put(name, value.plain().as_deref()),
+            true => put(&format!("{COLLISION_PREFIX}{name}"), value.to_untyped_bytes().as_deref()),
+            false => put(name, value.to_untyped_bytes().as_deref()),
         }
     }
 }
@@ -159,7 +159,7 @@ pub(crate) fn arguments_of(frame: &Frame<'_>) -> Result<TableBuilder, Error> {
     }
 
     for name in TEXT_ARGUMENTS {
-        if let Some(text) = frame.get(name) {
+        if let Some(text) = frame.header(name) {
             table.put(name, Value::text(text));
         }
     }

@@ -12,24 +12,24 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use listeners::{Load, Mailbox, Outlet, Reservation};
+use listeners::{ConnectionWriter, Mailbox, RequestMemory, TransactionMemory};
 
 use self::subscriber::{Subscriber, parse_destination};
 use super::codec::{Frame, Version, Writer};
 use super::error::{Error, error, require, require_within_limit};
 use super::limits::TRANSACTIONS_MAX;
-use crate::session::commit::Commit;
-use crate::session::connection::HostConnection;
+use crate::session::commit::TransactionCommit;
+use crate::session::connection::VhostConnection;
 use crate::session::publisher::Publisher;
-use crate::session::receiver::{Receiver, Settlement, Subscription};
+use crate::session::receiver::{Receiver, Settlement, SubscriptionId};
 
 pub(crate) struct Session {
-    connection: HostConnection,
-    writer: Outlet,
+    connection: VhostConnection,
+    writer: ConnectionWriter,
     version: Version,
     publisher: Publisher,
     /// The memory of the publisher.
-    publisher_memory: Load,
+    publisher_memory: RequestMemory,
     receipts: VecDeque<PendingReceipt>,
     /// The queues whose arguments were checked.
     declared_queues: HashSet<String>,
@@ -38,9 +38,9 @@ pub(crate) struct Session {
     receiver: Receiver,
     /// The id of a message is this prefix and its delivery tag.
     id_prefix: String,
-    subscribers: BTreeMap<Subscription, Subscriber>,
+    subscribers: BTreeMap<SubscriptionId, Subscriber>,
     /// Ended subscriptions with cumulative acknowledgements, whose messages the client may still settle.
-    ended_subscriptions: Vec<Subscription>,
+    ended_subscriptions: Vec<SubscriptionId>,
     transactions: HashMap<String, Transaction>,
 }
 
@@ -50,13 +50,13 @@ struct PendingReceipt {
     after_sequence: u64,
     id: String,
     /// Counts the receipt in the connection's memory.
-    _memory: Load,
+    _memory: RequestMemory,
 }
 
 /// An open transaction.
 struct Transaction {
     frames: Vec<DeferredFrame>,
-    memory: Reservation,
+    memory: TransactionMemory,
 }
 
 /// A frame of an open transaction.
@@ -67,10 +67,14 @@ enum DeferredFrame {
 }
 
 impl Session {
-    pub(crate) fn new(connection: HostConnection, writer: Outlet, version: Version) -> Session {
+    pub(crate) fn new(
+        connection: VhostConnection,
+        writer: ConnectionWriter,
+        version: Version,
+    ) -> Session {
         let publisher = Publisher::new(connection.clone());
         let receiver = Receiver::new(connection.clone(), writer.clone());
-        let publisher_memory = writer.load(0);
+        let publisher_memory = writer.track_request_memory(0);
         let id_prefix = format!("{:016x}-", connection.agent().gateway().env().random.next_u64());
         Session {
             id_prefix,
@@ -100,7 +104,7 @@ impl Session {
                 Ok(frame) => frame,
                 Err(error) => break Err(error),
             };
-            let receipt = || frame.get("receipt").map(str::to_owned);
+            let receipt = || frame.header("receipt").map(str::to_owned);
             if frame.command == "DISCONNECT" {
                 break Ok(receipt());
             }
@@ -113,8 +117,8 @@ impl Session {
                 (Err(error), receipt) => break Err(Error { receipt, ..error }),
                 (Ok(()), Some(id)) if self.publisher.is_idle() => self.send_receipt(&id),
                 (Ok(()), Some(id)) => {
-                    let after_sequence = self.publisher.last();
-                    let memory = self.writer.load(bytes.len() - frame.body.len());
+                    let after_sequence = self.publisher.last_sequence();
+                    let memory = self.writer.track_request_memory(bytes.len() - frame.body.len());
                     self.receipts.push_back(PendingReceipt { after_sequence, id, _memory: memory });
                 }
                 (Ok(()), None) => {}
@@ -173,7 +177,7 @@ impl Session {
 
     /// Carries out a frame that needs no waiting, or adds it to its transaction. Returns false for any other frame.
     fn try_handle_immediately(&mut self, frame: &Frame<'_>, bytes: &[u8]) -> Result<bool, Error> {
-        match (frame.command, frame.get("transaction")) {
+        match (frame.command, frame.header("transaction")) {
             ("SEND" | "ACK" | "NACK", Some(id)) => {
                 let deferred = match frame.command {
                     // A copy does not keep other frames in memory.
@@ -193,8 +197,8 @@ impl Session {
             ("SEND", None) if self.has_queues_for_send(frame)? => {
                 self.publish(frame).map(|()| true)
             }
-            ("ACK" | "NACK", None) if frame.get("receipt").is_none() => {
-                let Settlement { tags, outcome, only: only_subscription } =
+            ("ACK" | "NACK", None) if frame.header("receipt").is_none() => {
+                let Settlement { tags, outcome, only_subscription } =
                     self.parse_settlement(frame)?;
                 self.receiver.settle(tags, outcome, only_subscription);
                 Ok(true)
@@ -207,7 +211,7 @@ impl Session {
     async fn handle_frame(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         self.flush_unless_disk_full().await?;
         let transaction_id = || {
-            frame.get("transaction").ok_or_else(|| {
+            frame.header("transaction").ok_or_else(|| {
                 error(
                     "Missing transaction",
                     format_args!("{} must include a 'transaction' header.", frame.command),
@@ -229,7 +233,7 @@ impl Session {
                     format_args!("At most {TRANSACTIONS_MAX} transactions are open."),
                 )?;
                 let agent = self.connection.agent();
-                let memory = Reservation::new(
+                let memory = TransactionMemory::new(
                     agent.gateway().budget(),
                     agent.caller(),
                     "stomp",
@@ -261,10 +265,10 @@ impl Session {
     async fn commit(
         &mut self,
         frames: Vec<DeferredFrame>,
-        memory: Reservation,
+        memory: TransactionMemory,
     ) -> Result<(), Error> {
         self.flush_messages().await?;
-        let mut commit = Commit::new(&self.publisher, memory);
+        let mut commit = TransactionCommit::new(&self.publisher, memory);
         let mut settlements = Vec::new();
         for deferred in frames {
             match deferred {

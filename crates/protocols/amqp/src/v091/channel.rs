@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 
 use broker::topology::Limit;
 use bytes::Bytes;
-use listeners::{Load, Mailbox};
+use listeners::{Mailbox, RequestMemory};
 
 use self::mode::ChannelMode;
 use self::probe::{ChannelSettings, ChannelStatsProbe};
@@ -24,10 +24,10 @@ use super::codec::{
     self, BASIC_PUBLISH, CHANNEL_CLOSE_OK, CHANNEL_OPEN, Field, Method, MethodId, put_close,
     put_method,
 };
-use super::exception::{Code, Exception};
+use super::exception::{Exception, ReplyCode};
 use super::setup::ConnectionSetup;
 use crate::session::publisher::Publisher;
-use crate::session::receiver::{Receiver, Subscription};
+use crate::session::receiver::{Receiver, SubscriptionId};
 
 const CHANNEL_OPEN_OK: MethodId = (20, 11);
 const EXCHANGE_UNBIND: MethodId = (40, 40);
@@ -61,16 +61,16 @@ pub(super) struct Channel {
     mailbox: Mailbox<Command>,
     publisher: Publisher,
     /// The memory of the publisher.
-    publisher_memory: Load,
+    publisher_memory: RequestMemory,
     mode: ChannelMode,
     receiver: Receiver,
     /// The tag of each consumer.
-    tags_by_subscription: BTreeMap<Subscription, Arc<str>>,
-    subscriptions_by_tag: BTreeMap<Arc<str>, Subscription>,
+    tags_by_subscription: BTreeMap<SubscriptionId, Arc<str>>,
+    subscriptions_by_tag: BTreeMap<Arc<str>, SubscriptionId>,
     /// The prefetch count for new consumers.
     prefetch: u16,
     /// The consumer of direct replies, with its address.
-    reply_consumer: Option<(Subscription, String)>,
+    reply_consumer: Option<(SubscriptionId, String)>,
     /// An empty name means the queue that was declared last.
     last_queue: Option<Arc<str>>,
     probe: Arc<ChannelStatsProbe>,
@@ -83,11 +83,11 @@ impl Channel {
         channel_number: u16,
         mailbox: Mailbox<Command>,
     ) -> Channel {
-        let receiver = Receiver::new(setup.connection.clone(), setup.outlet.clone());
-        let settings = ChannelSettings { number: channel_number, ..ChannelSettings::default() };
+        let receiver = Receiver::new(setup.connection.clone(), setup.writer.clone());
+        let settings = ChannelSettings { channel_number, ..ChannelSettings::default() };
         let probe = Arc::new(ChannelStatsProbe {
             settings: settings.into(),
-            receiver: receiver.stats_reader(),
+            receiver_stats: receiver.stats_reader(),
         });
         setup.connection.client().add_channel(Arc::<ChannelStatsProbe>::downgrade(&probe));
 
@@ -95,7 +95,7 @@ impl Channel {
             channel_number,
             mailbox,
             publisher: Publisher::new(setup.connection.clone()),
-            publisher_memory: setup.outlet.load(0),
+            publisher_memory: setup.writer.track_request_memory(0),
             mode: ChannelMode::Plain,
             receiver,
             probe,
@@ -109,7 +109,7 @@ impl Channel {
     }
 
     fn send_method(&self, id: MethodId, fields: &[Field<'_>]) {
-        self.setup.outlet.write(|output| put_method(output, self.channel_number, id, fields));
+        self.setup.writer.write(|output| put_method(output, self.channel_number, id, fields));
     }
 
     /// Responds to `channel.open`, unless the user has too many channels in the cluster.
@@ -118,7 +118,7 @@ impl Channel {
         let user = connection.user();
         let exceeded_max =
             connection.queue_manager().exceeded_limit(Limit::UserChannels(user.into())).await;
-        Code::NOT_ALLOWED.ensure_within_limit(
+        ReplyCode::NOT_ALLOWED.ensure_within_limit(
             exceeded_max.is_none(),
             format_args!(
                 "number of channels opened for user '{user}' has reached the maximum allowed user limit of ({})",
@@ -150,7 +150,7 @@ impl Channel {
     /// Stores the published messages, requeues the unsettled ones, and completes the close handshake. `end` is the last command, or the exception. Fails if the whole connection has to close.
     async fn close(mut self, end: Result<Command, Exception>) -> Result<(), Exception> {
         if end.as_ref().is_err_and(Exception::closes_connection) {
-            self.setup.outlet.close();
+            self.setup.writer.close();
         }
 
         // Messages that wait for disk space must not keep the unsettled ones from other consumers.
@@ -161,14 +161,14 @@ impl Channel {
 
         let end = end.and_then(|command| match store_result.and(settle_result) {
             Ok(()) => Ok(command),
-            Err(failure) => Err(Code::CONNECTION_FORCED.exception(failure.text)),
+            Err(failure) => Err(ReplyCode::CONNECTION_FORCED.exception(failure.text)),
         });
         let mut last_command = match end {
             Ok(last_command) => Some(last_command),
             Err(exception) if exception.closes_connection() => return Err(exception),
             Err(exception) => {
                 self.setup
-                    .outlet
+                    .writer
                     .write(|output| put_close(output, self.channel_number, &exception));
                 None
             }
@@ -200,13 +200,16 @@ impl Channel {
                     let text = format_args!(
                         "message size {size} is larger than configured max size {size_max}"
                     );
-                    broker::refusals::note("amqp", &"a body is larger than amqp.max.message.bytes");
-                    return Poll::Ready(Err(Code::PRECONDITION_FAILED
+                    broker::refusals::record_limit_hit(
+                        "amqp",
+                        &"a body is larger than amqp.max.message.bytes",
+                    );
+                    return Poll::Ready(Err(ReplyCode::PRECONDITION_FAILED
                         .exception(text)
                         .caused_by(BASIC_PUBLISH)));
                 }
                 Command::Method(id @ (BASIC_ACK | BASIC_REJECT | BASIC_NACK), arguments) => {
-                    codec::method(id, &arguments)
+                    codec::decode_method(id, &arguments)
                         .and_then(|(method, _)| self.handle_settlement(&method))
                         .map_err(|exception| exception.caused_by(id))?;
                 }
@@ -227,7 +230,7 @@ impl Channel {
 
     /// Performs an AMQP method that may have to wait, and responds to it. The channel's earlier messages and acknowledgements take effect first, so that the method sees them.
     async fn handle_method(&mut self, id: MethodId, arguments: &[u8]) -> Result<(), Exception> {
-        let (method, no_wait) = codec::method(id, arguments)?;
+        let (method, no_wait) = codec::decode_method(id, arguments)?;
         if !matches!(method, Method::Qos { .. }) {
             self.flush_unless_disk_full().await?;
 
@@ -241,7 +244,7 @@ impl Channel {
         match method {
             Method::AccessRequest => self.respond(response_id, &[Field::Short(1)]),
             Method::Flow { is_active } => {
-                Code::NOT_IMPLEMENTED.ensure(is_active, "active=false")?;
+                ReplyCode::NOT_IMPLEMENTED.ensure(is_active, "active=false")?;
                 self.respond(response_id, &[Field::Byte(1)]);
             }
             Method::SelectConfirms
@@ -267,9 +270,9 @@ impl Channel {
     /// Copies the channel's settings to where monitoring reads them.
     fn update_probe(&self) {
         *self.probe.settings.lock() = ChannelSettings {
-            number: self.channel_number,
+            channel_number: self.channel_number,
             prefetch: self.prefetch,
-            confirms: matches!(self.mode, ChannelMode::Confirms { .. }),
+            has_confirms: matches!(self.mode, ChannelMode::Confirms { .. }),
             is_transactional: matches!(self.mode, ChannelMode::Transactions(_)),
         };
     }
@@ -287,7 +290,7 @@ impl Channel {
             "" => self
                 .last_queue
                 .clone()
-                .ok_or_else(|| Code::NOT_FOUND.exception("no previously declared queue")),
+                .ok_or_else(|| ReplyCode::NOT_FOUND.exception("no previously declared queue")),
             name => Ok(name.into()),
         }
     }

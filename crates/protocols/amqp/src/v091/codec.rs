@@ -1,11 +1,11 @@
 //! Frames and methods. What a client sends is read as a view over its frame.
 
 use bytes::Bytes;
-use fields::{Properties, Reader, Table, put_long, put_short};
-use listeners::Output;
+use fields::{Properties, Reader, Table, put_long_string, put_short_string};
+use listeners::OutputBuffer;
 
-use super::exception::Code;
 pub use super::exception::Exception;
+use super::exception::ReplyCode;
 use crate::session::connection::{NewExchange, NewQueue};
 
 /// The bytes of a frame around its payload.
@@ -53,13 +53,12 @@ pub fn frame_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Decodes a complete AMQP 0-9-1 frame. Returns its channel too.
-#[deprecated = "RN:pub:1637492:frame:decode_frame"]
-pub fn frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
+pub fn decode_frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
     let mut reader = Reader(bytes);
     let kind = reader.u8()?;
     let channel = reader.u16()?;
-    let mut payload = Reader(reader.long()?);
-    Code::FRAME_ERROR
+    let mut payload = Reader(reader.long_string()?);
+    ReplyCode::FRAME_ERROR
         .ensure(reader.0 == [FRAME_END], format_args!("type {kind}: invalid_frame_end_marker"))?;
 
     let frame = match kind {
@@ -68,7 +67,7 @@ pub fn frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
             let class = payload.u16()?;
             let _weight = payload.u16()?;
             let size = payload.u64()?;
-            Code::UNEXPECTED_FRAME.ensure(
+            ReplyCode::UNEXPECTED_FRAME.ensure(
                 class == BASIC_PUBLISH.0,
                 format_args!(
                     "expected content header for class 60, got one for class {class} instead"
@@ -80,7 +79,9 @@ pub fn frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
         }
         BODY_FRAME => Frame::Body(bytes.slice_ref(payload.0)),
         HEARTBEAT_FRAME => Frame::Heartbeat,
-        _ => return Err(Code::FRAME_ERROR.exception(format_args!("type {kind}: unknown_frame"))),
+        _ => {
+            return Err(ReplyCode::FRAME_ERROR.exception(format_args!("type {kind}: unknown_frame")));
+        }
     };
     Ok((channel, frame))
 }
@@ -105,8 +106,7 @@ pub enum Method<'a> {
         source: &'a str,
         key: &'a str,
         arguments: Table<'a>,
-        #[deprecated = "RN:pub:4007555:is_wanted:is_bind"]
-        is_wanted: bool,
+        is_bind: bool,
     },
     DeclareQueue {
         queue: NewQueue<'a>,
@@ -117,8 +117,7 @@ pub enum Method<'a> {
         source: &'a str,
         key: &'a str,
         arguments: Table<'a>,
-        #[deprecated = "RN:pub:8261187:is_wanted:is_bind"]
-        is_wanted: bool,
+        is_bind: bool,
     },
     Purge {
         queue: &'a str,
@@ -179,8 +178,7 @@ fn read_flags(reader: &mut Reader<'_>) -> Result<[bool; 5], Exception> {
 }
 
 /// Decodes the arguments of an AMQP 0-9-1 method, whose `id` has the specification's class and method numbers. Also returns whether the client wants no response.
-#[deprecated = "RN:pub:1165436:method:decode_method"]
-pub fn method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception> {
+pub fn decode_method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception> {
     let reader = &mut Reader(arguments);
     // The methods of `exchange` and `queue`, and `basic.consume`, `publish` and `get`, begin with an unused number, and then name a queue or an exchange.
     let name = match id {
@@ -214,13 +212,7 @@ pub fn method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool), Exce
             let [no_wait, ..] = read_flags(reader)?;
             let arguments = Table::read(reader)?;
             (
-                Method::BindExchange {
-                    target: name,
-                    source,
-                    key,
-                    arguments,
-                    is_wanted: id.1 == 30,
-                },
+                Method::BindExchange { target: name, source, key, arguments, is_bind: id.1 == 30 },
                 no_wait,
             )
         }
@@ -247,7 +239,7 @@ pub fn method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool), Exce
                     source,
                     key,
                     arguments: Table::read(reader)?,
-                    is_wanted: id.1 == 20,
+                    is_bind: id.1 == 20,
                 },
                 no_wait,
             )
@@ -308,7 +300,7 @@ pub fn method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool), Exce
         (90, 20) => (Method::Commit, false),
         (90, 30) => (Method::Rollback, false),
         (class, number) => {
-            return Err(Code::COMMAND_INVALID
+            return Err(ReplyCode::COMMAND_INVALID
                 .exception(format_args!("unimplemented method {number} of class {class}")));
         }
     })
@@ -341,7 +333,12 @@ fn put_frame_header(out: &mut Vec<u8>, kind: u8, channel: u16, size: usize) {
 }
 
 /// Appends a method frame with `fields` as its arguments. A short string is truncated to 255 bytes.
-pub(super) fn put_method(output: &mut Output, channel: u16, id: MethodId, fields: &[Field<'_>]) {
+pub(super) fn put_method(
+    output: &mut OutputBuffer,
+    channel: u16,
+    id: MethodId,
+    fields: &[Field<'_>],
+) {
     let out = output.tail();
     let start = out.len();
     put_frame_header(out, METHOD_FRAME, channel, 0);
@@ -353,9 +350,9 @@ pub(super) fn put_method(output: &mut Output, channel: u16, id: MethodId, fields
             Field::Long(number) => out.extend(number.to_be_bytes()),
             Field::LongLong(number) => out.extend(number.to_be_bytes()),
             Field::ShortString(text) => {
-                put_short(out, &text.as_bytes()[..text.floor_char_boundary(u8::MAX.into())]);
+                put_short_string(out, &text.as_bytes()[..text.floor_char_boundary(u8::MAX.into())]);
             }
-            Field::Bytes(bytes) => put_long(out, bytes),
+            Field::Bytes(bytes) => put_long_string(out, bytes),
         }
     }
 
@@ -367,7 +364,7 @@ pub(super) fn put_method(output: &mut Output, channel: u16, id: MethodId, fields
 
 /// Writes `connection.close` on channel 0, and `channel.close` on any other.
 pub(super) fn put_close(
-    output: &mut Output,
+    output: &mut OutputBuffer,
     channel: u16,
     Exception { code, text, cause }: &Exception,
 ) {
@@ -393,7 +390,7 @@ pub(super) fn header_frame_bytes(properties: &[u8]) -> usize {
 /// Writes the content header and the body frames of a message. If `owner` is given, `body` must be a slice of it, so that it need not be
 /// copied.
 pub(super) fn put_content(
-    output: &mut Output,
+    output: &mut OutputBuffer,
     channel: u16,
     frame_bytes_max: usize,
     properties: &[u8],
@@ -411,7 +408,7 @@ pub(super) fn put_content(
     for part in body.chunks(frame_bytes_max - FRAME_OVERHEAD) {
         put_frame_header(output.tail(), BODY_FRAME, channel, part.len());
         match owner {
-            Some(owner) => output.put_part(part, owner),
+            Some(owner) => output.put_payload_slice(part, owner),
             None => output.tail().extend_from_slice(part),
         }
         output.tail().push(FRAME_END);

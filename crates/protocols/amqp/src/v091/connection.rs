@@ -6,20 +6,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use broker::security::Logout;
+use broker::security::LogoutWatcher;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gateway::Kind;
-use listeners::{Duplex, Input, Mailbox, Protocol};
+use listeners::{DuplexConnection, DuplexProtocol, InputBuffer, Mailbox};
 
 use super::channel::{Channel, Command};
 use super::codec::{
     self, BASIC_PUBLISH, CHANNEL_CLOSE, CHANNEL_CLOSE_OK, CHANNEL_OPEN, CONNECTION_CLOSE,
     CONNECTION_CLOSE_OK, Field, Frame, UPDATE_SECRET, UPDATE_SECRET_OK, put_close, put_method,
 };
-use super::exception::{Code, Exception};
+use super::exception::{Exception, ReplyCode};
 use super::setup::ConnectionSetup;
 use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
 use crate::session::connection::ForcedClose;
@@ -37,9 +37,9 @@ pub(super) struct ClientConnection {
     /// The futures of the channels. An error of one closes the connection.
     channels: FuturesUnordered<BoxFuture<'static, Result<(), Exception>>>,
     forced_close: BoxFuture<'static, ForcedClose>,
-    logout: Logout,
+    logout: LogoutWatcher,
     /// Checks the token of `update-secret`.
-    token_renewal: Option<BoxFuture<'static, Option<Logout>>>,
+    token_renewal: Option<BoxFuture<'static, Option<LogoutWatcher>>>,
     incomplete: IncompleteBytes,
     /// The connection's socket is not being read.
     is_reading_paused: bool,
@@ -88,15 +88,15 @@ impl From<Exception> for CloseReason {
 }
 
 fn unexpected_frame(text: &str) -> Exception {
-    Code::UNEXPECTED_FRAME.exception(text)
+    ReplyCode::UNEXPECTED_FRAME.exception(text)
 }
 
 impl ClientConnection {
     /// Creates the state of an AMQP 0-9-1 connection whose handshake is complete.
     pub(super) fn new(setup: ConnectionSetup) -> ClientConnection {
-        let forced_close = setup.connection.forced_close().boxed();
+        let forced_close = setup.connection.until_forced_close().boxed();
         ClientConnection {
-            logout: setup.connection.agent().logout(),
+            logout: setup.connection.agent().watch_logout(),
             setup: Arc::new(setup),
             open_channels: HashMap::new(),
             channels: FuturesUnordered::new(),
@@ -109,19 +109,19 @@ impl ClientConnection {
     }
 
     /// Serves the connection until it ends, and then closes it. Its input buffer is charged to the memory quota of its user.
-    pub(super) async fn run(mut self, mut duplex: Duplex) {
+    pub(super) async fn run(mut self, mut duplex: DuplexConnection) {
         let gateway = self.setup.connection.agent().gateway().clone();
-        duplex
-            .input
-            .charge_to(gateway.budget().payer(self.setup.connection.agent().caller(), "amqp"));
+        duplex.input.charge_to(
+            gateway.budget().quota_owner(self.setup.connection.agent().caller(), "amqp"),
+        );
         let end = duplex.run(gateway.budget(), &mut self).await;
         Box::pin(self.close(duplex, end)).await;
     }
 
     /// Waits until the channels have finished their commands, sends `close` or `close-ok`, and closes the socket.
     /// `end` is `None` if the socket has ended.
-    async fn close(mut self, mut duplex: Duplex, mut end: Option<CloseReason>) {
-        let ConnectionSetup { connection, outlet: writer, .. } = &*self.setup;
+    async fn close(mut self, mut duplex: DuplexConnection, mut end: Option<CloseReason>) {
+        let ConnectionSetup { connection, writer, .. } = &*self.setup;
         for (_, channel) in self.open_channels.drain() {
             channel.mailbox.push(Command::End, writer, 0);
         }
@@ -137,10 +137,15 @@ impl ClientConnection {
         };
 
         // A node without its cluster cannot store anything, so the channels get only a moment to finish.
-        let finish_timeout =
-            connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        let is_done =
-            duplex.finish(connection.finish(finish_timeout, finish_channels)).await.is_some();
+        let finish_timeout = connection
+            .agent()
+            .gateway()
+            .unavailable_reason()
+            .map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
+        let is_done = duplex
+            .finish(connection.run_final_work(finish_timeout, finish_channels))
+            .await
+            .is_some();
         let is_clean = is_done && matches!(end, Some(CloseReason::ClientRequested));
         writer.write(|output| match end {
             Some(CloseReason::ClientRequested) if is_done => {
@@ -165,8 +170,8 @@ impl ClientConnection {
 
     /// Handles `connection.update-secret`. A new OAuth token of the same user prolongs the authentication; it is checked in the background. Other credentials do not expire, and RabbitMQ does not check their new secrets.
     fn update_secret(&mut self, secret: &[u8]) {
-        let Some(connection_info) = self.setup.bearer else {
-            return self.setup.outlet.write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
+        let Some(connection_info) = self.setup.bearer_connection_info else {
+            return self.setup.writer.write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
         };
         let agent = self.setup.connection.agent().clone();
         let token = String::from_utf8_lossy(secret).into_owned();
@@ -174,7 +179,7 @@ impl ClientConnection {
             let security = agent.gateway().guard();
             let caller = security.log_in_bearer(&token, connection_info).await.ok()?;
             (caller.principal() == agent.caller().principal())
-                .then(|| Logout::of(security, &caller))
+                .then(|| LogoutWatcher::for_caller(security, &caller))
         }));
     }
 
@@ -184,13 +189,13 @@ impl ClientConnection {
         if id == CHANNEL_CLOSE_OK {
             return Ok(());
         }
-        Code::CHANNEL_ERROR.ensure(id == CHANNEL_OPEN, "expected 'channel.open'")?;
+        ReplyCode::CHANNEL_ERROR.ensure(id == CHANNEL_OPEN, "expected 'channel.open'")?;
 
         // A channel that closes counts until its work is done.
         let count = self.channels.len();
         let max = self.setup.channels_max;
         let is_within_limit = channel_number <= max && count < 2 * usize::from(max);
-        Code::NOT_ALLOWED.ensure_within_limit(
+        ReplyCode::NOT_ALLOWED.ensure_within_limit(
             is_within_limit,
             format_args!(
                 "number of channels opened ({count}) has reached the negotiated channel_max ({max})"
@@ -212,7 +217,7 @@ impl ClientConnection {
         id: codec::MethodId,
         arguments: Bytes,
     ) -> Result<(), Exception> {
-        let writer = &self.setup.outlet;
+        let writer = &self.setup.writer;
         let Some(channel) = self.open_channels.get_mut(&channel_number) else {
             return self.open_channel(channel_number, id);
         };
@@ -223,7 +228,7 @@ impl ClientConnection {
                 return Err(unexpected_frame(EXPECTED_BODY));
             }
             (PartialPublish::None, CHANNEL_OPEN) => {
-                return Err(Code::CHANNEL_ERROR.exception("second 'channel.open' seen"));
+                return Err(ReplyCode::CHANNEL_ERROR.exception("second 'channel.open' seen"));
             }
             (PartialPublish::None, BASIC_PUBLISH) => {
                 channel.content = PartialPublish::Method(arguments);
@@ -246,8 +251,8 @@ impl ClientConnection {
         let channel = self
             .open_channels
             .get_mut(&channel_number)
-            .ok_or_else(|| Code::CHANNEL_ERROR.exception("expected 'channel.open'"))?;
-        let writer = &self.setup.outlet;
+            .ok_or_else(|| ReplyCode::CHANNEL_ERROR.exception("expected 'channel.open'"))?;
+        let writer = &self.setup.writer;
         let IncompleteBytes { arrived, announced } = &mut self.incomplete;
         let publish = |method: Bytes, properties: Bytes, body: Bytes| {
             let bytes = method.len() + properties.len() + body.len();
@@ -267,7 +272,7 @@ impl ClientConnection {
                         Some(size) => {
                             *arrived += properties.len();
                             *announced = *announced + size + properties.len();
-                            Code::RESOURCE_ERROR.ensure_within_limit(
+                            ReplyCode::RESOURCE_ERROR.ensure_within_limit(
                                 *announced <= INCOMPLETE_BYTES_MAX,
                                 "the channels have begun too many large messages at once",
                             )?;
@@ -287,7 +292,7 @@ impl ClientConnection {
                     PartialPublish::Body { method, properties, size, mut body },
                     Frame::Body(part),
                 ) => {
-                    Code::FRAME_ERROR.ensure(
+                    ReplyCode::FRAME_ERROR.ensure(
                         body.len() + part.len() <= size,
                         "the body is longer than its header has announced",
                     )?;
@@ -330,37 +335,39 @@ impl ClientConnection {
     }
 }
 
-impl Protocol for ClientConnection {
-    type End = CloseReason;
+impl DuplexProtocol for ClientConnection {
+    type CloseReason = CloseReason;
     const NAME: &'static str = "amqp";
 
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
-        Ok(Code::CONNECTION_FORCED
+        Ok(ReplyCode::CONNECTION_FORCED
             .ensure(self.logout.poll(context).is_pending(), "the authentication has ended")?)
     }
 
     /// Handles the next complete frame of the input. Returns whether there was one.
-    fn take(&mut self, input: &mut Input) -> Result<bool, CloseReason> {
+    fn take_frame(&mut self, input: &mut InputBuffer) -> Result<bool, CloseReason> {
         let Some(len) = codec::frame_len(input.bytes()) else {
             return Ok(false);
         };
 
         let max = self.setup.frame_bytes_max;
         // Some clients do not count the bytes around the payload.
-        Code::FRAME_ERROR.ensure_within_limit(
+        ReplyCode::FRAME_ERROR.ensure_within_limit(
             len <= max + codec::FRAME_OVERHEAD,
             format_args!("{{frame_too_large,{},{max}}}", len - codec::FRAME_OVERHEAD),
         )?;
 
         let Some(bytes) = input.take(len) else { return Ok(false) };
-        match codec::frame(&bytes)? {
+        match codec::decode_frame(&bytes)? {
             (0, Frame::Heartbeat) => {}
             (0, Frame::Method(CONNECTION_CLOSE, _)) => return Err(CloseReason::ClientRequested),
             (0, Frame::Method(UPDATE_SECRET, arguments)) if self.token_renewal.is_none() => {
-                self.update_secret(fields::Reader(&arguments).long().map_err(Exception::from)?);
+                self.update_secret(
+                    fields::Reader(&arguments).long_string().map_err(Exception::from)?,
+                );
             }
             (0, Frame::Method(id, _)) => {
-                return Err(Code::CHANNEL_ERROR
+                return Err(ReplyCode::CHANNEL_ERROR
                     .exception("unexpected method in connection state running")
                     .caused_by(id)
                     .into());
@@ -377,30 +384,31 @@ impl Protocol for ClientConnection {
         Ok(true)
     }
 
-    fn incomplete(&self, input: &Input) -> (usize, usize) {
+    fn partial_message_bytes(&self, input: &InputBuffer) -> (usize, usize) {
         let IncompleteBytes { arrived, announced } = self.incomplete;
         (arrived, announced - arrived + codec::frame_len(input.bytes()).unwrap_or(0))
     }
 
     /// Drives the connection's channels and the check of a renewed token. An `Err` closes the connection.
-    fn work(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
+    fn poll_work(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         if let Poll::Ready(cause) = self.forced_close.poll_unpin(context) {
             let cause = match cause {
                 ForcedClose::NodeStops => "broker forced connection closure with reason 'shutdown'",
                 ForcedClose::ClusterLost => "the node has lost its cluster",
                 ForcedClose::Operator => "Closed via management plugin",
             };
-            return Err(Code::CONNECTION_FORCED.exception(cause).into());
+            return Err(ReplyCode::CONNECTION_FORCED.exception(cause).into());
         }
 
         if let Some(Poll::Ready(new_logout)) =
             self.token_renewal.as_mut().map(|renewal| renewal.poll_unpin(context))
         {
-            let rejection =
-                || Code::NOT_ALLOWED.exception("New secret was refused").caused_by(UPDATE_SECRET);
+            let rejection = || {
+                ReplyCode::NOT_ALLOWED.exception("New secret was refused").caused_by(UPDATE_SECRET)
+            };
             self.logout = new_logout.ok_or_else(rejection)?;
             self.token_renewal = None;
-            self.setup.outlet.write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
+            self.setup.writer.write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
             self.check_login(context)?;
         }
 
@@ -415,7 +423,7 @@ impl Protocol for ClientConnection {
 
     /// Sends RabbitMQ's `connection.blocked` or `unblocked` if that state has changed, and the client supports them. A connection is blocked while its socket is not read, or its messages wait for disk space.
     fn set_blocked(&mut self, is_reading_paused: bool) {
-        let is_waiting_for_disk = self.setup.connection.flow().is_held();
+        let is_waiting_for_disk = self.setup.connection.write_flow().is_blocked();
         let is_blocked = is_reading_paused || is_waiting_for_disk;
         self.is_reading_paused = is_reading_paused;
         let was_blocked = std::mem::replace(&mut self.is_blocked, is_blocked);
@@ -428,8 +436,8 @@ impl Protocol for ClientConnection {
         } else {
             "low on memory, or a queue cannot store messages"
         };
-        self.setup.outlet.write(|output| {
-            if !self.setup.knows_blocked {
+        self.setup.writer.write(|output| {
+            if !self.setup.supports_blocked {
                 return;
             }
             if is_blocked {
@@ -444,24 +452,24 @@ impl Protocol for ClientConnection {
 impl From<gateway::Error> for Exception {
     /// Converts an error of the broker to the AMQP 0-9-1 exception with the closest reply code.
     fn from(error: gateway::Error) -> Exception {
-        error.note_limit("amqp");
+        error.record_if_limit_exceeded("amqp");
         match error.kind {
-            Kind::Denied => Code::ACCESS_REFUSED,
-            Kind::NotFound | Kind::NoTopic => Code::NOT_FOUND,
-            Kind::NotHeld => Code::RESOURCE_LOCKED,
+            Kind::Denied => ReplyCode::ACCESS_REFUSED,
+            Kind::NotFound | Kind::NoTopic => ReplyCode::NOT_FOUND,
+            Kind::NotHeld => ReplyCode::RESOURCE_LOCKED,
             Kind::Invalid | Kind::BadFilter | Kind::BadTime | Kind::Conflict | Kind::TooLarge => {
-                Code::PRECONDITION_FAILED
+                ReplyCode::PRECONDITION_FAILED
             }
-            Kind::Busy => Code::RESOURCE_ERROR,
+            Kind::Busy => ReplyCode::RESOURCE_ERROR,
             // Clients react to this by connecting again, perhaps to another node.
             Kind::Unavailable | Kind::TimedOut | Kind::Failed | Kind::Unsupported => {
-                Code::CONNECTION_FORCED
+                ReplyCode::CONNECTION_FORCED
             }
             Kind::BadGroup
             | Kind::Ended
             | Kind::OutOfRange
             | Kind::NoOffset
-            | Kind::OutOfSequence => Code::CONNECTION_FORCED,
+            | Kind::OutOfSequence => ReplyCode::CONNECTION_FORCED,
         }
         .exception(error.message)
     }

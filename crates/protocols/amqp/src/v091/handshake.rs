@@ -10,7 +10,7 @@ use listeners::Serving;
 
 use super::codec::{self, Field, Frame, MethodId, put_close, put_method};
 use super::connection::ClientConnection;
-use super::exception::{Code, Exception};
+use super::exception::{Exception, ReplyCode};
 use super::setup::ConnectionSetup;
 use crate::agent::AmqpAgent;
 use crate::driver::clients::{HandshakeInfo, Tuning};
@@ -59,7 +59,7 @@ pub(crate) async fn run_handshake(mut client: UnauthenticatedClient) -> io::Resu
         Err(HandshakeError::Io(error)) => Err(error),
         Err(HandshakeError::Rejected(exception)) => {
             tracing::debug!(reason = exception.text, "AMQP client refused");
-            client.duplex.outlet().write(|output| put_close(output, 0, &exception));
+            client.duplex.writer().write(|output| put_close(output, 0, &exception));
             Ok(client.close())
         }
     }
@@ -73,13 +73,17 @@ async fn expect_method(
     loop {
         let input = &mut client.duplex.input;
         let len = codec::frame_len(input.bytes());
-        Code::FRAME_ERROR.ensure(len <= Some(HANDSHAKE_FRAME_BYTES_MAX), "frame_too_large")?;
-        match len.and_then(|len| input.take(len)).map(|frame| codec::frame(&frame)).transpose()? {
-            None => client.duplex.fill().await.map_err(HandshakeError::Io)?,
+        ReplyCode::FRAME_ERROR.ensure(len <= Some(HANDSHAKE_FRAME_BYTES_MAX), "frame_too_large")?;
+        match len
+            .and_then(|len| input.take(len))
+            .map(|frame| codec::decode_frame(&frame))
+            .transpose()?
+        {
+            None => client.duplex.flush_and_read().await.map_err(HandshakeError::Io)?,
             Some((0, Frame::Method(id, arguments))) if id == expected => return Ok(arguments),
             Some((0, Frame::Heartbeat)) => {}
             Some(_) => {
-                return Err(Code::COMMAND_INVALID
+                return Err(ReplyCode::COMMAND_INVALID
                     .exception(format_args!("expected method {} of class 10", expected.1))
                     .into());
             }
@@ -99,8 +103,11 @@ fn send_start(client: &UnauthenticatedClient) {
         .put("version", Value::text(env!("CARGO_PKG_VERSION")))
         .put("platform", Value::text("Rust"));
 
-    let mechanisms: &[u8] =
-        if client.certified.is_some() { b"PLAIN AMQPLAIN EXTERNAL" } else { b"PLAIN AMQPLAIN" };
+    let mechanisms: &[u8] = if client.certificate_identity.is_some() {
+        b"PLAIN AMQPLAIN EXTERNAL"
+    } else {
+        b"PLAIN AMQPLAIN"
+    };
     let fields = [
         // The protocol's major and minor version.
         Field::Byte(0),
@@ -109,7 +116,7 @@ fn send_start(client: &UnauthenticatedClient) {
         Field::Bytes(mechanisms),
         Field::Bytes(b"en_US"),
     ];
-    client.duplex.outlet().write(|output| put_method(output, 0, CONNECTION_START, &fields));
+    client.duplex.writer().write(|output| put_method(output, 0, CONNECTION_START, &fields));
 }
 
 /// Returns the user and the password in a SASL response. `None` for a mechanism without them, or a malformed response.
@@ -146,15 +153,15 @@ fn retained_client_properties(client_properties: Table<'_>) -> Vec<u8> {
 /// Exchanges `start`, `tune` and `open` with the client: authenticates it, agrees on the limits, and enters its virtual host.
 async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup, HandshakeError> {
     send_start(client);
-    let writer = client.duplex.outlet().clone();
+    let writer = client.duplex.writer().clone();
     let start_ok = expect_method(client, CONNECTION_START_OK).await?;
     let reader = &mut Reader(&start_ok);
     let client_properties = Table::read(reader)?;
     let mechanism = reader.text()?;
-    let response = reader.long()?;
+    let response = reader.long_string()?;
     let (user, password) = parse_credentials(mechanism, response).unzip();
     let login_error = || {
-        Code::ACCESS_REFUSED.exception(format_args!("Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."))
+        ReplyCode::ACCESS_REFUSED.exception(format_args!("Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."))
     };
     let caller =
         client.authenticate(user, password.unwrap_or_default()).await.ok_or_else(login_error)?;
@@ -183,13 +190,13 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
     let frame_bytes_max = if frame_bytes_max == 0 { FRAME_BYTES_MAX } else { frame_bytes_max };
     let is_within_limits = channels_max <= CHANNELS_MAX
         && (FRAME_BYTES_MIN..=FRAME_BYTES_MAX).contains(&frame_bytes_max);
-    Code::NOT_ALLOWED.ensure(is_within_limits, format_args!("channel_max is at most {CHANNELS_MAX}, and frame_max is {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX}"))?;
+    ReplyCode::NOT_ALLOWED.ensure(is_within_limits, format_args!("channel_max is at most {CHANNELS_MAX}, and frame_max is {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX}"))?;
 
     let open_arguments = expect_method(client, CONNECTION_OPEN).await?;
     let client_name =
         client_properties.get("connection_name").and_then(Value::as_text).unwrap_or("amqp");
-    if let Some(reason) = client.counts.refusal_of(&caller) {
-        return Err(Code::NOT_ALLOWED.exception(reason).caused_by(CONNECTION_OPEN).into());
+    if let Some(reason) = client.connection_counts.user_limit_error(&caller) {
+        return Err(ReplyCode::NOT_ALLOWED.exception(reason).caused_by(CONNECTION_OPEN).into());
     }
     let agent = AmqpAgent::new(Agent::new(
         client.gateway.clone(),
@@ -198,7 +205,9 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
     ));
     let connection =
         agent.connect(Reader(&open_arguments).text()?).map_err(|error| match error.kind {
-            Kind::NotFound => Code::NOT_ALLOWED.exception(error.message).caused_by(CONNECTION_OPEN),
+            Kind::NotFound => {
+                ReplyCode::NOT_ALLOWED.exception(error.message).caused_by(CONNECTION_OPEN)
+            }
             _ => error.into(),
         })?;
 
@@ -219,24 +228,27 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
     };
 
     let limit_check = connection.complete_handshake(handshake).await;
-    limit_check
-        .map_err(|error| Code::NOT_ALLOWED.exception(error.message).caused_by(CONNECTION_OPEN))?;
+    limit_check.map_err(|error| {
+        ReplyCode::NOT_ALLOWED.exception(error.message).caused_by(CONNECTION_OPEN)
+    })?;
 
     writer.write(|output| put_method(output, 0, CONNECTION_OPEN_OK, &[Field::ShortString("")]));
-    client.duplex.beat(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
+    client.duplex.enable_heartbeats(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
 
     let capabilities = client_properties.get("capabilities");
     let has_capability = |client_name| matches!(&capabilities, Some(Value::Table(table)) if table.get(client_name) == Some(Value::Bool(true)));
     Ok(ConnectionSetup {
         connection,
-        outlet: writer,
-        user: claimed_user.map(Into::into),
-        bearer: (user == Some(listeners::BEARER) && !client.gateway.guard().is_open())
-            .then_some(client.entrance),
+        writer,
+        claimed_user: claimed_user.map(Into::into),
+        bearer_connection_info: (user == Some(listeners::BEARER_USER)
+            && !client.gateway.guard().is_open())
+        .then_some(client.connection_info),
         channels_max: if channels_max == 0 { CHANNELS_MAX } else { channels_max },
         frame_bytes_max: frame_bytes_max as usize,
-        knows_blocked: has_capability("connection.blocked"),
-        knows_cancel: has_capability("consumer_cancel_notify"),
-        changes_prefetch: client_properties.get("product") == Some(Value::text("py-amqp")),
+        supports_blocked: has_capability("connection.blocked"),
+        supports_cancel_notify: has_capability("consumer_cancel_notify"),
+        qos_applies_to_running_consumers: client_properties.get("product")
+            == Some(Value::text("py-amqp")),
     })
 }

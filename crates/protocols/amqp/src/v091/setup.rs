@@ -1,25 +1,19 @@
 //! What a connection has agreed on in its handshake.
 
-use listeners::Outlet;
+use listeners::ConnectionWriter;
 
 /// What the handshake has set up and negotiated. All channels of the connection share it.
 pub(super) struct ConnectionSetup {
-    pub connection: crate::session::connection::HostConnection,
-    #[deprecated = "RN:pub:6703561:outlet:writer"]
-    pub outlet: Outlet,
+    pub connection: crate::session::connection::VhostConnection,
+    pub writer: ConnectionWriter,
     /// The name that the client has given to a broker without authentication.
-    #[deprecated = "RN:pub:3766541:user:claimed_user"]
-    pub user: Option<Box<str>>,
+    pub claimed_user: Option<Box<str>>,
     /// Where the client has connected from, if it has authenticated with a bearer token. A new token is checked against it.
-    #[deprecated = "RN:pub:991173:bearer:bearer_connection_info"]
-    pub bearer: Option<broker::security::Entrance>,
+    pub bearer_connection_info: Option<broker::security::Entrance>,
     pub channels_max: u16,
     pub frame_bytes_max: usize,
-    #[deprecated = "RN:pub:2775824:knows_blocked:supports_blocked"]
-    pub knows_blocked: bool,
-    #[deprecated = "RN:pub:1173299:knows_cancel:supports_cancel_notify"]
-    pub knows_cancel: bool,
+    pub supports_blocked: bool,
+    pub supports_cancel_notify: bool,
     /// `basic.qos` also applies to running consumers. Celery relies on that: it raises the prefetch for each task with a countdown.
-    #[deprecated = "RN:pub:2573512:changes_prefetch:qos_applies_to_running_consumers"]
-    pub changes_prefetch: bool,
+    pub qos_applies_to_running_consumers: bool,
 }

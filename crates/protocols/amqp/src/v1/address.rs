@@ -2,7 +2,7 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::failure::{Failure, INVALID_FIELD, amqp_error};
+use super::failure::{AmqpError, INVALID_FIELD, amqp_error};
 
 /// The exchange behind the topics of JMS.
 pub(super) const TOPIC_EXCHANGE: &str = "amq.topic";
@@ -37,7 +37,7 @@ pub(super) fn encode_for_queue_name(text: &str) -> String {
 
 impl Address {
     /// Parses the address of a link: `/queues/NAME`, `/exchanges/NAME/KEY` or a bare name. `is_topic` makes a bare name that of a topic.
-    pub(super) fn parse(text: &str, is_topic: bool) -> Result<Address, Failure> {
+    pub(super) fn parse(text: &str, is_topic: bool) -> Result<Address, AmqpError> {
         let address = if let Some(name) = text.strip_prefix(QUEUES_PREFIX) {
             percent_decode(name)
                 .filter(|queue| !queue.is_empty() && !name.contains('/'))

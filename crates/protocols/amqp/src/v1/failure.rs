@@ -7,13 +7,11 @@ use super::types::Value;
 
 /// An error for a client.
 #[derive(Debug)]
-#[deprecated = "RN:pub:8113949:Failure:AmqpError"]
-pub struct Failure {
+pub struct AmqpError {
     /// One of the standard's names.
     pub condition: &'static str,
     /// Its cause, for people.
-    #[deprecated = "RN:pub:9777416:text:description"]
-    pub text: String,
+    pub description: String,
 }
 
 /// Clients react to this by connecting again, perhaps to another node.
@@ -25,11 +23,11 @@ pub(super) const LIMIT_EXCEEDED: &str = "amqp:resource-limit-exceeded";
 pub(super) const RESOURCE_LOCKED: &str = "amqp:resource-locked";
 
 /// Creates an AMQP 1.0 error. One about an exceeded limit is also logged and counted.
-pub(super) fn amqp_error(condition: &'static str, text: impl Display) -> Failure {
+pub(super) fn amqp_error(condition: &'static str, text: impl Display) -> AmqpError {
     if condition.ends_with("-exceeded") {
-        broker::refusals::note("amqp", &text);
+        broker::refusals::record_limit_hit("amqp", &text);
     }
-    Failure { condition, text: text.to_string() }
+    AmqpError { condition, description: text.to_string() }
 }
 
 /// Fails with the AMQP 1.0 error `condition` unless `is_satisfied`.
@@ -37,30 +35,30 @@ pub(super) fn require(
     is_satisfied: bool,
     condition: &'static str,
     text: impl Display,
-) -> Result<(), Failure> {
+) -> Result<(), AmqpError> {
     if is_satisfied { Ok(()) } else { Err(amqp_error(condition, text)) }
 }
 
-impl Failure {
+impl AmqpError {
     /// The error as an AMQP value. Its text is truncated, so that it fits in the smallest frame size.
     pub(super) fn to_value(&self) -> Value<'_> {
         Value::composite(
             ERROR,
             [
                 Value::Symbol(self.condition),
-                Value::Text(&self.text[..self.text.floor_char_boundary(380)]),
+                Value::Text(&self.description[..self.description.floor_char_boundary(380)]),
             ],
         )
     }
 
     /// Returns `Err` for an error that has to end the connection, and `Ok` for one that ends only a link or rejects a message.
-    pub(super) fn propagate_if_fatal(self) -> Result<Failure, Failure> {
+    pub(super) fn propagate_if_fatal(self) -> Result<AmqpError, AmqpError> {
         if self.condition == CONNECTION_FORCED { Err(self) } else { Ok(self) }
     }
 }
 
-impl From<fields::Malformed> for Failure {
-    fn from(malformed: fields::Malformed) -> Failure {
+impl From<fields::Malformed> for AmqpError {
+    fn from(malformed: fields::Malformed) -> AmqpError {
         amqp_error("amqp:decode-error", malformed)
     }
 }

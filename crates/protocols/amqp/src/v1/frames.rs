@@ -1,7 +1,7 @@
 //! Frames, and the descriptors of what they carry.
 
 use fields::{Malformed, Reader};
-use listeners::Output;
+use listeners::OutputBuffer;
 
 use super::types::Value;
 
@@ -39,8 +39,7 @@ pub fn frame_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Splits a whole frame into its channel and its body. The body of a heartbeat is empty.
-#[deprecated = "RN:pub:8400837:frame:split_frame"]
-pub fn frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
+pub fn split_frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
     let mut reader = Reader(bytes);
     let _size = reader.u32()?;
     let header_words = reader.u8()?;
@@ -57,7 +56,7 @@ pub fn frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
 
 /// Writes an AMQP 1.0 frame with `performative`. The caller appends a payload of `payload_len` bytes, which the frame's size includes.
 pub(super) fn put_frame(
-    output: &mut Output,
+    output: &mut OutputBuffer,
     channel: u16,
     performative: &Value<'_>,
     payload_len: usize,

@@ -12,7 +12,7 @@ use listeners::Serving;
 
 use super::address::encode_for_queue_name;
 use super::connection::ClientConnection;
-use super::failure::{Failure, INVALID_FIELD, LIMIT_EXCEEDED, amqp_error, require};
+use super::failure::{AmqpError, INVALID_FIELD, LIMIT_EXCEEDED, amqp_error, require};
 use super::field_index::{open, sasl_init};
 use super::frames::{
     self, CLOSE, ERROR, HEADER, HEARTBEAT, OPEN, SASL_HEADER, SASL_INIT, SASL_MECHANISMS,
@@ -27,7 +27,7 @@ use crate::limits::{
     CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS,
     MANAGEMENT_BYTES_MAX,
 };
-use crate::session::connection::{HostConnection, NewQueue};
+use crate::session::connection::{NewQueue, VhostConnection};
 
 /// Only one connection has a container id.
 const SOLE_CONNECTION: &str = "sole-connection-for-container";
@@ -35,7 +35,7 @@ const SOLE_CONNECTION: &str = "sole-connection-for-container";
 const FRAME_BYTES_MIN: usize = 512;
 
 fn send_frame(client: &UnauthenticatedClient, performative: &Value<'_>) {
-    client.duplex.outlet().write(|output| put_frame(output, 0, performative, 0));
+    client.duplex.writer().write(|output| put_frame(output, 0, performative, 0));
 }
 
 /// Waits for the next frame that is no heartbeat, and returns its body.
@@ -46,11 +46,11 @@ async fn read_frame_body(client: &mut UnauthenticatedClient) -> io::Result<Bytes
             return Err(io::Error::other("a frame is too large"));
         }
         match len.and_then(|len| client.duplex.input.take(len)) {
-            Some(frame) => match frames::frame(&frame).map_err(io::Error::other)?.1 {
+            Some(frame) => match frames::split_frame(&frame).map_err(io::Error::other)?.1 {
                 [] => {}
                 body => return Ok(frame.slice_ref(body)),
             },
-            None => client.duplex.fill().await?,
+            None => client.duplex.flush_and_read().await?,
         }
     }
 }
@@ -66,11 +66,11 @@ fn decode_expected(body: &[u8], code: u64) -> io::Result<Value<'_>> {
 /// Runs the SASL exchange, and reads the protocol header that follows it. Returns the authenticated caller, or `None` if the client is rejected.
 async fn authenticate_with_sasl(client: &mut UnauthenticatedClient) -> io::Result<Option<Caller>> {
     let mechanisms = [
-        ("EXTERNAL", client.certified.is_some()),
+        ("EXTERNAL", client.certificate_identity.is_some()),
         ("PLAIN", true),
         ("ANONYMOUS", client.gateway.guard().is_open()),
     ];
-    client.duplex.outlet().write(|output| output.tail().extend(SASL_HEADER));
+    client.duplex.writer().write(|output| output.tail().extend(SASL_HEADER));
     send_frame(
         client,
         &Value::composite(
@@ -113,7 +113,7 @@ pub(crate) async fn run_handshake(
     };
     let Some(caller) = caller else {
         // This header tells a client without SASL that it needs that.
-        client.duplex.outlet().write(|output| {
+        client.duplex.writer().write(|output| {
             if header == HEADER {
                 output.tail().extend(SASL_HEADER);
             }
@@ -121,7 +121,7 @@ pub(crate) async fn run_handshake(
         return Ok(client.close());
     };
 
-    client.duplex.outlet().write(|output| output.tail().extend(HEADER));
+    client.duplex.writer().write(|output| output.tail().extend(HEADER));
     let body = read_frame_body(&mut client).await?;
     let client_open = decode_expected(&body, OPEN)?;
     let connection = connect_to_vhost(&client, caller, &client_open).await;
@@ -132,7 +132,7 @@ pub(crate) async fn run_handshake(
         ("Walser", env!("CARGO_PKG_VERSION"))
     };
     // RabbitMQ's Java client fails without the name of the node.
-    let node = crate::naming::node_name(client.gateway.node());
+    let node = crate::naming::node_name(client.gateway.node_id());
     let mut properties = vec![
         Value::Symbol("node"),
         Value::Text(&node),
@@ -147,7 +147,7 @@ pub(crate) async fn run_handshake(
             .extend([Value::Symbol("amqp:connection-establishment-failed"), Value::Bool(true)]);
     }
 
-    let container = format!("walser-{}", client.gateway.node());
+    let container = format!("walser-{}", client.gateway.node_id());
     let idle_timeout = Duration::from_secs(HEARTBEAT_SECONDS.into());
     // The container id, the host name, the largest frame, the highest channel, the idle timeout, two lists of locales, the offered and the desired capabilities, and the properties.
     let broker_open = [
@@ -166,7 +166,7 @@ pub(crate) async fn run_handshake(
     send_frame(&client, &Value::composite(OPEN, broker_open));
     match connection {
         Ok(connection) => {
-            client.duplex.beat(
+            client.duplex.enable_heartbeats(
                 HEARTBEAT,
                 Duration::from_millis(
                     client_open.field(open::IDLE_TIME_OUT).number::<u64>().unwrap_or(0) / 2,
@@ -181,7 +181,7 @@ pub(crate) async fn run_handshake(
                 .clamp(FRAME_BYTES_MIN, FRAME_BYTES_MAX as usize);
             let setup = ConnectionSetup {
                 connection,
-                outlet: client.duplex.outlet().clone(),
+                writer: client.duplex.writer().clone(),
                 frame_bytes_max,
                 is_jms: client_open
                     .field(open::PROPERTIES)
@@ -202,7 +202,7 @@ pub(crate) async fn run_handshake(
                 ERROR,
                 [
                     Value::Symbol(rejection.condition),
-                    Value::Text(&rejection.text),
+                    Value::Text(&rejection.description),
                     Value::Map(error_info.collect()),
                 ],
             );
@@ -217,14 +217,14 @@ async fn connect_to_vhost(
     client: &UnauthenticatedClient,
     caller: Caller,
     client_open: &Value<'_>,
-) -> Result<HostConnection, Failure> {
+) -> Result<VhostConnection, AmqpError> {
     let container = client_open.field(open::CONTAINER_ID).text().unwrap_or_default();
     require(
         container.len() <= gateway::limits::ID_BYTES_MAX,
         INVALID_FIELD,
         "a container id has at most 256 bytes",
     )?;
-    if let Some(reason) = client.counts.refusal_of(&caller) {
+    if let Some(reason) = client.connection_counts.user_limit_error(&caller) {
         return Err(amqp_error(LIMIT_EXCEEDED, reason));
     }
 

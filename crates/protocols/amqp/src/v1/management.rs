@@ -13,7 +13,7 @@ use super::message::{field_to_value, value_to_field};
 use super::types::Value;
 use crate::driver::rpc::Depth;
 use crate::session::connection::{
-    BindingChange, DeleteConditions, HostConnection, NewExchange, NewQueue,
+    BindingChange, DeleteConditions, NewExchange, NewQueue, VhostConnection,
 };
 
 /// The address of both links.
@@ -62,7 +62,7 @@ fn text_keyed_map<'a>(entries: impl IntoIterator<Item = (&'a str, Value<'a>)>) -
 
 /// Carries out one request to RabbitMQ's `/management` address, and turns its error into a response where possible.
 pub(super) async fn handle_request(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     method: &str,
     target: &str,
     body: &Value<'_>,
@@ -72,20 +72,20 @@ pub(super) async fn handle_request(
 
 /// Passes a request to RabbitMQ's `/management` address to its handler, by the HTTP-like `method` and the path in `target`.
 async fn dispatch_request(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     method: &str,
     target: &str,
     body: &Value<'_>,
 ) -> Result<Response> {
     if matches!(method, "PUT" | "POST") && !matches!(body, Value::Map(_)) {
-        return Err(Kind::Invalid.because("the body of the request is no map of at most 64 KiB"));
+        return Err(Kind::Invalid.error("the body of the request is no map of at most 64 KiB"));
     }
 
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     match (method, &*Vec::from_iter(path.split('/').skip(1))) {
         ("GET", ["queues", name]) => {
-            let queue = connection.queue(&decode_name(name)?, Action::Describe)?;
-            Ok(queue_response(connection, "200", &queue, &connection.count(&queue).await?))
+            let queue = connection.authorized_queue(&decode_name(name)?, Action::Describe)?;
+            Ok(queue_response(connection, "200", &queue, &connection.count_messages(&queue).await?))
         }
         ("PUT", ["queues", name]) => declare_queue(connection, &decode_name(name)?, body).await,
         ("DELETE", ["queues", name]) => connection
@@ -93,7 +93,7 @@ async fn dispatch_request(
             .await
             .map(Response::message_count),
         ("DELETE", ["queues", name, "messages"]) => {
-            connection.purge(&decode_name(name)?).await.map(Response::message_count)
+            connection.purge_queue(&decode_name(name)?).await.map(Response::message_count)
         }
         ("PUT", ["exchanges", name]) => {
             declare_exchange(connection, &decode_name(name)?, body).await
@@ -109,8 +109,7 @@ async fn dispatch_request(
         }
         ("DELETE", ["bindings", name]) => unbind(connection, &BindingName::parse(name, ';')?).await,
         _ => {
-            Err(Kind::Invalid
-                .because(format_args!("Walser does not serve {method:.10} {path:.200}")))
+            Err(Kind::Invalid.error(format_args!("Walser does not serve {method:.10} {path:.200}")))
         }
     }
 }
@@ -121,13 +120,13 @@ fn decode_name(segment: &str) -> Result<String> {
         !name.is_empty() && name.len() <= u8::MAX.into() && !name.contains(['\r', '\n'])
     });
     name.ok_or_else(|| {
-        Kind::Invalid.because("a name has 1 to 255 percent-encoded bytes, without line breaks")
+        Kind::Invalid.error("a name has 1 to 255 percent-encoded bytes, without line breaks")
     })
 }
 
 fn parse_arguments(body: &Value<'_>) -> Result<TableBuilder> {
     map_to_table(body.get("arguments"))
-        .ok_or_else(|| Kind::Invalid.because("an argument has an unsupported type"))
+        .ok_or_else(|| Kind::Invalid.error("an argument has an unsupported type"))
 }
 
 /// Converts an AMQP 1.0 map to a field table of AMQP 0-9-1. `None` if a name or a value has no equivalent.
@@ -158,8 +157,9 @@ fn with_field(argument: &Value<'_>, put: &mut dyn FnMut(fields::Value<'_>)) -> O
 
 /// Converts the encoded arguments of a queue or a binding to an AMQP 1.0 map, without those that the broker has added for itself.
 fn arguments_to_map(table: &[u8]) -> Value<'_> {
-    let visible = topology::table(table)
-        .filter(|(name, _)| topology::MARKS.iter().all(|internal| *name != internal.as_bytes()));
+    let visible = topology::parse_table(table).filter(|(name, _)| {
+        topology::INTERNAL_ARGUMENTS.iter().all(|internal| *name != internal.as_bytes())
+    });
     table_to_map(visible)
 }
 
@@ -187,7 +187,7 @@ fn is_durable(body: &Value<'_>) -> bool {
 
 /// Handles `PUT /queues/NAME`: declares a queue, and describes it. The status is 201 if it is new.
 async fn declare_queue(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     name: &str,
     body: &Value<'_>,
 ) -> Result<Response> {
@@ -205,14 +205,14 @@ async fn declare_queue(
     let depth = if is_new && queue.owns_topic {
         Depth::default()
     } else {
-        connection.count(&queue).await?
+        connection.count_messages(&queue).await?
     };
     Ok(queue_response(connection, if is_new { "201" } else { "200" }, &queue, &depth))
 }
 
 /// Builds the response that describes a queue to RabbitMQ's AMQP 1.0 clients, with the leader and the replicas of its first partition.
 fn queue_response(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     status: &'static str,
     queue: &Queue,
     depth: &Depth,
@@ -230,14 +230,14 @@ fn queue_response(
             .map(crate::naming::node_name),
     );
 
-    let declaration = &queue.declared;
+    let declaration = &queue.declaration;
     let body = text_keyed_map([
         ("name", Value::Text(&declaration.name.local)),
         ("vhost", Value::Text(&declaration.name.host)),
         ("durable", Value::Bool(declaration.is_durable)),
         ("auto_delete", Value::Bool(declaration.is_auto_delete)),
         ("exclusive", Value::Bool(declaration.owner.is_some())),
-        ("type", Value::Text(queue.rules.kind.name())),
+        ("type", Value::Text(queue.arguments.kind.name())),
         ("arguments", arguments_to_map(&declaration.arguments)),
         ("leader", Value::Text(&leader)),
         ("replicas", Value::Array(replicas.iter().map(|replica| Value::Text(replica)).collect())),
@@ -249,7 +249,7 @@ fn queue_response(
 
 /// Handles `PUT /exchanges/NAME`, which declares an exchange.
 async fn declare_exchange(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     name: &str,
     body: &Value<'_>,
 ) -> Result<Response> {
@@ -266,14 +266,14 @@ async fn declare_exchange(
 }
 
 /// Handles `POST /bindings`, which binds a queue or an exchange to an exchange.
-async fn bind(connection: &HostConnection, body: &Value<'_>) -> Result<Response> {
+async fn bind(connection: &VhostConnection, body: &Value<'_>) -> Result<Response> {
     let short_string = |name| body.get(name).text().filter(|value| value.len() <= u8::MAX.into());
     let queue = short_string("destination_queue").map(|name| Target::Queue(name.into()));
     let target = queue
         .or_else(|| short_string("destination_exchange").map(|name| Target::Exchange(name.into())));
     let ((source, key), target) =
         short_string("source").zip(short_string("binding_key")).zip(target).ok_or_else(|| {
-            Kind::Invalid.because(
+            Kind::Invalid.error(
                 "a binding needs a source, a key and a destination of at most 255 bytes each",
             )
         })?;
@@ -307,15 +307,14 @@ impl BindingName {
                 digest: field("args=").unwrap_or_default(),
             })
         };
-        parse().ok_or_else(|| {
-            Kind::Invalid.because("a binding is named by src, dstq or dste, and key")
-        })
+        parse()
+            .ok_or_else(|| Kind::Invalid.error("a binding is named by src, dstq or dste, and key"))
     }
 
     /// The bindings with this name, whatever their arguments.
-    fn find_bindings(&self, connection: &HostConnection) -> Vec<std::sync::Arc<Binding>> {
+    fn find_bindings(&self, connection: &VhostConnection) -> Vec<std::sync::Arc<Binding>> {
         let image = connection.agent().gateway().image();
-        let bindings = image.topology().bindings_to(connection.host(), &self.target);
+        let bindings = image.topology().bindings_to(connection.vhost(), &self.target);
         bindings
             .filter(|binding| *binding.source.local == self.source && *binding.key == self.key)
             .cloned()
@@ -332,7 +331,7 @@ fn arguments_digest(binding: &Binding) -> String {
 }
 
 /// Handles `GET /bindings`: lists the bindings with this source, destination and key, each with the path that deletes it.
-fn list_bindings(connection: &HostConnection, name: &BindingName) -> Result<Response> {
+fn list_bindings(connection: &VhostConnection, name: &BindingName) -> Result<Response> {
     connection.require_on_exchange(Action::Describe, &name.source)?;
     let (field, kind_letter, destination) = match &name.target {
         Target::Queue(queue) => ("destination_queue", 'q', queue),
@@ -362,7 +361,7 @@ fn list_bindings(connection: &HostConnection, name: &BindingName) -> Result<Resp
 }
 
 /// Handles `DELETE /bindings/NAME`. A missing binding is no error.
-async fn unbind(connection: &HostConnection, name: &BindingName) -> Result<Response> {
+async fn unbind(connection: &VhostConnection, name: &BindingName) -> Result<Response> {
     let binding = name
         .find_bindings(connection)
         .into_iter()
@@ -378,7 +377,7 @@ async fn unbind(connection: &HostConnection, name: &BindingName) -> Result<Respo
             &name.source,
             &name.key,
             name.target.clone(),
-            topology::table(arguments),
+            topology::parse_table(arguments),
             BindingChange::Unbind,
         )
         .await

@@ -57,8 +57,7 @@ pub(super) const ORIGIN_HEADER: &str = "x-jms-origin";
 
 /// A message that a client has sent.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:2082294:Received:IncomingMessage"]
-pub struct Received<'a> {
+pub struct IncomingMessage<'a> {
     header: Value<'a>,
     annotations: Value<'a>,
     properties: Value<'a>,
@@ -67,13 +66,14 @@ pub struct Received<'a> {
     body: &'a [u8],
 }
 
-impl<'a> Received<'a> {
+impl<'a> IncomingMessage<'a> {
     /// Parses the sections of an AMQP 1.0 message, but not its body.
     ///
     /// A body of one binary or one string is unwrapped, so that other protocols get its plain bytes. Any other body stays encoded. `sections` gets one byte that says which, followed by the encoded annotations and properties.
-    pub fn parse(payload: &'a [u8]) -> Result<Received<'a>, Malformed> {
+    pub fn parse(payload: &'a [u8]) -> Result<IncomingMessage<'a>, Malformed> {
         let mut reader = Reader(payload);
-        let mut message = Received { sections: vec![BODY_IS_ENCODED], ..Received::default() };
+        let mut message =
+            IncomingMessage { sections: vec![BODY_IS_ENCODED], ..IncomingMessage::default() };
         let mut previous_code = 0;
         while !reader.0.is_empty() {
             let rest = reader.0;
@@ -173,8 +173,7 @@ impl<'a> Received<'a> {
 
     /// Converts this AMQP 1.0 message to the broker's form, for publishing to `exchange` with `key`. That has AMQP 0-9-1 properties, derived here, and keeps the original sections too. `origin` is the sending container, which JMS's `noLocal` needs.
     #[must_use]
-    #[deprecated = "RN:pub:6923069:routed:to_message"]
-    pub fn routed<'b>(
+    pub fn to_message<'b>(
         &'b self,
         exchange: &'b str,
         key: &'b str,
@@ -260,8 +259,8 @@ impl<'a> Received<'a> {
                     .number::<u64>()
                     .filter(|ms| ms % 1_000 != 0),
             },
-            deaths: 0,
-            blind_keys: None,
+            broker_death_count: 0,
+            encrypted_bcc: None,
             has_derived_id: false,
             is_edited: false,
         }
@@ -343,9 +342,12 @@ pub(super) fn field_to_value(field: fields::Value<'_>) -> Option<Value<'_>> {
 ///
 /// The publisher's stored sections are used if there are any, and they name no other user than the one that the broker has checked. Otherwise the sections are derived from the AMQP 0-9-1 properties.
 #[must_use]
-#[deprecated = "RN:pub:5255581:head_of:encode_delivery_prefix"]
-pub fn head_of(message: &Message<'_>, failed_deliveries: u32, is_first_acquirer: bool) -> Vec<u8> {
-    let properties = message.parsed();
+pub fn encode_delivery_prefix(
+    message: &Message<'_>,
+    failed_deliveries: u32,
+    is_first_acquirer: bool,
+) -> Vec<u8> {
+    let properties = message.parsed_properties();
     let mut out = Vec::with_capacity(256);
     let ttl = properties.expiration.and_then(|text| str::from_utf8(text).ok()?.parse().ok());
     let header = [
@@ -539,15 +541,15 @@ fn property_fields<'a>(properties: &Properties<'a>, reply_to: Option<&'a str>) -
 ///
 /// An unchanged value keeps its type of AMQP 1.0, such as a UUID, which a header cannot hold.
 fn put_edited_sections(message: &Message<'_>, stored: &[u8], out: &mut Vec<u8>) {
-    let mut edited = message.parsed();
-    let Ok(mut published) = Received::parse(stored) else {
+    let mut edited = message.parsed_properties();
+    let Ok(mut published) = IncomingMessage::parse(stored) else {
         return put_derived_sections(&edited, out);
     };
     // The derived content encoding depends on the kind of the body.
     published.sections = message.sections.unwrap_or_default().to_vec();
     published.body = message.body;
-    let unedited_message = published.routed("", "", None, 0);
-    let unedited = unedited_message.parsed();
+    let unedited_message = published.to_message("", "", None, 0);
+    let unedited = unedited_message.parsed_properties();
     if message.has_derived_id {
         edited.message_id = unedited.message_id;
     }
@@ -592,8 +594,14 @@ mod tests {
             body,
             ..Message::default()
         };
-        let payload = [&head_of(&message, 0, true)[..], body].concat();
-        Received::parse(&payload).unwrap().properties.field(1).binary().unwrap_or_default().to_vec()
+        let payload = [&encode_delivery_prefix(&message, 0, true)[..], body].concat();
+        IncomingMessage::parse(&payload)
+            .unwrap()
+            .properties
+            .field(1)
+            .binary()
+            .unwrap_or_default()
+            .to_vec()
     }
 
     fn properties_section(user_id: Value<'_>) -> Vec<u8> {
@@ -616,17 +624,17 @@ mod tests {
             payload
         };
         let published = payload("new");
-        let published = Received::parse(&published).unwrap();
+        let published = IncomingMessage::parse(&published).unwrap();
         let checked = payload("checked");
-        let checked = Received::parse(&checked).unwrap();
+        let checked = IncomingMessage::parse(&checked).unwrap();
         let message = Message {
-            properties: checked.routed("", "", None, 0).properties,
+            properties: checked.to_message("", "", None, 0).properties,
             is_edited: true,
-            ..published.routed("", "", None, 0)
+            ..published.to_message("", "", None, 0)
         };
 
-        let delivered = head_of(&message, 0, true);
-        let delivered = Received::parse(&delivered).unwrap();
+        let delivered = encode_delivery_prefix(&message, 0, true);
+        let delivered = IncomingMessage::parse(&delivered).unwrap();
         assert_eq!(*delivered.properties.field(0), Value::Uuid(7));
         assert_eq!(delivered.properties.field(2).text(), Some("/queues/orders"));
         assert_eq!(delivered.application_properties, application(Value::Text("checked")));

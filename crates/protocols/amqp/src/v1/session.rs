@@ -18,13 +18,13 @@ use std::task::{Context, Poll};
 use broker::topology::Queue;
 use bytes::Bytes;
 use fields::Reader;
-use listeners::{Load, Mailbox};
+use listeners::{Mailbox, RequestMemory};
 
 use self::transfers::{
     BrokerEndpoint, OutgoingTransfer, PartialMessage, PendingOutcome, Transaction,
 };
 use super::address::Address;
-use super::failure::{Failure, INVALID_FIELD, NOT_ALLOWED, amqp_error};
+use super::failure::{AmqpError, INVALID_FIELD, NOT_ALLOWED, amqp_error};
 use super::field_index::begin;
 use super::frames::{ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, TRANSFER, put_frame};
 use super::setup::ConnectionSetup;
@@ -32,7 +32,7 @@ use super::types::Value;
 use crate::driver::rpc::Outcome;
 use crate::limits::LINKS_MAX;
 use crate::session::publisher::Publisher;
-use crate::session::receiver::{Receiver, Subscription};
+use crate::session::receiver::{Receiver, SubscriptionId};
 
 /// The node's windows. Every `flow` opens them anew, and the socket holds a fast sender back.
 const SESSION_WINDOW: u32 = i32::MAX.unsigned_abs();
@@ -47,11 +47,11 @@ pub(super) struct Session {
     links: HashMap<u32, Link>,
     publisher: Publisher,
     /// The memory of the publisher.
-    publisher_memory: Load,
+    publisher_memory: RequestMemory,
     /// The messages whose outcome waits for the publisher, in order.
     pending_outcomes: VecDeque<PendingOutcome>,
     receiver: Receiver,
-    handles_by_subscription: BTreeMap<Subscription, u32>,
+    handles_by_subscription: BTreeMap<SubscriptionId, u32>,
     outgoing_transfer: Option<OutgoingTransfer>,
     /// The responses of `/management` that are not sent yet.
     management_responses: VecDeque<(Bytes, tokio::sync::OwnedSemaphorePermit)>,
@@ -85,7 +85,7 @@ enum LinkRole {
         partial_message: Option<Box<PartialMessage>>,
     },
     /// The client receives. A link without a subscription only ends a durable one.
-    Outgoing { subscription: Option<Subscription>, is_settled: bool },
+    Outgoing { subscription: Option<SubscriptionId>, is_settled: bool },
     /// The client receives the responses of `/management`.
     ManagementResponses,
 }
@@ -100,7 +100,7 @@ enum FlowKind {
 }
 
 /// Reads a mandatory numeric field of a frame.
-fn required_field(frame: &Value<'_>, index: usize) -> Result<u32, Failure> {
+fn required_field(frame: &Value<'_>, index: usize) -> Result<u32, AmqpError> {
     frame.field(index).number().ok_or_else(|| {
         amqp_error(INVALID_FIELD, format_args!("field {index} of a frame is missing"))
     })
@@ -109,8 +109,8 @@ fn required_field(frame: &Value<'_>, index: usize) -> Result<u32, Failure> {
 impl Session {
     pub(super) fn new(setup: Arc<ConnectionSetup>, channel: u16) -> Session {
         let publisher = Publisher::new(setup.connection.clone());
-        let receiver = Receiver::new(setup.connection.clone(), setup.outlet.clone());
-        let publisher_memory = setup.outlet.load(0);
+        let receiver = Receiver::new(setup.connection.clone(), setup.writer.clone());
+        let publisher_memory = setup.writer.track_request_memory(0);
         Session {
             setup,
             channel,
@@ -133,17 +133,17 @@ impl Session {
 
     fn send_performative<'a>(&self, code: u64, fields: impl Into<Vec<Value<'a>>>) {
         self.setup
-            .outlet
+            .writer
             .write(|output| put_frame(output, self.channel, &Value::composite(code, fields), 0));
     }
 
-    pub(super) async fn run(mut self, mailbox: Mailbox<Option<Bytes>>) -> Result<(), Failure> {
+    pub(super) async fn run(mut self, mailbox: Mailbox<Option<Bytes>>) -> Result<(), AmqpError> {
         let end = self.serve(&mailbox).await;
         Box::pin(self.close(end)).await
     }
 
     /// Handles frames until the session or its connection ends. Returns whether the client has sent `end`, which needs a response.
-    async fn serve(&mut self, mailbox: &Mailbox<Option<Bytes>>) -> Result<bool, Failure> {
+    async fn serve(&mut self, mailbox: &Mailbox<Option<Bytes>>) -> Result<bool, AmqpError> {
         while let Some(body) = poll_fn(|context| self.poll(context, mailbox)).await? {
             let mut reader = Reader(&body);
             let frame = Value::read(&mut reader)?;
@@ -180,7 +180,7 @@ impl Session {
     }
 
     /// Handles the client's `begin`, and responds to it.
-    fn handle_begin(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+    fn handle_begin(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         let next_outgoing_id = required_field(frame, begin::NEXT_OUTGOING_ID)?;
         let incoming_window = required_field(frame, begin::INCOMING_WINDOW)?;
         self.next_incoming_id = next_outgoing_id;
@@ -198,9 +198,9 @@ impl Session {
     }
 
     /// Stores the published messages, requeues the unsettled ones, and deletes temporary queues. `end` is the error that ends the session, or whether the client has sent `end`, which gets its response last.
-    async fn close(mut self, end: Result<bool, Failure>) -> Result<(), Failure> {
+    async fn close(mut self, end: Result<bool, AmqpError>) -> Result<(), AmqpError> {
         if end.is_err() {
-            self.setup.outlet.close();
+            self.setup.writer.close();
         }
 
         // Messages that wait for disk space must not keep the unsettled ones from other consumers.
@@ -211,7 +211,7 @@ impl Session {
         for queue in
             std::mem::take(&mut self.links).into_values().filter_map(|link| link.temporary_queue)
         {
-            self.setup.connection.discard(&queue).await?;
+            self.setup.connection.delete_subscription_queue(&queue).await?;
         }
 
         let client_sent_end = end?;
@@ -228,7 +228,7 @@ impl Session {
         &mut self,
         context: &mut Context<'_>,
         mailbox: &Mailbox<Option<Bytes>>,
-    ) -> Poll<Result<Option<Bytes>, Failure>> {
+    ) -> Poll<Result<Option<Bytes>, AmqpError>> {
         if !self.publisher.is_full()
             && let Poll::Ready(next) = mailbox.poll(context)
         {
@@ -252,7 +252,7 @@ impl Session {
     }
 
     /// Returns the link with this handle. Fails if there is none.
-    fn link_mut(&mut self, handle: u32) -> Result<&mut Link, Failure> {
+    fn link_mut(&mut self, handle: u32) -> Result<&mut Link, AmqpError> {
         self.links.get_mut(&handle).ok_or_else(|| {
             amqp_error(
                 "amqp:session:unattached-handle",
@@ -280,7 +280,7 @@ impl Session {
     }
 
     /// Closes a link from the node's side, with an error. The client's `detach` then cleans up.
-    fn detach_with_error(&mut self, handle: u32, error: &Failure) {
+    fn detach_with_error(&mut self, handle: u32, error: &AmqpError) {
         if let Some(link) =
             self.links.get_mut(&handle).filter(|link| !matches!(link.role, LinkRole::Detached))
         {

@@ -1,12 +1,11 @@
 //! What a connection has agreed on in its handshake.
 
-use listeners::Outlet;
+use listeners::ConnectionWriter;
 
 /// What the handshake has set up and negotiated. All sessions of the connection share it.
 pub(super) struct ConnectionSetup {
-    pub connection: crate::session::connection::HostConnection,
-    #[deprecated = "RN:pub:4442191:outlet:writer"]
-    pub outlet: Outlet,
+    pub connection: crate::session::connection::VhostConnection,
+    pub writer: ConnectionWriter,
     pub frame_bytes_max: usize,
     /// The client is Qpid JMS. It settles all that its program has seen before it closes anything, so any other message was only
     /// prefetched.

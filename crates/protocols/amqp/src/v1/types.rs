@@ -61,8 +61,8 @@ fn read_content<'a>(reader: &mut Reader<'a>, code: u8) -> Result<&'a [u8], Malfo
     match code >> 4 {
         0x4 => Ok(&[]),
         class @ 0x5..=0x9 => reader.bytes(1 << (class - 5)),
-        0xa | 0xc | 0xe => reader.short(),
-        0xb | 0xd | 0xf => reader.long(),
+        0xa | 0xc | 0xe => reader.short_string(),
+        0xb | 0xd | 0xf => reader.long_string(),
         _ => Err(Malformed("a value has an unknown type")),
     }
 }
@@ -232,7 +232,7 @@ impl<'a> Value<'a> {
             Value::Array(items) => put_compound(out, 0xf0, items.len(), |out| {
                 out.push(if matches!(items.first(), Some(Value::Text(_))) { 0xb1 } else { 0xb3 });
                 items.iter().for_each(|item| {
-                    fields::put_long(out, item.text().unwrap_or_default().as_bytes());
+                    fields::put_long_string(out, item.text().unwrap_or_default().as_bytes());
                 });
             }),
             Value::Described(code, value) => {

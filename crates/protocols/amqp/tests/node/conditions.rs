@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use super::*;
 
 /// Publishes one message that has to reach a queue. Returns whether it is confirmed as routed.
-async fn publish(connection: &HostConnection, queue: &str) -> bool {
+async fn publish(connection: &VhostConnection, queue: &str) -> bool {
     let mut publisher = Publisher::new(connection.clone());
     let is_routed = publisher.publish_mandatory(&message(queue)).unwrap();
-    is_routed && poll_fn(|context| publisher.poll(context)).await.refused.is_empty()
+    is_routed && poll_fn(|context| publisher.poll(context)).await.rejected.is_empty()
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_seal_whose_caller_has_left_ends_with_its_leader_epoch() {
         let epoch = partition.leader_epoch();
         tokio::select! {
             biased;
-            () = async { while !partition.is_sealed() { tokio::task::yield_now().await } } => {}
+            () = async { while !partition.are_appends_blocked() { tokio::task::yield_now().await } } => {}
             deleted = bench.connection.delete_queue("orders", false, true) => panic!("{deleted:?}"),
         }
 
@@ -85,9 +85,13 @@ fn concurrent_publishers_fill_a_queue_exactly_to_its_limit() {
 fn a_commit_fails_if_the_queue_of_a_mandatory_message_is_deleted() {
     live(&Sim::new(1), async |mut bench| {
         let agent = bench.connection.agent();
-        let memory =
-            Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &Outlet::default());
-        let mut commit = Commit::new(&Publisher::new(bench.connection.clone()), memory);
+        let memory = TransactionMemory::new(
+            agent.gateway().budget(),
+            agent.caller(),
+            "amqp",
+            &ConnectionWriter::default(),
+        );
+        let mut commit = TransactionCommit::new(&Publisher::new(bench.connection.clone()), memory);
         assert!(commit.add_mandatory(&message("orders")).await.unwrap());
         bench.connection.delete_queue("orders", false, true).await.unwrap();
 

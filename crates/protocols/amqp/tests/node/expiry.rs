@@ -13,8 +13,8 @@ use gateway::transactions::Transactor;
 use metadata::Operation;
 use records::{BatchBuilder, Codec, Timestamp};
 use serde_json::json;
-use walser_amqp::session::connection::{HostConnection, NewQueue};
-use walser_amqp::session::receiver::Allowance;
+use walser_amqp::session::connection::{NewQueue, VhostConnection};
+use walser_amqp::session::receiver::FlowControl;
 use walser_amqp::{Outcome, SubscriptionOptions};
 
 use crate::{Bench, PAUSE, live, recover, recover_after};
@@ -35,7 +35,7 @@ fn a_queue_stays_for_the_dead_letters_of_a_policy_that_was_deleted() {
         connection.agent().delete_policy("/", "letters").await.unwrap();
 
         sim.clock.advance(Duration::from_millis(100));
-        while connection.count(&queue).await.unwrap().unacknowledged == 0 {
+        while connection.count_messages(&queue).await.unwrap().unacknowledged == 0 {
             sleep(PAUSE).await;
         }
 
@@ -87,7 +87,7 @@ fn a_dead_letter_without_a_guarantee_returns_to_a_queue_that_keeps_others() {
 
         connection.agent().delete_policy("/", "letters").await.unwrap();
         sleep(Duration::from_secs(1)).await;
-        let depth = connection.count(&queue).await.unwrap();
+        let depth = connection.count_messages(&queue).await.unwrap();
         assert_eq!((depth.ready, depth.unacknowledged), (1, 1));
     });
 }
@@ -101,10 +101,10 @@ fn a_purge_drops_the_dead_letters_of_a_strategy_without_an_exchange() {
         append_and_reject(&mut bench, &queue, "dead").await;
         set_policy(&connection, json!({ "dead-letter-strategy": "at-least-once" })).await;
         sleep(Duration::from_secs(1)).await;
-        assert_eq!(connection.count(&queue).await.unwrap().unacknowledged, 1);
+        assert_eq!(connection.count_messages(&queue).await.unwrap().unacknowledged, 1);
 
-        connection.purge("jobs").await.unwrap();
-        assert_eq!(connection.count(&queue).await.unwrap().unacknowledged, 0);
+        connection.purge_queue("jobs").await.unwrap();
+        assert_eq!(connection.count_messages(&queue).await.unwrap().unacknowledged, 0);
     });
 }
 
@@ -113,7 +113,7 @@ async fn end_guarantee(bench: &Bench) {
     set_policy(&bench.connection, json!({ "dead-letter-exchange": "" })).await;
 
     let topic = bench.partition("jobs").id().topic_id;
-    while bench.broker.image().topology().provisional_letters_end(topic, 0).is_some() {
+    while bench.broker.image().topology().provisional_dead_letters_end(topic, 0).is_some() {
         sleep(PAUSE).await;
     }
 }
@@ -127,7 +127,7 @@ async fn append_and_reject(bench: &mut Bench, queue: &Arc<Queue>, key: &str) {
 /// Appends a message with this key to `jobs`, and returns the tag of its delivery.
 async fn append_and_take(bench: &mut Bench, queue: &Arc<Queue>, key: &str) -> u64 {
     append(&bench.connection, queue, 0, key).await;
-    while bench.connection.count(queue).await.unwrap().ready == 0 {
+    while bench.connection.count_messages(queue).await.unwrap().ready == 0 {
         sleep(PAUSE).await;
     }
 
@@ -149,7 +149,7 @@ fn keep_rejected_message(events: impl AsyncFnOnce(&mut Bench, u64)) {
         let tag = append_and_take(&mut bench, &queue, "dead").await;
 
         events(&mut bench, tag).await;
-        let depth = connection.count(&queue).await.unwrap();
+        let depth = connection.count_messages(&queue).await.unwrap();
         assert_eq!((depth.ready, depth.unacknowledged), (0, 1));
 
         sim.clock.advance(Duration::from_millis(300));
@@ -173,15 +173,15 @@ fn a_queue_expires_only_after_a_new_leader_has_found_its_dead_letters() {
         // Only in a cluster does a new leader wait for the claims of consumers, which takes 500 ms.
         let other = Operation::RegisterBroker {
             node: NodeId(2),
-            previous: None,
+            previous_epoch: None,
             incarnation: queue.topic.0,
             endpoints: Vec::new(),
             rack: None,
             directories: Vec::new(),
-            replaced: Vec::new(),
+            replaced_directories: Vec::new(),
             fenced: true,
         };
-        bench.broker.member().submit(other).await.unwrap();
+        bench.broker.local_node().submit(other).await.unwrap();
         recover(&bench.broker, "jobs", 1).await;
 
         sim.clock.advance(Duration::from_millis(300));
@@ -229,7 +229,7 @@ fn a_dead_letter_that_has_returned_keeps_its_queue_once_the_policy_is_back() {
         append_and_reject(&mut bench, &queue, "dead").await;
 
         connection.agent().delete_policy("/", "letters").await.unwrap();
-        while connection.count(&queue).await.unwrap().ready == 0 {
+        while connection.count_messages(&queue).await.unwrap().ready == 0 {
             sleep(PAUSE).await;
         }
 
@@ -277,7 +277,7 @@ fn a_dead_letter_that_arises_during_the_last_attempt_keeps_its_queue() {
 
         // On a busy machine, the last attempt can begin so late that it stores the second dead letter too.
         let is_kept = connection.has_queue("jobs");
-        let is_stored = connection.count(&full).await.unwrap().ready == 2;
+        let is_stored = connection.count_messages(&full).await.unwrap().ready == 2;
         assert!(is_kept || is_stored, "the queue has expired with its dead letter");
 
         for _ in 0..2 {
@@ -295,8 +295,8 @@ fn a_policy_that_returns_during_the_deletion_protects_all_partitions() {
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
         let jobs = declare_jobs(&connection, Some(1)).await;
-        let topic = connection.agent().gateway().current(jobs.topic).unwrap();
-        connection.agent().grow_topic(&topic, 3).await.unwrap();
+        let topic = connection.agent().gateway().topic_by_id(jobs.topic).unwrap();
+        connection.agent().add_partitions(&topic, 3).await.unwrap();
 
         // The deletion begins without a policy, and waits only for partition 1.
         append(&connection, &jobs, 1, "orders-later").await;
@@ -327,7 +327,7 @@ async fn assert_stays_until_purged(sim: &Sim, bench: &Bench) {
     }
     assert!(bench.connection.has_queue("jobs"), "the queue has expired with its dead letter");
 
-    assert_eq!(bench.connection.purge("jobs").await.unwrap(), 1);
+    assert_eq!(bench.connection.purge_queue("jobs").await.unwrap(), 1);
     until_expired(sim, bench).await;
 }
 
@@ -339,7 +339,7 @@ async fn until_expired(sim: &Sim, bench: &Bench) {
 }
 
 /// Declares the queue `jobs` with two partitions. It dead-letters each message to the queue that its key names, and expires after 200 ms.
-async fn declare_jobs(connection: &HostConnection, ttl_ms: Option<i64>) -> Arc<Queue> {
+async fn declare_jobs(connection: &VhostConnection, ttl_ms: Option<i64>) -> Arc<Queue> {
     dead_letter_jobs(connection).await;
 
     let mut arguments = fields::TableBuilder::default();
@@ -349,14 +349,14 @@ async fn declare_jobs(connection: &HostConnection, ttl_ms: Option<i64>) -> Arc<Q
     }
     let queue = declare_quorum_queue(connection, arguments).await;
 
-    let topic = connection.agent().gateway().current(queue.topic).unwrap();
-    connection.agent().grow_topic(&topic, 2).await.unwrap();
+    let topic = connection.agent().gateway().topic_by_id(queue.topic).unwrap();
+    connection.agent().add_partitions(&topic, 2).await.unwrap();
     queue
 }
 
 /// Declares the quorum queue `jobs` with these further arguments.
 async fn declare_quorum_queue(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     mut arguments: fields::TableBuilder,
 ) -> Arc<Queue> {
     arguments.put("x-queue-type", fields::Value::text("quorum"));
@@ -370,19 +370,19 @@ async fn declare_quorum_queue(
 }
 
 /// Sets the policy `letters`, which dead-letters the messages of `jobs` at least once.
-async fn dead_letter_jobs(connection: &HostConnection) {
+async fn dead_letter_jobs(connection: &VhostConnection) {
     let definition = json!({ "dead-letter-exchange": "", "dead-letter-strategy": "at-least-once" });
     set_policy(connection, definition).await;
 }
 
 /// Sets the policy `letters` for `jobs`.
-async fn set_policy(connection: &HostConnection, definition: serde_json::Value) {
+async fn set_policy(connection: &VhostConnection, definition: serde_json::Value) {
     let policy = json!({ "name": "letters", "pattern": "^jobs$", "definition": definition });
     connection.agent().set_policy(&serde_json::from_value(policy).unwrap()).await.unwrap();
 }
 
 /// Declares the queue `full`, and gives it the one message that it has room for.
-async fn declare_full(connection: &HostConnection) -> Arc<Queue> {
+async fn declare_full(connection: &VhostConnection) -> Arc<Queue> {
     let mut arguments = fields::TableBuilder::default();
     arguments
         .put("x-max-length", fields::Value::long(1))
@@ -396,7 +396,7 @@ async fn declare_full(connection: &HostConnection) -> Arc<Queue> {
     let (full, _) = connection.declare_queue(new).await.unwrap();
 
     append(connection, &full, 0, "full").await;
-    while connection.count(&full).await.unwrap().ready < 1 {
+    while connection.count_messages(&full).await.unwrap().ready < 1 {
         sleep(PAUSE).await;
     }
     full
@@ -413,13 +413,13 @@ async fn assert_dead_letter_arrives(bench: &mut Bench) {
 }
 
 /// Appends a record with this key to one partition of a queue.
-async fn append(connection: &HostConnection, queue: &Queue, partition: i32, key: &str) {
+async fn append(connection: &VhostConnection, queue: &Queue, partition: i32, key: &str) {
     append_with_age(connection, queue, partition, key, 0).await;
 }
 
 /// Like [`append`], with a timestamp that is `age_ms` in the past.
 async fn append_with_age(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     queue: &Queue,
     partition: i32,
     key: &str,
@@ -427,9 +427,9 @@ async fn append_with_age(
 ) {
     let agent = connection.agent().clone();
     let gateway = agent.gateway();
-    let topic = gateway.current(queue.topic).unwrap();
-    let flow = agent.flow();
-    let transactor = Transactor::new(gateway.remote().router.clone());
+    let topic = gateway.topic_by_id(queue.topic).unwrap();
+    let flow = agent.new_write_flow();
+    let transactor = Transactor::new(gateway.internal_client().router.clone());
     let places = vec![(topic.name.clone(), partition)];
     let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
 
@@ -450,7 +450,7 @@ fn expire_with_letter_in(partition: i32) {
         append(&connection, &queue, partition, "dead").await;
 
         sim.clock.advance(Duration::from_millis(100));
-        while connection.count(&queue).await.unwrap().unacknowledged == 0 {
+        while connection.count_messages(&queue).await.unwrap().unacknowledged == 0 {
             sleep(PAUSE).await;
         }
 
@@ -472,13 +472,13 @@ fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
         append(&connection, &jobs, 1, "dead").await;
         append(&connection, &jobs, 1, "full").await;
         sim.clock.advance(Duration::from_millis(100));
-        while connection.count(&jobs).await.unwrap().unacknowledged < 2 {
+        while connection.count_messages(&jobs).await.unwrap().unacknowledged < 2 {
             sleep(PAUSE).await;
         }
 
         // The dead letter that waits when the queue expires exceeds the limit.
         sim.clock.advance(Duration::from_millis(300));
-        while connection.count(&full).await.unwrap().ready < 2 {
+        while connection.count_messages(&full).await.unwrap().ready < 2 {
             sleep(PAUSE).await;
         }
 
@@ -486,7 +486,7 @@ fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
         append(&connection, &jobs, 1, "full").await;
         sim.clock.advance(Duration::from_millis(100));
         sleep(Duration::from_secs(7)).await;
-        assert_eq!(connection.count(&full).await.unwrap().ready, 2);
+        assert_eq!(connection.count_messages(&full).await.unwrap().ready, 2);
 
         for _ in 0..3 {
             while bench.receiver.get("full", false).await.unwrap().is_none() {
@@ -516,8 +516,8 @@ fn a_partition_that_keeps_the_queue_lets_no_other_exceed_the_limit_of_a_dead_let
         // A dead letter of partition 0 waits for room, also beyond the dispatcher's tick of five seconds.
         append_with_age(&connection, &jobs, 0, "full", TTL_MS).await;
         sleep(Duration::from_secs(7)).await;
-        assert_eq!(connection.count(&full).await.unwrap().ready, 1);
-        assert_eq!(connection.count(&jobs).await.unwrap().unacknowledged, 1);
+        assert_eq!(connection.count_messages(&full).await.unwrap().ready, 1);
+        assert_eq!(connection.count_messages(&jobs).await.unwrap().unacknowledged, 1);
     });
 }
 
@@ -568,13 +568,13 @@ fn a_declaration_revives_an_auto_delete_queue_that_a_dead_letter_has_kept() {
 #[test]
 fn only_the_current_leader_deletes_an_unused_queue() {
     live(&Sim::new(1), async |bench| {
-        let queue = bench.connection.queue("orders", Action::Describe).unwrap();
+        let queue = bench.connection.authorized_queue("orders", Action::Describe).unwrap();
         let epoch =
             || bench.broker.image().topic("orders").unwrap().partition(0).unwrap().leader_epoch.0;
         let delete = async |epoch| {
             let request = TopologyRequest::DeleteUnusedQueue(queue.topic, queue.id, vec![epoch]);
             let operation = Operation::ChangeTopology { request, directories: None, author: None };
-            bench.broker.member().submit(operation).await.unwrap();
+            bench.broker.local_node().submit(operation).await.unwrap();
         };
 
         let earlier = epoch();
@@ -591,22 +591,22 @@ fn only_the_current_leader_deletes_an_unused_queue() {
 fn a_purge_for_which_no_client_waits_drops_nothing() {
     live(&Sim::new(1), async |bench| {
         let connection = &bench.connection;
-        let queue = connection.queue("orders", Action::Describe).unwrap();
+        let queue = connection.authorized_queue("orders", Action::Describe).unwrap();
         append(connection, &queue, 0, "kept").await;
-        while connection.count(&queue).await.unwrap().ready == 0 {
+        while connection.count_messages(&queue).await.unwrap().ready == 0 {
             sleep(PAUSE).await;
         }
 
         // The first poll hands the request to the dispatcher.
-        assert!(connection.purge("orders").now_or_never().is_none());
+        assert!(connection.purge_queue("orders").now_or_never().is_none());
         sleep(20 * PAUSE).await;
-        assert_eq!(connection.count(&queue).await.unwrap().ready, 1);
+        assert_eq!(connection.count_messages(&queue).await.unwrap().ready, 1);
     });
 }
 
 /// Gives `jobs` a consumer that takes nothing, and cancels it.
 async fn consume_and_leave(bench: &mut Bench) {
     let options = SubscriptionOptions::default();
-    let id = bench.receiver.subscribe("jobs", options, Allowance::Credit(0)).await.unwrap();
+    let id = bench.receiver.subscribe("jobs", options, FlowControl::Credit(0)).await.unwrap();
     bench.receiver.cancel(id).await.unwrap();
 }

@@ -14,8 +14,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use walser_amqp::message::Message;
-use walser_amqp::session::commit::Commit;
-use walser_amqp::session::connection::{HostConnection, NewQueue};
+use walser_amqp::session::commit::TransactionCommit;
+use walser_amqp::session::connection::{NewQueue, VhostConnection};
 use walser_amqp::session::publisher::Publisher;
 use walser_amqp::session::receiver::{Receiver, Settlement};
 use walser_amqp::{AmqpAgent, Outcome};
@@ -25,11 +25,11 @@ use broker::transactions::{
     GATEWAY_PREFIX, InitRequest, ListRequest, TransactionError, TransactionReply,
     TransactionRequest,
 };
-use broker::{Broker, Endpoint, Partition, Security, TopicRef};
+use broker::{Broker, Endpoint, Partition, SecurityProtocol, TopicRef};
 use env::clock::{sleep, timeout};
 use env::sim::{CrashLoss, Sim};
 use futures_util::FutureExt;
-use listeners::{Outlet, Reservation};
+use listeners::{ConnectionWriter, TransactionMemory};
 use metadata::{ForcedLeader, Operation, PartitionAtEpoch};
 
 const QUEUES: [&str; 3] = ["debits", "credits", "orders"];
@@ -38,7 +38,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 struct Bench {
     broker: Arc<Broker>,
-    connection: HostConnection,
+    connection: VhostConnection,
     receiver: Receiver,
 }
 
@@ -67,8 +67,8 @@ impl Bench {
         let config = BrokerConfig::from_settings(settings).unwrap();
         let name = "PLAINTEXT".to_owned();
         let host = "127.0.0.1".to_owned();
-        let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
-        let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
+        let endpoint = Endpoint { name, host, port: 1, security: SecurityProtocol::Plaintext };
+        let starting = Broker::prepare_start(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
 
         // A commit asks no Kafka front end.
@@ -82,27 +82,38 @@ impl Bench {
             let queue = NewQueue { name, is_durable: true, ..NewQueue::default() };
             connection.declare_queue(queue).await.unwrap();
         }
-        Bench { broker, receiver: Receiver::new(connection.clone(), Outlet::default()), connection }
+        Bench {
+            broker,
+            receiver: Receiver::new(connection.clone(), ConnectionWriter::default()),
+            connection,
+        }
     }
 
     async fn commit(&mut self, messages: &[Message<'_>], acks: &[u64]) -> Result<(), Error> {
         let agent = self.connection.agent();
-        let memory =
-            Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &Outlet::default());
-        let mut commit = Commit::new(&Publisher::new(self.connection.clone()), memory);
+        let memory = TransactionMemory::new(
+            agent.gateway().budget(),
+            agent.caller(),
+            "amqp",
+            &ConnectionWriter::default(),
+        );
+        let mut commit = TransactionCommit::new(&Publisher::new(self.connection.clone()), memory);
         for message in messages {
             assert!(commit.add(message).await?);
         }
 
-        let accept =
-            |tag: &u64| Settlement { tags: *tag..=*tag, outcome: Outcome::Accept, only: None };
+        let accept = |tag: &u64| Settlement {
+            tags: *tag..=*tag,
+            outcome: Outcome::Accept,
+            only_subscription: None,
+        };
         Box::pin(commit.finish(&mut self.receiver, &Vec::from_iter(acks.iter().map(accept))))
             .await
             .map(drop)
     }
 
     fn partition(&self, queue: &str) -> Arc<Partition> {
-        self.broker.topic(TopicRef::Name(queue)).unwrap().partition(0).unwrap()
+        self.broker.topic(TopicRef::Name(queue)).unwrap().leader_partition(0).unwrap()
     }
 
     /// Takes the messages of each queue, once no transaction is open there, and counts them.
@@ -111,7 +122,7 @@ impl Bench {
         for (queue, count) in QUEUES.iter().zip(&mut counts) {
             let partition = self.partition(queue);
             let log = partition.log().unwrap();
-            while partition.last_stable() < log.log_end() {
+            while partition.last_stable_offset() < log.log_end() {
                 sleep(PAUSE).await;
             }
             while self.receiver.get(queue, false).await.unwrap().is_some() {
@@ -169,22 +180,27 @@ async fn recover(broker: &Broker, name: &str, index: i32) {
 
 /// Like [`recover`], and runs `outage` while the partition has no leader.
 async fn recover_after(broker: &Broker, name: &str, index: i32, outage: impl Future<Output = ()>) {
-    let node = broker.node();
+    let node = broker.node_id();
     let broker_epoch = broker.image().broker(node).unwrap().epoch;
     let topic = broker.image().topic(name).unwrap().id;
     let partition = || broker.image().topic(name).unwrap().partition(index).unwrap().clone();
     let led =
         || PartitionAtEpoch { topic, partition: index, leader_epoch: partition().leader_epoch.0 };
 
-    let dispute = Operation::Dispute { node, broker_epoch, partitions: vec![led()] };
-    broker.member().submit(dispute).await.unwrap();
+    let dispute = Operation::DeposeLeaders { node, broker_epoch, partitions: vec![led()] };
+    broker.local_node().submit(dispute).await.unwrap();
     outage.await;
 
-    let choice =
-        ForcedLeader { of: led(), leader: Some(node), last_epoch: 0, log_end: 0, extends: None };
-    broker.member().submit(Operation::ForceLeaders(vec![choice])).await.unwrap();
+    let choice = ForcedLeader {
+        partition: led(),
+        leader: Some(node),
+        last_epoch: 0,
+        log_end: 0,
+        contains_log_of: None,
+    };
+    broker.local_node().submit(Operation::ForceLeaders(vec![choice])).await.unwrap();
 
-    assert!(partition().safety.forced_epoch().0 > 0, "the election was not unclean");
+    assert!(partition().safety.unclean_epoch().0 > 0, "the election was not unclean");
 }
 
 #[test]
@@ -223,7 +239,7 @@ fn a_message_that_a_recovery_overtakes_is_not_confirmed() {
         }
         recover(&bench.broker, "debits", 0).await;
 
-        assert_eq!(storing.await.refused, [1]);
+        assert_eq!(storing.await.rejected, [1]);
     });
 }
 
@@ -235,7 +251,7 @@ fn overtake_commit(recovered: &str) {
 
         // The commit stands still from its marker on, as it does while a marker waits for a leader.
         let mut committing = Box::pin(bench.commit(&transfer, &[]));
-        while debits.last_stable().0 < 2 {
+        while debits.last_stable_offset().0 < 2 {
             assert!((&mut committing).now_or_never().is_none(), "the commit has ended too early");
             tokio::task::yield_now().await;
         }
@@ -255,7 +271,7 @@ fn a_refusal_of_a_leader_aborts_what_the_others_have() {
         // A commit writes to its queues in the order of their random ids.
         let mut queues = TRANSFER;
         queues.sort_by_key(|name| {
-            bench.connection.queue(name, broker::access::Action::Describe).unwrap().id
+            bench.connection.authorized_queue(name, broker::access::Action::Describe).unwrap().id
         });
         let [first, second] = queues;
         let too_late = Message { due_ms: Some(i64::MAX), ..message(second) };
@@ -277,9 +293,14 @@ fn clients_reach_no_transactional_id_of_a_gateway() {
         bench.commit(&TRANSFER.map(message), &[]).await.unwrap();
         let producer = bench.partition("debits").log().unwrap().active_producers()[0].producer_id;
         let transactional_id = format!("{GATEWAY_PREFIX}{:x}", producer.0);
-        let init = InitRequest { transactional_id, timeout_ms: 1_000, known: None, fresh: None };
+        let init = InitRequest {
+            transactional_id,
+            timeout_ms: 1_000,
+            current_producer: None,
+            unused_producer_id: None,
+        };
         let transactions = bench.broker.transactions();
-        let reply = transactions.transaction(TransactionRequest::Init(init)).await;
+        let reply = transactions.handle_client_request(TransactionRequest::Init(init)).await;
         assert_eq!(reply, TransactionReply::Init(Err(TransactionError::InvalidRequest)));
         let all = ListRequest { duration_ms: -1, ..ListRequest::default() };
         assert_eq!(transactions.list(&all).await.unwrap().transactions, []);
@@ -291,8 +312,8 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
     live(&Sim::new(1), async |mut bench| {
         let agent = bench.connection.agent().clone();
         let gateway = agent.gateway();
-        let flow = agent.flow();
-        let transactor = Transactor::new(gateway.remote().router.clone());
+        let flow = agent.new_write_flow();
+        let transactor = Transactor::new(gateway.internal_client().router.clone());
         let topic = gateway.topic("debits").unwrap();
         let places = vec![(topic.name.clone(), 0)];
         let open = transactor.begin(&flow, places, Duration::from_secs(100)).await.unwrap();
@@ -303,12 +324,12 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
 
         let refusal = bench.connection.delete_queue("debits", false, true).await.unwrap_err();
         assert_eq!(refusal.kind, Kind::Conflict);
-        assert_eq!(bench.connection.purge("debits").await.unwrap_err().kind, Kind::Conflict);
+        assert_eq!(bench.connection.purge_queue("debits").await.unwrap_err().kind, Kind::Conflict);
         let aborting = async {
             sleep(20 * PAUSE).await;
             open.abort().await;
         };
-        assert_eq!(tokio::join!(bench.connection.purge("debits"), aborting).0.unwrap(), 1);
+        assert_eq!(tokio::join!(bench.connection.purge_queue("debits"), aborting).0.unwrap(), 1);
     });
 }
 

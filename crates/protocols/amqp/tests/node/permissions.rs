@@ -4,15 +4,17 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use broker::access::{ANONYMOUS, Acl, Action, Change, Resource, ResourceKind};
+use broker::access::{ANONYMOUS, Acl, Action, PolicyChange, Resource, ResourceKind};
 use broker::config::{AMQP_ONLY, BrokerConfig, Settings};
-use broker::{AlterRequest, Broker, Endpoint, RequestedChange, RequestedEdit, Security};
+use broker::{
+    AlterConfigRequest, Broker, Endpoint, RequestedChange, RequestedEdit, SecurityProtocol,
+};
 use env::sim::Sim;
 use gateway::{Agent, Gateway};
 use insight::permission::{self, PermissionQuery};
 use metadata::ConfigResource;
 use walser_amqp::AmqpAgent;
-use walser_amqp::session::connection::{HostConnection, NewExchange, NewQueue};
+use walser_amqp::session::connection::{NewExchange, NewQueue, VhostConnection};
 
 const ADMIN: &str = "User:admin";
 
@@ -37,8 +39,8 @@ impl Site {
         let config = BrokerConfig::from_settings(settings).unwrap();
         let name = "PLAINTEXT".to_owned();
         let host = "127.0.0.1".to_owned();
-        let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
-        let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
+        let endpoint = Endpoint { name, host, port: 1, security: SecurityProtocol::Plaintext };
+        let starting = Broker::prepare_start(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
 
         let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
@@ -47,13 +49,13 @@ impl Site {
         walser_amqp::attach(&gateway);
         let agent = |caller| AmqpAgent::new(Agent::new(gateway.clone(), caller, "test".into()));
         let user = agent(gateway.guard().anonymous(Ipv4Addr::LOCALHOST.into()));
-        Site { broker, user, operator: agent(gateway.guard().own_node()) }
+        Site { broker, user, operator: agent(gateway.guard().local_node_caller()) }
     }
 
     async fn set_acls(&self, acls: impl IntoIterator<Item = Acl>) {
         let policy = self.broker.guard().policy();
-        let removals = policy.acls().iter().cloned().map(Change::RemoveAcl);
-        let changes = removals.chain(acls.into_iter().map(Change::AddAcl)).collect();
+        let removals = policy.acls().iter().cloned().map(PolicyChange::RemoveAcl);
+        let changes = removals.chain(acls.into_iter().map(PolicyChange::AddAcl)).collect();
         self.operator.change_policy(changes).await.unwrap();
     }
 
@@ -67,13 +69,13 @@ impl Site {
             kind: ResourceKind::Topic,
             name: name.to_owned(),
         };
-        permission::test(&self.operator, &query).unwrap().allowed
+        permission::explain_permission(&self.operator, &query).unwrap().allowed
     }
 
     /// Whether a principal may use a topic as Kafka, HTTP and RocketMQ do.
     fn may(&self, principal: &str, action: Action, topic: &str) -> bool {
         let who = (principal, Ipv4Addr::LOCALHOST.into());
-        self.broker.guard().permits_to(who, action, Resource::topic(topic))
+        self.broker.guard().permits_principal(who, action, Resource::topic(topic))
     }
 }
 
@@ -81,8 +83,8 @@ fn allowing(principal: &str, action: Action, name: &str) -> Acl {
     Acl::allowing(principal, action, Resource::topic(name))
 }
 
-async fn declare(connection: &HostConnection, queue: NewQueue<'_>) -> String {
-    connection.declare_queue(queue).await.unwrap().0.declared.name.local.to_string()
+async fn declare(connection: &VhostConnection, queue: NewQueue<'_>) -> String {
+    connection.declare_queue(queue).await.unwrap().0.declaration.name.local.to_string()
 }
 
 fn durable(name: &str) -> NewQueue<'_> {
@@ -108,7 +110,10 @@ async fn no_wildcard_lets_another_protocol_read_an_exclusive_queue() {
         }
         assert!(site.may("User:eve", Action::Write, &queue), "a reply may come over Kafka");
         assert!(site.may(ADMIN, Action::Read, &queue), "a super user may look");
-        assert!(owner.queue(&queue, Action::Read).is_ok(), "its connection reads {queue}");
+        assert!(
+            owner.authorized_queue(&queue, Action::Read).is_ok(),
+            "its connection reads {queue}"
+        );
     }
 
     declare(&owner, durable("shared")).await;
@@ -130,17 +135,22 @@ async fn a_queue_that_only_a_pattern_allows_gets_no_records_of_other_protocols()
     assert!(!site.may("User:shop", Action::Write, "payments"), "the queue would get its records");
     assert!(!site.may(ADMIN, Action::Write, "payments"), "a producer may be a super user");
     assert!(!site.may("User:shop", Action::Read, "payments"), "it would take the queue's messages");
-    assert!(connection.require_sending_to("payments").is_ok());
-    assert!(connection.queue("payments", Action::Read).is_ok());
+    assert!(connection.require_publish_to_queue("payments").is_ok());
+    assert!(connection.authorized_queue("payments", Action::Read).is_ok());
 
     declare(&connection, durable("own")).await;
     assert!(site.may("User:shop", Action::Write, "own"), "its user may create that topic");
 
-    let sharing = AlterRequest {
+    let sharing = AlterConfigRequest {
         resource: ConfigResource::Topic("payments".to_owned()),
         change: RequestedChange::Incremental(vec![(AMQP_ONLY.to_owned(), RequestedEdit::Delete)]),
     };
-    site.broker.settings().alter(vec![sharing], &broker::Intent::Apply).await.remove(0).unwrap();
+    site.broker
+        .settings()
+        .alter(vec![sharing], &broker::SubmitMode::Apply)
+        .await
+        .remove(0)
+        .unwrap();
     assert!(site.may("User:shop", Action::Write, "payments"), "an operator has shared it");
 }
 
@@ -196,7 +206,7 @@ async fn the_test_of_a_permission_answers_as_the_request_does() {
     let site = Site::start(&sim).await;
     let events = broker::CreateTopic { name: "events".to_owned(), ..Default::default() };
     site.operator.create_topic(events).await.unwrap();
-    site.operator.add_host("a-b").await.unwrap();
+    site.operator.add_vhost("a-b").await.unwrap();
     let mut owners = Vec::new();
     for host in ["/", "a-b"] {
         let owner = site.operator.clone().connect(host).unwrap();
@@ -228,21 +238,21 @@ async fn the_test_of_a_permission_answers_as_the_request_does() {
             {
                 for queue in ["jobs", "events", "mine"] {
                     let is_allowed = connection.as_ref().is_some_and(|connection| match action {
-                        Action::Write => connection.require_sending_to(queue).is_ok(),
-                        _ => connection.queue(queue, action).is_ok(),
+                        Action::Write => connection.require_publish_to_queue(queue).is_ok(),
+                        _ => connection.authorized_queue(queue, action).is_ok(),
                     });
                     compare(action, &format!("amqp:{typed}/{queue}"), is_allowed);
                 }
 
                 let is_allowed = connection
                     .as_ref()
-                    .is_some_and(|connection| connection.exchange("x", action).is_ok());
+                    .is_some_and(|connection| connection.authorized_exchange("x", action).is_ok());
                 compare(action, &format!("@{escaped}/x"), is_allowed);
                 compare(action, &format!("amqp:{typed}/x"), is_allowed);
             }
 
             if let Some(connection) = connection.filter(|_| host == "/") {
-                let outcome = connection.purge("jobs").await;
+                let outcome = connection.purge_queue("jobs").await;
                 let is_denied = outcome.is_err_and(|error| error.is(gateway::Kind::Denied));
                 compare(Action::Read, "@purge:jobs", !is_denied);
             }

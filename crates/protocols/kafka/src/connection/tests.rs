@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use broker::config::{BrokerConfig, Settings};
 use broker::limits::{FRAME_PROGRESS_PERIOD, READER_STALL_MAX};
-use broker::{Broker, CreateTopic, Endpoint, Security, TopicRef};
+use broker::{Broker, CreateTopic, Endpoint, SecurityProtocol, TopicRef};
 use bytes::Bytes;
 use env::Clock;
 use env::net::Stream;
@@ -61,14 +61,14 @@ impl Node {
             name: "PLAINTEXT".to_owned(),
             host: address.ip().to_string(),
             port: address.port(),
-            security: Security::Plaintext,
+            security: SecurityProtocol::Plaintext,
         };
 
         let broker = Broker::start(env, config, vec![endpoint]).await.unwrap();
         let topic = CreateTopic { name: "t".to_owned(), ..CreateTopic::default() };
         broker
             .replicas()
-            .create_topics(vec![topic], &broker::Intent::Apply)
+            .create_topics(vec![topic], &broker::SubmitMode::Apply)
             .await
             .pop()
             .unwrap()
@@ -85,11 +85,11 @@ impl Node {
     /// The log end of `t`.
     fn log_end(&self) -> i64 {
         let topic = self.broker.topic(TopicRef::Name("t")).unwrap();
-        topic.partition(0).unwrap().log().unwrap().log_end().0
+        topic.leader_partition(0).unwrap().log().unwrap().log_end().0
     }
 
     fn held(&self) -> i64 {
-        self.broker.budget().total() - self.broker.budget().left()
+        self.broker.budget().total() - self.broker.budget().free_bytes()
     }
 
     /// Advances the simulated clock with the runtime's, which jumps to the next timer.
@@ -329,8 +329,8 @@ async fn who_has_said_all_still_gets_the_answers() {
 #[tokio::test]
 async fn requests_wait_while_replies_elsewhere_crowd_the_memory() {
     let node = Node::start().await;
-    let mut replies = node.broker.budget().tally();
-    replies.count(5 << 20);
+    let mut replies = node.broker.budget().response_account();
+    replies.set_bytes(5 << 20);
     let mut streams = Vec::new();
     for _ in 0..3 {
         let mut stream = node.connect().await;
@@ -348,9 +348,9 @@ async fn requests_wait_while_replies_elsewhere_crowd_the_memory() {
 #[tokio::test]
 async fn who_takes_the_answers_is_served_while_it_is_crowded() {
     let node = Node::start().await;
-    let mut replies = node.broker.budget().tally();
-    replies.count(3 << 20);
-    assert!(node.broker.budget().is_crowded());
+    let mut replies = node.broker.budget().response_account();
+    replies.set_bytes(3 << 20);
+    assert!(node.broker.budget().has_response_pressure());
     let mut stream = node.connect().await;
     let sent: Vec<u8> = (0..50).flat_map(metadata).collect();
     stream.write_all(&sent).await.unwrap();
@@ -362,13 +362,13 @@ async fn who_takes_the_answers_is_served_while_it_is_crowded() {
 #[tokio::test]
 async fn a_large_request_waits_for_memory_and_small_ones_do_not() {
     let node = Node::start().await;
-    let mut replies = node.broker.budget().tally();
+    let mut replies = node.broker.budget().response_account();
     // The budget is used up, and another connection has borrowed the reserve.
-    replies.count(2 << 20);
+    replies.set_bytes(2 << 20);
 
-    let mut borrower = node.broker.budget().grant();
-    std::future::poll_fn(|context| borrower.poll_hold(context, 1, 2 << 20)).await;
-    assert!(borrower.borrows());
+    let mut borrower = node.broker.budget().request_reservation();
+    std::future::poll_fn(|context| borrower.poll_reserve(context, 1, 2 << 20)).await;
+    assert!(borrower.has_loan());
 
     let mut large = node.connect().await;
     let sent = produce(1, &vec![5; 900_000]);
@@ -395,10 +395,10 @@ async fn a_large_request_waits_for_memory_and_small_ones_do_not() {
 #[tokio::test]
 async fn a_large_request_of_another_node_does_not_wait_for_clients() {
     let node = Node::start().await;
-    let mut clients = node.broker.budget().grant();
-    std::future::poll_fn(|context| clients.poll_hold(context, 4 << 20, 4 << 20)).await;
-    let mut replies = node.broker.budget().tally();
-    replies.count(2 << 20);
+    let mut clients = node.broker.budget().request_reservation();
+    std::future::poll_fn(|context| clients.poll_reserve(context, 4 << 20, 4 << 20)).await;
+    let mut replies = node.broker.budget().response_account();
+    replies.set_bytes(2 << 20);
 
     let request_data = vec![0xff; 900_000].into();
     let envelope = wire::messages::envelope::EnvelopeRequest { request_data, ..Default::default() };

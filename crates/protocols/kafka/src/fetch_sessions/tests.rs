@@ -71,7 +71,7 @@ fn who_got_records_comes_last_the_next_time() {
         sessions.plan_fetch("", LATEST, request(opened.session_id, epoch, vec![]), START).unwrap()
     };
     let records = |partition| PartitionData {
-        records: Some(wire::Records::external(vec![Piece::External { token: 0, len: 1 }])),
+        records: Some(wire::Records::from_pieces(vec![Piece::External { token: 0, len: 1 }])),
         ..said(partition, 20)
     };
     for partition in [0, 1] {

@@ -44,9 +44,9 @@ pub(crate) fn handle(
                     partitions: vec![(OFFSETS_TOPIC.into(), partition)],
                     version: 0,
                     verify_only: false,
-                    losses: Vec::new(),
+                    unclean_elections: Vec::new(),
                 });
-                match broker.transactions().transaction(add_request).await {
+                match broker.transactions().handle_client_request(add_request).await {
                     TransactionReply::AddPartitions(outcome) => outcome.error_code(),
                     other => unreachable!("a request to add was answered with {other:?}"),
                 }

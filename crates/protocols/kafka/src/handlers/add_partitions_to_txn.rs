@@ -85,9 +85,9 @@ fn deep_copy_transaction(
 ) -> AddPartitionsToTxnTransaction {
     let topics = transaction.topics.into_iter();
     AddPartitionsToTxnTransaction {
-        transactional_id: transaction.transactional_id.detach(),
+        transactional_id: transaction.transactional_id.deep_copy(),
         topics: topics
-            .map(|topic| AddPartitionsToTxnTopic { name: topic.name.detach(), ..topic })
+            .map(|topic| AddPartitionsToTxnTopic { name: topic.name.deep_copy(), ..topic })
             .collect(),
         ..transaction
     }
@@ -140,10 +140,10 @@ async fn add_partitions(
         partitions,
         version: if verify_only { TRANSACTION_V0 } else { transaction_version },
         verify_only,
-        losses: Vec::new(),
+        unclean_elections: Vec::new(),
     });
 
-    let outcome = match broker.transactions().transaction(request).await {
+    let outcome = match broker.transactions().handle_client_request(request).await {
         TransactionReply::AddPartitions(outcome) => outcome,
         other => unreachable!("a request to add was answered with {other:?}"),
     };

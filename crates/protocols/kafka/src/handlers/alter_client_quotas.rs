@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker::Broker;
-use broker::access::{Change, Entity, QuotaKind, Rate};
+use broker::access::{PolicyChange, QuotaEntity, QuotaKind, Rate};
 use wire::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, RequestEntryData, ResponseEntryData,
 };
@@ -51,7 +51,7 @@ fn parse_quota_changes(broker: &Broker, entry: &RequestEntryData) -> ChangeSet {
         .entity
         .iter()
         .map(|component| (component.entity_type.as_str(), component.entity_name.as_deref()));
-    let entity = Entity::from_parts(parts).ok_or_else(|| {
+    let entity = QuotaEntity::from_parts(parts).ok_or_else(|| {
         ApiError::invalid_request("An entity names user, client-id or ip at most once.")
     })?;
     let changes = entry.ops.iter().map(|op| {
@@ -61,8 +61,8 @@ fn parse_quota_changes(broker: &Broker, entry: &RequestEntryData) -> ChangeSet {
                 QuotaKind::ALL.map(QuotaKind::name).join(", ")
             ))
         };
-        let kind = QuotaKind::named(&op.key).ok_or_else(unknown_quota_error)?;
-        Ok(Change::SetQuota {
+        let kind = QuotaKind::from_name(&op.key).ok_or_else(unknown_quota_error)?;
+        Ok(PolicyChange::SetQuota {
             entity: entity.clone(),
             kind,
             rate: (!op.remove).then(|| Rate::new(op.value)),

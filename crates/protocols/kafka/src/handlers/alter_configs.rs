@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::admin::Mode;
-use broker::{AlterRequest, Broker, RequestedChange};
+use broker::admin::ExecutionMode;
+use broker::{AlterConfigRequest, Broker, RequestedChange};
 use wire::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
@@ -42,7 +42,7 @@ pub(crate) fn handle(
     }
 
     let broker = server.broker.clone();
-    let mode = Mode::of_flag(request.validate_only);
+    let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
     Reply::later(async move {
         let outcomes = alterations.apply(&broker, &context, mode).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
@@ -60,7 +60,7 @@ pub(crate) fn handle(
 fn to_alter_request(
     broker: &Broker,
     resource: &AlterConfigsResource,
-) -> Result<AlterRequest, ApiError> {
+) -> Result<AlterConfigRequest, ApiError> {
     check_config_keys(
         resource.configs.iter().map(|config| (&config.name, config.value.is_some())),
     )?;
@@ -70,5 +70,5 @@ fn to_alter_request(
         let value = config.value.as_deref().unwrap_or_default();
         configs.insert(config.name.to_string(), value.to_owned());
     }
-    Ok(AlterRequest { resource: target, change: RequestedChange::Replace(configs) })
+    Ok(AlterConfigRequest { resource: target, change: RequestedChange::Replace(configs) })
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use broker::admin::{Mode, Reassign};
+use broker::admin::{ExecutionMode, Reassign};
 use broker::{NewReplicas, NodeId};
 use wire::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
@@ -37,11 +37,8 @@ pub(crate) fn handle(
 
     Reply::later(async move {
         let allow_replication_factor_change = request.allow_replication_factor_change;
-        let reassign = Reassign {
-            partitions: reassignments,
-            may_change_factor: allow_replication_factor_change,
-        };
-        let outcome = context.execute_one_admin(&broker, reassign, Mode::Apply).await;
+        let reassign = Reassign { partitions: reassignments, allow_replication_factor_change };
+        let outcome = context.execute_one_admin(&broker, reassign, ExecutionMode::Apply).await;
         let error_code = outcome.error_code().number();
         let error_message = outcome.as_ref().err().and_then(to_error_message);
 

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use broker::MoveRefusal;
+use broker::LogDirMoveError;
 use wire::ErrorCode;
 use wire::messages::alter_replica_log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
@@ -34,9 +34,9 @@ pub(crate) fn handle(
                     Path::new(&*dir.path),
                 ) {
                     Ok(()) => ErrorCode::None,
-                    Err(MoveRefusal::UnknownDirectory) => ErrorCode::LogDirNotFound,
-                    Err(MoveRefusal::NoReplica) => ErrorCode::ReplicaNotAvailable,
-                    Err(MoveRefusal::Storage) => ErrorCode::KafkaStorageError,
+                    Err(LogDirMoveError::UnknownDirectory) => ErrorCode::LogDirNotFound,
+                    Err(LogDirMoveError::NoReplica) => ErrorCode::ReplicaNotAvailable,
+                    Err(LogDirMoveError::Storage) => ErrorCode::KafkaStorageError,
                 };
                 AlterReplicaLogDirPartitionResult { partition_index, error_code: error.number() }
             };

@@ -26,7 +26,7 @@ pub(crate) fn handle(
     request: AlterShareGroupOffsetsRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let group = request.group_id.detach();
+    let group = request.group_id.deep_copy();
     let image = broker.image();
     let mut new_states = BTreeMap::new();
     let mut topics = Vec::new();
@@ -37,7 +37,10 @@ pub(crate) fn handle(
             let id = share_partition_id(topic_id, partition.partition_index);
             let mut result = Partition { partition_index: id.partition, ..Partition::default() };
             if topic.is_some_and(|topic| topic.partition(id.partition).is_some()) {
-                new_states.insert(id, QueueState::of(id).starting_at(partition.start_offset));
+                new_states.insert(
+                    id,
+                    QueueState::empty(id).with_encoded_start_offset(partition.start_offset),
+                );
             } else {
                 let api_error = ApiError::from_error(&PartitionError::UnknownPartition);
                 (result.error_code, result.error_message) =
@@ -47,7 +50,7 @@ pub(crate) fn handle(
         });
 
         topics.push(Topic {
-            topic_name: requested_topic.topic_name.detach(),
+            topic_name: requested_topic.topic_name.deep_copy(),
             topic_id,
             partitions: partitions.collect(),
         });

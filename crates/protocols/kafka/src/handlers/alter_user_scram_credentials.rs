@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker::Broker;
-use broker::access::{Change, Credential, Hash, Secret};
+use broker::access::{Credential, PolicyChange, ScramHash, Secret};
 use wire::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     AlterUserScramCredentialsResult, ScramCredentialUpsertion,
@@ -79,16 +79,19 @@ fn alterations_by_user(
 }
 
 /// The hash algorithm of the credential that `alteration` is about, or `None` if the mechanism is unknown. A credential that was imported from another system can only be deleted.
-fn mechanism_hash(broker: &Broker, user: &str, alteration: &Alteration<'_>) -> Option<Hash> {
-    let deletes_import = alteration.mechanism == Hash::Imported as i8
+fn mechanism_hash(broker: &Broker, user: &str, alteration: &Alteration<'_>) -> Option<ScramHash> {
+    let deletes_import = alteration.mechanism == ScramHash::Imported as i8
         && alteration.upsertion.is_none()
         && has_imported_credential(broker, user);
-    Hash::numbered(alteration.mechanism).or(deletes_import.then_some(Hash::Imported))
+    ScramHash::from_number(alteration.mechanism).or(deletes_import.then_some(ScramHash::Imported))
 }
 
 fn has_imported_credential(broker: &Broker, user: &str) -> bool {
     let policy = broker.guard().policy();
-    policy.users().get(user).is_some_and(|credentials| credentials.contains_key(&Hash::Imported))
+    policy
+        .users()
+        .get(user)
+        .is_some_and(|credentials| credentials.contains_key(&ScramHash::Imported))
 }
 
 /// Converts the SCRAM alterations of one user into validated changes of the access policy, or into the user's error. With `ends_logins`, setting a password also ends the user's existing sessions.
@@ -115,11 +118,11 @@ fn parse_credential_changes(
             let password = Secret::new(&upsertion.salted_password);
             Credential::new(hash, &password, &upsertion.salt, upsertion.iterations.cast_unsigned())
         });
-        changes.push(Change::SetCredential { user: user.to_owned(), hash, credential });
+        changes.push(PolicyChange::SetCredential { user: user.to_owned(), hash, credential });
     }
 
     if ends_logins && alterations.iter().any(|alteration| alteration.upsertion.is_some()) {
-        changes.push(Change::EndLogins(user.to_owned(), broker.env().random.next_u64()));
+        changes.push(PolicyChange::EndLogins(user.to_owned(), broker.env().random.next_u64()));
     }
 
     // This API has its own error code for an invalid credential.

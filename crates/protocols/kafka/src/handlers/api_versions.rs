@@ -36,7 +36,7 @@ pub(crate) fn build_response(
         (None, -1) => {}
         (None, _) | (_, -1) => return invalid_request_response(),
         (Some(cluster), node)
-            if cluster == image.cluster_id() && node == server.broker.node().0 => {}
+            if cluster == image.cluster_id() && node == server.broker.node_id().0 => {}
         _ => return error_response(ErrorCode::RebootstrapRequired),
     }
 
@@ -53,7 +53,7 @@ pub(crate) fn build_response(
     // Walser's own clients learn from this pseudo-feature that the broker is Walser, and what it supports.
     let walser_feature = (&*request.client_software_name == WALSER).then(|| FinalizedFeatureKey {
         name: Str::from_static(WALSER),
-        max_version_level: broker::read::STORED_SINCE,
+        max_version_level: broker::read::STORED_ISOLATION_FEATURE_LEVEL,
         min_version_level: 1,
     });
     ApiVersionsResponse {

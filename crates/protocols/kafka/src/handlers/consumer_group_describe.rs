@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use broker::Image;
-use broker::groups::managed::{Kind, MemberDescription, Units};
+use broker::groups::managed::{AssignmentUnits, GroupType, MemberDescription};
 use wire::messages::consumer_group_describe::{
     Assignment, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup,
     Member, TopicPartitions,
@@ -25,7 +25,7 @@ pub(crate) fn handle(
     context: RequestContext,
     request: ConsumerGroupDescribeRequest,
 ) -> Reply {
-    let outcomes = describe_groups(&server.broker, Kind::Consumer, &request.group_ids);
+    let outcomes = describe_groups(&server.broker, GroupType::Consumer, &request.group_ids);
     let image = server.broker.image();
     let operations = AuthorizedOperations::from_flag(request.include_authorized_operations);
     Reply::later(async move {
@@ -60,7 +60,7 @@ fn to_response_member(image: &Image, member: &MemberDescription) -> Member {
     }
 }
 
-fn to_response_assignment(image: &Image, units: &Units) -> Assignment {
+fn to_response_assignment(image: &Image, units: &AssignmentUnits) -> Assignment {
     let topic =
         |(topic_id, topic_name, partitions)| TopicPartitions { topic_id, topic_name, partitions };
     Assignment { topic_partitions: partitions_by_topic(image, units).map(topic).collect() }

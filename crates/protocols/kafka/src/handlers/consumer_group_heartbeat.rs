@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use broker::groups::managed::{Heartbeat, Kind, Source, Units};
+use broker::groups::managed::{AssignmentUnits, GroupType, Heartbeat, UnitSource};
 use uuid::Uuid;
 use wire::Str;
 use wire::messages::consumer_group_heartbeat::{
@@ -31,10 +31,11 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     let member_id = match (context.version, request.member_epoch, request.member_id.as_str()) {
         (0, 0, "") => Str::from(Uuid::from_bytes(broker.env().random.id()).to_string()),
-        _ => request.member_id.detach(),
+        _ => request.member_id.deep_copy(),
     };
-    let to_owned_partitions =
-        |topic: TopicPartitions| Source::Topic(topic.topic_id.into_bytes()).units(topic.partitions);
+    let to_owned_partitions = |topic: TopicPartitions| {
+        UnitSource::Topic(topic.topic_id.into_bytes()).units(topic.partitions)
+    };
     let heartbeat = Box::new(Heartbeat {
         instance_id: request.instance_id.as_ref().map(to_arc_str),
         rack_id: request.rack_id.as_ref().map(to_arc_str),
@@ -47,7 +48,7 @@ pub(crate) fn handle(
             .map(|owned| collect_owned(owned.into_iter().flat_map(to_owned_partitions))),
         ..base_heartbeat(
             &context,
-            Kind::Consumer,
+            GroupType::Consumer,
             &request.group_id,
             &member_id,
             request.member_epoch,
@@ -68,7 +69,7 @@ pub(crate) fn handle(
     })
 }
 
-fn to_response_assignment(units: &Units) -> Assignment {
+fn to_response_assignment(units: &AssignmentUnits) -> Assignment {
     let topics = partitions_by_topic_id(units)
         .map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions });
     Assignment { topic_partitions: topics.collect() }

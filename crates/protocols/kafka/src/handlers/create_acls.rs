@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use broker::access::{Acl, AclFilter, Change, NameFilter};
+use broker::access::{Acl, AclFilter, PatternTypeFilter, PolicyChange};
 use wire::messages::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 
 use super::policy_fields::{apply_change_sets, ensure_authorization_enabled, parse_acl_filter};
@@ -31,7 +31,7 @@ pub(crate) fn handle(
             enum_fields,
             [&creation.resource_name, &creation.principal, &creation.host].map(Some),
         )?);
-        Ok(vec![Change::AddAcl(
+        Ok(vec![PolicyChange::AddAcl(
             acl.ok_or_else(|| ApiError::invalid_request("ANY and MATCH are only for filters."))?,
         )])
     });
@@ -53,10 +53,10 @@ fn to_exact_acl(filter: AclFilter) -> Option<Acl> {
     Some(Acl {
         kind: filter.kind?,
         name: filter.name?,
-        is_prefix: match filter.by {
-            NameFilter::Literal => false,
-            NameFilter::Prefixed => true,
-            NameFilter::Any | NameFilter::Covering => return None,
+        is_prefix: match filter.name_match {
+            PatternTypeFilter::Literal => false,
+            PatternTypeFilter::Prefixed => true,
+            PatternTypeFilter::Any | PatternTypeFilter::Covering => return None,
         },
         principal: filter.principal?,
         host: filter.host?,

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use broker::GrowTopic;
-use broker::admin::Mode;
+use broker::admin::ExecutionMode;
 use wire::Str;
 use wire::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
@@ -39,12 +39,12 @@ pub(crate) fn handle(
         .iter()
         .map(|name| {
             let api_error = ApiError::invalid_request("Duplicate topic name.");
-            topic_result(name.detach(), Err(api_error))
+            topic_result(name.deep_copy(), Err(api_error))
         })
         .collect();
 
     let broker = server.broker.clone();
-    let mode = Mode::of_flag(request.validate_only);
+    let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
     Reply::later(async move {
         let names: Vec<Str> = to_grow.iter().map(|topic| Str::from(&topic.name)).collect();
         let outcomes = context.execute_admin(&broker, to_grow, mode).await;

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use broker::admin::Mode;
+use broker::admin::ExecutionMode;
 use broker::config::BrokerConfig;
 use broker::{CreateTopic, CreatedTopic};
 use wire::messages::create_topics::{
@@ -54,17 +54,17 @@ pub(crate) fn handle(
         };
         match parsed {
             Ok(topic) => to_create.push(topic),
-            Err(api_error) => results.push(error_result(topic.name.detach(), api_error)),
+            Err(api_error) => results.push(error_result(topic.name.deep_copy(), api_error)),
         }
     }
 
     for name in duplicates {
         let api_error = ApiError::invalid_request("Duplicate topic name.");
-        results.push(error_result(name.detach(), api_error));
+        results.push(error_result(name.deep_copy(), api_error));
     }
 
     let broker = server.broker.clone();
-    let mode = Mode::of_flag(request.validate_only);
+    let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
     Reply::later(async move {
         let names_and_configs: Vec<_> =
             to_create.iter().map(|topic| (topic.name.clone(), topic.configs.clone())).collect();
@@ -161,7 +161,7 @@ fn detailed_result(
             name: Str::from_static(config.name),
             value: if config.sensitive { None } else { config.value.map(Str::from) },
             read_only: config.read_only,
-            config_source: config.source.kafka_number(),
+            config_source: config.source.wire_code(),
             is_sensitive: config.sensitive,
         });
     CreatableTopicResult {

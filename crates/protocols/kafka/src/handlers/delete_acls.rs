@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use broker::access::{Acl, Change};
+use broker::access::{Acl, PolicyChange};
 use wire::messages::delete_acls::{
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
 };
@@ -50,13 +50,13 @@ pub(crate) fn handle(
             let filter = policy.clone().and(filter);
             let selected = filter.map(|acl_filter| {
                 remaining_acls
-                    .extract_if(.., |acl| acl_filter.selects(acl))
+                    .extract_if(.., |acl| acl_filter.matches(acl))
                     .cloned()
                     .collect::<Vec<_>>()
             });
             matching_acls_by_filter.push(selected.iter().flatten().map(to_matching_acl).collect());
             change_sets
-                .push(selected.map(|acls| acls.into_iter().map(Change::RemoveAcl).collect()));
+                .push(selected.map(|acls| acls.into_iter().map(PolicyChange::RemoveAcl).collect()));
         }
 
         let results = apply_change_sets(&broker, &context, change_sets)

@@ -32,7 +32,7 @@ pub(crate) fn handle(
     mut request: DeleteRecordsRequest,
 ) -> Reply {
     for topic in &mut request.topics {
-        topic.name = topic.name.detach();
+        topic.name = topic.name.deep_copy();
     }
     let broker = server.broker.clone();
     Reply::later(async move {
@@ -56,7 +56,7 @@ fn delete_all_partitions(broker: &Broker, request: DeleteRecordsRequest) -> Dele
             Ok(topic) => {
                 let cleanup = topic.config().log.cleanup;
                 let policy_allows_delete = cleanup.delete || !cleanup.compact;
-                let replica = topic.partition(partition.partition_index);
+                let replica = topic.leader_partition(partition.partition_index);
                 partition_result(
                     partition,
                     delete_partition_records(

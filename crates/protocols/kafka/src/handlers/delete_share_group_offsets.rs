@@ -22,7 +22,7 @@ pub(crate) fn handle(
     request: DeleteShareGroupOffsetsRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let group = request.group_id.detach();
+    let group = request.group_id.deep_copy();
     let names: BTreeSet<String> =
         request.topics.iter().map(|topic| topic.topic_name.to_string()).collect();
     Reply::later(async move {

@@ -8,7 +8,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use broker::admin::{DeleteTopic, Mode};
+use broker::admin::{DeleteTopic, ExecutionMode};
 use broker::{Image, TopicId};
 use uuid::Uuid;
 use wire::messages::delete_topics::{
@@ -62,7 +62,7 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     Reply::later(async move {
         let deletions = to_delete.iter().map(|to_delete| to_delete.topic.clone()).collect();
-        let outcomes = context.execute_admin(&broker, deletions, Mode::Apply).await;
+        let outcomes = context.execute_admin(&broker, deletions, ExecutionMode::Apply).await;
         for (to_delete, outcome) in to_delete.into_iter().zip(outcomes) {
             results.push(match outcome {
                 Ok(()) => DeletableTopicResult {
@@ -99,7 +99,7 @@ fn unique_identifiers(
     let mut identifiers = Vec::new();
     if version < TOPIC_IDS_SINCE {
         identifiers
-            .extend(request.topic_names.iter().map(|name| TopicIdentifier::Name(name.detach())));
+            .extend(request.topic_names.iter().map(|name| TopicIdentifier::Name(name.deep_copy())));
     }
 
     for topic in request.topics {
@@ -111,12 +111,12 @@ fn unique_identifiers(
             }
             None => identifiers.push(TopicIdentifier::Id(topic.topic_id)),
             Some(name) if topic.topic_id.is_nil() => {
-                identifiers.push(TopicIdentifier::Name(name.detach()));
+                identifiers.push(TopicIdentifier::Name(name.deep_copy()));
             }
             Some(name) => {
                 let message = "You may not specify both topic name and topic id.";
                 let mut result = error_result(
-                    TopicIdentifier::Name(name.detach()),
+                    TopicIdentifier::Name(name.deep_copy()),
                     ApiError::invalid_request(message),
                 );
                 result.topic_id = topic.topic_id;

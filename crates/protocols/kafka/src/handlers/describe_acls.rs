@@ -45,7 +45,7 @@ fn find_matching_acls(
     )?;
 
     let mut resources: Vec<DescribeAclsResource> = Vec::new();
-    for acl in broker.guard().policy().acls().iter().filter(|acl| filter.selects(acl)) {
+    for acl in broker.guard().policy().acls().iter().filter(|acl| filter.matches(acl)) {
         let resource_type = acl.kind.number();
         let (pattern_type, permission_type) = pattern_and_permission_types(acl);
         let description = AclDescription {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use broker::access::Entity;
+use broker::access::QuotaEntity;
 use wire::messages::describe_client_quotas::{
     ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData,
     EntryData, ValueData,
@@ -32,7 +32,7 @@ pub(crate) fn handle(
             (EXACT, Some(_)) | (DEFAULT | ANY, None)
         )
     };
-    let filter_entity = Entity::from_parts(
+    let filter_entity = QuotaEntity::from_parts(
         components
             .iter()
             .map(|component| (component.entity_type.as_str(), component.r#match.as_deref())),
@@ -51,7 +51,7 @@ pub(crate) fn handle(
             .iter()
             .any(|component| component.entity_type == *kind && component.match_type == ANY)
     };
-    let is_selected = |entity: &Entity| {
+    let is_selected = |entity: &QuotaEntity| {
         (!request.strict || entity.parts().count() == components.len())
             && filter_entity.parts().all(|(kind, name)| {
                 entity.parts().any(|(part_kind, part_name)| {

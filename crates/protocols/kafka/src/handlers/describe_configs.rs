@@ -61,12 +61,12 @@ fn describe_resource(
             }
             Ok(broker.settings().describe_topic_config(name))
         }
-        BROKER if name.is_empty() => Ok(broker.settings().describe_every_broker_config()),
+        BROKER if name.is_empty() => Ok(broker.settings().describe_cluster_default_config()),
         BROKER => match name.parse::<i32>() {
-            Ok(id) if id == broker.node().0 => Ok(broker.settings().describe_broker_config()),
+            Ok(id) if id == broker.node_id().0 => Ok(broker.settings().describe_broker_config()),
             Ok(id) => Err(ApiError::invalid_request(format!(
                 "Unexpected broker id, expected {} or empty string, but received {id}",
-                broker.node()
+                broker.node_id()
             ))),
             Err(_) => Err(invalid_broker_id_error(name)),
         },
@@ -74,10 +74,10 @@ fn describe_resource(
             Err(ApiError::invalid_request("Broker id must not be empty"))
         }
         BROKER_LOGGER => match name.parse::<i32>() {
-            Ok(id) if id == broker.node().0 => Ok(Vec::new()),
+            Ok(id) if id == broker.node_id().0 => Ok(Vec::new()),
             Ok(id) => Err(ApiError::invalid_request(format!(
                 "Unexpected broker id, expected {} but received {id}",
-                broker.node()
+                broker.node_id()
             ))),
             Err(_) => Err(invalid_broker_id_error(name)),
         },
@@ -132,17 +132,17 @@ fn to_response_config(
         name: Str::from_static(config.name),
         value: if config.sensitive { None } else { config.value.map(Str::from) },
         read_only: config.read_only,
-        config_source: config.source.kafka_number(),
+        config_source: config.source.wire_code(),
         is_sensitive: config.sensitive,
         synonyms: synonyms
             .into_iter()
             .map(|synonym| DescribeConfigsSynonym {
                 name: Str::from_static(synonym.name),
                 value: if config.sensitive { None } else { synonym.value.map(Str::from) },
-                source: synonym.source.kafka_number(),
+                source: synonym.source.wire_code(),
             })
             .collect(),
-        config_type: config.value_type.kafka_number(),
+        config_type: config.value_type.wire_code(),
         documentation: options.documentation.then(|| Str::from_static(config.documentation)),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use broker::access::{Secret, Token};
+use broker::access::{DelegationToken, Secret};
 use wire::messages::describe_delegation_token::{
     DescribeDelegationTokenRequest, DescribeDelegationTokenResponse, DescribedDelegationToken,
     DescribedDelegationTokenRenewer,
@@ -22,7 +22,7 @@ pub(crate) fn handle(
     context: RequestContext,
     request: DescribeDelegationTokenRequest,
 ) -> Reply {
-    let visible_tokens = server.broker.accounts().tokens(&context.caller(&server.broker));
+    let visible_tokens = server.broker.accounts().describe_tokens(&context.caller(&server.broker));
     let owners: HashSet<String> = request
         .owners
         .iter()
@@ -30,7 +30,7 @@ pub(crate) fn handle(
         .map(|owner| format!("{}:{}", owner.principal_type, owner.principal_name))
         .collect();
 
-    let is_requested = |token: &Token| {
+    let is_requested = |token: &DelegationToken| {
         request.owners.is_none() || token.principals().any(|principal| owners.contains(principal))
     };
     let selected = visible_tokens.iter().flatten().filter(|(token, _)| is_requested(token));
@@ -46,7 +46,11 @@ pub(crate) fn handle(
 }
 
 /// Converts a token and its secret for a response of this version.
-fn to_response_token(token: &Token, secret: &Secret, version: i16) -> DescribedDelegationToken {
+fn to_response_token(
+    token: &DelegationToken,
+    secret: &Secret,
+    version: i16,
+) -> DescribedDelegationToken {
     let (principal_type, principal_name) = split_principal(&token.owner);
     let requester = split_principal(if version >= REQUESTER_SINCE { &token.requester } else { "" });
     let renewer = |(principal_type, principal_name)| DescribedDelegationTokenRenewer {

@@ -60,7 +60,7 @@ fn describe_log_dir(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> Describe
         }
     };
     // A directory is fenced after an I/O error.
-    if dir.fenced().is_some() {
+    if dir.fatal_error().is_some() {
         error = ErrorCode::KafkaStorageError;
     }
 
@@ -117,19 +117,20 @@ fn describe_topic_in_dir(
 
         let replica_move = broker
             .moves()
-            .move_of(replica)
+            .pending_move_of(replica)
             .filter(|replica_move| Arc::ptr_eq(&replica_move.target, storage))?;
         Some(DescribeLogDirsPartition {
             partition_index,
-            partition_size: size(replica_move.progress.bytes.load(Ordering::Relaxed)),
-            offset_lag: (replica.own_end().0 - replica_move.progress.end.load(Ordering::Relaxed))
-                .max(0),
+            partition_size: size(replica_move.progress.bytes_copied.load(Ordering::Relaxed)),
+            offset_lag: (replica.stored_end().0
+                - replica_move.progress.copied_end.load(Ordering::Relaxed))
+            .max(0),
             is_future_key: true,
         })
     };
 
     let partitions: Vec<_> = topic
-        .partitions()
+        .local_partitions()
         .iter()
         .filter(|replica| is_requested(replica.id().index))
         .filter_map(describe)

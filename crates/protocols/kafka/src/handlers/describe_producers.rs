@@ -29,7 +29,7 @@ pub(crate) fn handle(
         let topic = server.broker.topic(TopicRef::Name(&requested_topic.name));
         let partitions = requested_topic.partition_indexes.iter().map(|partition_index| {
             let topic = topic.as_ref().map_err(|error| *error);
-            let replica = topic.and_then(|topic| topic.partition(*partition_index));
+            let replica = topic.and_then(|topic| topic.leader_partition(*partition_index));
             let partition_log =
                 replica.and_then(|replica| replica.log().map_err(|_| PartitionError::Offline));
             let outcome = partition_log.as_ref().map(|_| ()).map_err(ApiError::from_error);

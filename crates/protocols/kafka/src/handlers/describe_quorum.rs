@@ -31,7 +31,7 @@ pub(crate) fn handle(
     context: RequestContext,
     request: DescribeQuorumRequest,
 ) -> Reply {
-    let status = server.broker.member().quorum_status();
+    let status = server.broker.local_node().quorum_status();
     let now = server.broker.env().clock.wall_ms();
     let topics = request.topics.into_iter().map(|topic| {
         let is_metadata_topic = *topic.topic_name == *METADATA_TOPIC;

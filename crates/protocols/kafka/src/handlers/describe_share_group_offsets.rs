@@ -74,7 +74,7 @@ async fn describe_group_offsets(
     let without_state =
         |partition_index| Partition { partition_index, start_offset: -1, ..Partition::default() };
     let with_state = described.into_iter().map(|(state, lag)| {
-        let start_offset = state.start_field();
+        let start_offset = state.encoded_start_offset();
         let leader_epoch = state.leader_epoch.0;
         let lag = lag.unwrap_or(-1);
         (

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use broker::admin::{ElectLeaders, Election, Mode};
-use broker::{Image, Refusal, TopicId};
+use broker::admin::{ElectLeaders, ElectionType, ExecutionMode};
+use broker::{ControllerError, Image, TopicId};
 use wire::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
     TopicPartitions,
@@ -30,8 +30,8 @@ pub(crate) fn handle(
     request: ElectLeadersRequest,
 ) -> Reply {
     let election = match request.election_type {
-        PREFERRED => Election::Preferred,
-        UNCLEAN => Election::Unclean,
+        PREFERRED => ElectionType::Preferred,
+        UNCLEAN => ElectionType::Unclean,
         _ => {
             return Reply::Now(
                 context.encode_response(&error_response(&context, ErrorCode::InvalidRequest)),
@@ -50,7 +50,7 @@ pub(crate) fn handle(
 
     Reply::later(async move {
         match context
-            .execute_one_admin(&broker, ElectLeaders { partitions, election }, Mode::Apply)
+            .execute_one_admin(&broker, ElectLeaders { partitions, election }, ExecutionMode::Apply)
             .await
         {
             Ok(elected) => {
@@ -81,10 +81,11 @@ fn existing_partitions(
             match topic.filter(|topic| topic.partition(partition_index).is_some()) {
                 Some(topic) => existing.push((topic.id, partition_index)),
                 None => {
-                    let error = Refusal::UnknownTopic { name: requested_topic.topic.to_string() };
+                    let error =
+                        ControllerError::UnknownTopic { name: requested_topic.topic.to_string() };
                     add_result(
                         results,
-                        requested_topic.topic.detach(),
+                        requested_topic.topic.deep_copy(),
                         partition_index,
                         Err(error),
                     );
@@ -100,7 +101,7 @@ fn add_result(
     results: &mut Vec<ReplicaElectionResult>,
     topic: Str,
     partition_id: i32,
-    outcome: Result<(), Refusal>,
+    outcome: Result<(), ControllerError>,
 ) {
     let result = PartitionResult {
         partition_id,

@@ -40,14 +40,14 @@ pub(crate) fn handle(
         commit: request.committed,
         version: if context.version >= EPOCH_BUMP_SINCE { TRANSACTION_V2 } else { TRANSACTION_V0 },
         starts: Default::default(),
-        checked: None,
-        fresh: None,
+        checked_transaction: None,
+        unused_producer_id: None,
     });
 
     let broker = server.broker.clone();
-    let transactional_id = request.transactional_id.detach();
+    let transactional_id = request.transactional_id.deep_copy();
     Reply::later(async move {
-        let reply = broker.transactions().transaction(end_request).await;
+        let reply = broker.transactions().handle_client_request(end_request).await;
         if let TransactionReply::End(Ok(producer)) = reply {
             context.abort_transaction_on_logout(&broker, &transactional_id, producer);
         }

@@ -20,16 +20,16 @@ pub(crate) fn handle(
     context: RequestContext,
     request: EnvelopeRequest,
 ) -> Reply {
-    if let Some(request) = request.request_data.strip_prefix(broker::ADMINISTERED)
+    if let Some(request) = request.request_data.strip_prefix(broker::ADMIN_REQUEST_PREFIX)
         && let Some(payload) =
-            server.broker.inbox().administer(context.caller(&server.broker), request)
+            server.broker.admin_dispatcher().dispatch(context.caller(&server.broker), request)
     {
         return Reply::later(async move {
             context.encode_response(&envelope_response(Some(payload.await)))
         });
     }
 
-    let is_recovery_query = broker::questions::is_question(&request.request_data);
+    let is_recovery_query = broker::questions::is_operator_request(&request.request_data);
     if !is_recovery_query && *server.listener_name != *server.broker.config().node_listener {
         let response = EnvelopeResponse {
             error_code: ErrorCode::ClusterAuthorizationFailed.number(),
@@ -46,9 +46,9 @@ pub(crate) fn handle(
         return upgrade_connection(&context, NodeProtocol::Link(hello));
     }
 
-    let messages = broker::NodeMessages::Running(server.broker.clone());
+    let messages = broker::NodeMessageHandler::Running(server.broker.clone());
     Reply::later(async move {
-        let payload = messages.answer(&request.request_data).await;
+        let payload = messages.handle_message(&request.request_data).await;
         context.encode_response(&envelope_response(payload))
     })
 }

@@ -27,8 +27,8 @@ use std::time::Duration;
 
 use broker::access::Action;
 use broker::limits::FETCH_WAIT_MAX;
-use broker::read::{Isolation, STORED_LEVEL, wait_for_more};
-use broker::{Broker, Partition, TopicId, TopicRef, Wait};
+use broker::read::{Isolation, STORED_ISOLATION_LEVEL, wait_for_records};
+use broker::{Broker, DiskWait, Partition, TopicId, TopicRef};
 use futures_util::future::select_all;
 use wire::messages::fetch::{
     AbortedTransaction, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
@@ -67,10 +67,10 @@ pub(super) fn parse_isolation_level(level: i8) -> Isolation {
 /// Records the first topics of a request in the activity of its connection, which operators see.
 pub(super) fn record_topic_reads<'a>(broker: &Broker, topics: impl Iterator<Item = TopicRef<'a>>) {
     for topic in topics
-        .take(broker::activity::READS_MAX)
+        .take(broker::activity::USED_NAMES_MAX)
         .filter_map(|topic_ref| broker.topic(topic_ref).ok())
     {
-        broker::activity::note_topic(&topic.name);
+        broker::activity::record_topic_read(&topic.name);
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn handle(
     let now = broker.env().clock.monotonic();
 
     // The stored isolation level is Walser's extension for mirrors. It also returns hidden records, of all producers, which consumers must not get yet. So it needs a cluster permission.
-    if request.isolation_level == STORED_LEVEL
+    if request.isolation_level == STORED_ISOLATION_LEVEL
         && let Some(authorizer) = &context.authorizer
         && let Err(error) = authorizer.check_cluster(Action::DescribeConfigs)
     {
@@ -110,11 +110,11 @@ pub(crate) fn handle(
     }
     record_topic_reads(&broker, allowed_topics(&plan, params));
 
-    let mut attempt = ReadAttempt::run(&broker, &plan, params, Wait::Never);
+    let mut attempt = ReadAttempt::run(&broker, &plan, params, DiskWait::Never);
     let can_respond = attempt.is_satisfied(params) || max_wait.is_zero();
     if !attempt.needs_disk
         && can_respond
-        && attempt.load_batches(copy_bytes_max(&broker), Wait::Never)
+        && attempt.load_batches(copy_bytes_max(&broker), DiskWait::Never)
     {
         return Reply::Now(encode_fetch_response(server, &context, &plan, attempt, params));
     }
@@ -150,7 +150,7 @@ fn fetch_params(broker: &Broker, version: i16, request: &FetchRequest) -> FetchP
         can_wait: request.max_wait_ms > 0,
         bytes_max: size(request.max_bytes).min(broker.config().fetch_max_bytes),
         isolation: match request.isolation_level {
-            STORED_LEVEL => Isolation::Stored,
+            STORED_ISOLATION_LEVEL => Isolation::Stored,
             level => parse_isolation_level(level),
         },
         uses_topic_ids: version >= TOPIC_IDS_SINCE,
@@ -217,14 +217,14 @@ impl DelayedFetch {
         }
 
         let copy_max = copy_bytes_max(&self.broker);
-        if !attempt.load_batches(copy_max, Wait::Never) {
+        if !attempt.load_batches(copy_max, DiskWait::Never) {
             // The batches have left the page cache since they were found, so read again on a thread that may block.
             let broker = self.broker.clone();
             let plan = self.plan.clone();
             let params = self.params;
             let repeated = self.broker.cold_reads().run(move || {
-                let mut attempt = ReadAttempt::run(&broker, &plan, params, Wait::ForDisk);
-                attempt.load_batches(copy_max, Wait::ForDisk);
+                let mut attempt = ReadAttempt::run(&broker, &plan, params, DiskWait::Allowed);
+                attempt.load_batches(copy_max, DiskWait::Allowed);
                 attempt
             });
             attempt = repeated.await?;
@@ -240,14 +240,14 @@ impl DelayedFetch {
     /// Reads all partitions of the fetch on this thread. If that would block on the disk, repeats the read on the thread pool for cold reads.
     async fn read_partitions(&self) -> io::Result<ReadAttempt> {
         let params = self.params;
-        let attempt = ReadAttempt::run(&self.broker, &self.plan, params, Wait::Never);
+        let attempt = ReadAttempt::run(&self.broker, &self.plan, params, DiskWait::Never);
         if !attempt.needs_disk {
             return Ok(attempt);
         }
 
         let broker = self.broker.clone();
         let plan = self.plan.clone();
-        let read_from_disk = move || ReadAttempt::run(&broker, &plan, params, Wait::ForDisk);
+        let read_from_disk = move || ReadAttempt::run(&broker, &plan, params, DiskWait::Allowed);
         self.broker.cold_reads().run(read_from_disk).await
     }
 
@@ -261,11 +261,11 @@ impl DelayedFetch {
         let until_enough = async {
             loop {
                 if downloads.is_empty() {
-                    wait_for_more(&watermarks).await;
+                    wait_for_records(&watermarks).await;
                 } else {
                     tokio::select! {
-                        () = wait_for_more(&watermarks) => {}
-                        _ = select_all(downloads.drain(..).map(|download| Box::pin(download.ended()))) => {}
+                        () = wait_for_records(&watermarks) => {}
+                        _ = select_all(downloads.drain(..).map(|download| Box::pin(download.wait()))) => {}
                     }
                 }
 
@@ -398,7 +398,7 @@ fn partition_response(
     };
 
     if let Some(log) = result.log {
-        log.count_out(records.len());
+        log.count_consumed(records.len());
     }
 
     PartitionData {
@@ -409,7 +409,7 @@ fn partition_response(
         aborted_transactions: (params.isolation == Isolation::Committed).then(|| {
             let aborted = fetched.aborted.iter().map(|aborted| AbortedTransaction {
                 producer_id: aborted.producer_id.0,
-                first_offset: aborted.first.0,
+                first_offset: aborted.first_offset.0,
             });
             aborted.collect()
         }),

@@ -61,7 +61,7 @@ pub(crate) fn handle(
         );
     }
 
-    let keys: Vec<Str> = keys.iter().map(Str::detach).collect();
+    let keys: Vec<Str> = keys.iter().map(Str::deep_copy).collect();
     Reply::later(async move {
         ensure_internal_topic(&broker, topic).await;
         encode_coordinators(&context, find_coordinators(&broker, &listener_name, topic, keys))
@@ -99,7 +99,7 @@ fn find_coordinators(
     let image = broker.image();
     let partition_of = |key: &str| match topic {
         TRANSACTION_STATE_TOPIC => broker.transactions().partition_of(key),
-        SHARE_STATE_TOPIC => broker.queues().queue_shard_of(parse_share_group(key)?),
+        SHARE_STATE_TOPIC => broker.queues().state_partition_of(parse_share_group(key)?),
         _ => broker.groups().partition_of(key),
     };
     let find = |key: Str| {

@@ -27,8 +27,8 @@ pub(crate) fn handle(
     };
 
     let broker = server.broker.clone();
-    let group_id = request.group_id.detach();
-    let member_id = request.member_id.detach();
+    let group_id = request.group_id.deep_copy();
+    let member_id = request.member_id.deep_copy();
     Reply::later(async move {
         let error = match broker.groups().request(GroupRequest::Heartbeat(heartbeat)).await {
             GroupReply::Heartbeat(outcome) => outcome.error_code(),

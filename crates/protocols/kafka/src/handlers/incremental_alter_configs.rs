@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use broker::admin::Mode;
-use broker::{AlterRequest, Broker, RequestedChange, RequestedEdit};
+use broker::admin::ExecutionMode;
+use broker::{AlterConfigRequest, Broker, RequestedChange, RequestedEdit};
 use wire::Str;
 use wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, AlterableConfig,
@@ -50,7 +50,7 @@ pub(crate) fn handle(
     }
 
     let broker = server.broker.clone();
-    let mode = Mode::of_flag(request.validate_only);
+    let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
     Reply::later(async move {
         let outcomes = alterations.apply(&broker, &context, mode).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
@@ -68,7 +68,7 @@ pub(crate) fn handle(
 fn to_alter_request(
     broker: &Broker,
     resource: &AlterConfigsResource,
-) -> Result<AlterRequest, ApiError> {
+) -> Result<AlterConfigRequest, ApiError> {
     let has_value =
         |config: &AlterableConfig| config.config_operation == DELETE || config.value.is_some();
     check_config_keys(resource.configs.iter().map(|config| (&config.name, has_value(config))))?;
@@ -85,5 +85,5 @@ fn to_alter_request(
         };
         edits.push((config.name.to_string(), edit));
     }
-    Ok(AlterRequest { resource: target, change: RequestedChange::Incremental(edits) })
+    Ok(AlterConfigRequest { resource: target, change: RequestedChange::Incremental(edits) })
 }

@@ -37,7 +37,8 @@ pub(crate) fn handle(
     if let Some(init) = to_coordinator_request(&request) {
         return Reply::later(async move {
             let id = init.transactional_id.clone();
-            let reply = broker.transactions().transaction(TransactionRequest::Init(init)).await;
+            let reply =
+                broker.transactions().handle_client_request(TransactionRequest::Init(init)).await;
             if let TransactionReply::Init(Ok(producer)) = reply {
                 context.abort_transaction_on_logout(&broker, &id, producer);
             }
@@ -60,7 +61,7 @@ pub(crate) fn handle(
     }
 
     Reply::later(async move {
-        let response = match broker.member().next_producer_id().await {
+        let response = match broker.local_node().next_producer_id().await {
             Ok(id) => InitProducerIdResponse {
                 producer_id: id.0,
                 producer_epoch: 0,
@@ -84,8 +85,8 @@ fn to_coordinator_request(request: &InitProducerIdRequest) -> Option<InitRequest
     Some(InitRequest {
         transactional_id,
         timeout_ms: request.transaction_timeout_ms,
-        known: (epoch != ProducerEpoch::NONE).then_some(Producer { id, epoch }),
-        fresh: None,
+        current_producer: (epoch != ProducerEpoch::NONE).then_some(Producer { id, epoch }),
+        unused_producer_id: None,
     })
 }
 

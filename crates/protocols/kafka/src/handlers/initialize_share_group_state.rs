@@ -12,7 +12,10 @@ super::share_state::handler!(Reset: InitializeShareGroupStateRequest => Initiali
 
 /// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
 fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState> {
-    Some(QueueState { state_epoch: data.state_epoch, ..state.starting_at(data.start_offset) })
+    Some(QueueState {
+        state_epoch: data.state_epoch,
+        ..state.with_encoded_start_offset(data.start_offset)
+    })
 }
 
 /// The fields of the response that come from the stored state of a share partition.

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use broker::groups::{GroupReply, GroupRequest, JoinRequest, Joined, Protocol};
+use broker::groups::{GroupReply, GroupRequest, JoinRequest, JoinResponse, Protocol};
 use wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use wire::{ErrorCode, Str};
 
@@ -96,7 +96,7 @@ fn to_join_request(
 }
 
 /// The response to a successful join, with the fields that this version has.
-fn success_response(version: i16, joined: &Joined) -> JoinGroupResponse {
+fn success_response(version: i16, joined: &JoinResponse) -> JoinGroupResponse {
     let members = joined.members.iter().map(|member| JoinGroupResponseMember {
         member_id: to_wire_str(&member.member_id),
         group_instance_id: member.instance_id.as_deref().map(to_wire_str),

@@ -28,15 +28,15 @@ impl Leadership {
         partition: &PartitionImage,
     ) -> Leadership {
         let health = match broker.log_dirs() {
-            log_dirs if log_dirs.all_work() => ReplicaHealth::Works,
-            log_dirs => log_dirs.health(topic, partition_index),
+            log_dirs if log_dirs.are_all_healthy() => ReplicaHealth::Online,
+            log_dirs => log_dirs.replica_health(topic, partition_index),
         };
-        let local_node = broker.node();
+        let local_node = broker.node_id();
         let is_readable = |node: NodeId| {
             image.is_alive(node) && (node != local_node || health != ReplicaHealth::Offline)
         };
         let is_healthy = |node: NodeId| {
-            image.is_alive(node) && (node != local_node || health == ReplicaHealth::Works)
+            image.is_alive(node) && (node != local_node || health == ReplicaHealth::Online)
         };
 
         // A leader that cannot write can still be read from.

@@ -25,7 +25,7 @@ pub(crate) fn handle(
     let filter = ListFilter {
         states: to_strings(&request.states_filter),
         types: to_strings(&request.types_filter),
-        has_interests: false,
+        includes_subscriptions: false,
     };
     let groups = server.broker.groups().clone();
     Reply::later(async move {

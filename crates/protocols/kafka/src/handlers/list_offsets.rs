@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::error::PartitionError;
-use broker::offsets::{OffsetAt, TimedOffset, find};
-use broker::read::check_epoch;
+use broker::offsets::{OffsetSpec, TimedOffset, find_local_offset};
+use broker::read::check_leader_epoch;
 use broker::{Partition, Topic, TopicRef};
 use futures_util::StreamExt;
 use records::{LeaderEpoch, Timestamp};
@@ -72,7 +72,8 @@ pub(crate) fn handle(
                     // The search replaces this if it ends in time.
                     return Err(ErrorCode::RequestTimedOut);
                 }
-                find(&replica, offset_spec, isolation).map_err(|error| error.error_code())
+                find_local_offset(&replica, offset_spec, isolation)
+                    .map_err(|error| error.error_code())
             });
             partitions.push(partition_response(index, result, context.version));
         }
@@ -87,7 +88,7 @@ pub(crate) fn handle(
 
     // The response must not keep the receive buffer alive while it waits.
     for topic in &mut response.topics {
-        topic.name = topic.name.detach();
+        topic.name = topic.name.deep_copy();
     }
 
     let replicas = server.broker.replicas().clone();
@@ -135,15 +136,15 @@ fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
 }
 
 /// Parses the timestamp field of ListOffsets: a time, or a negative special value. Fails if the request's version does not have that value.
-fn parse_timestamp(timestamp: i64, version: i16) -> Result<OffsetAt, ErrorCode> {
+fn parse_timestamp(timestamp: i64, version: i16) -> Result<OffsetSpec, ErrorCode> {
     let (offset_spec, first_version) = match timestamp {
-        -1 => (OffsetAt::Latest, 1),
-        -2 => (OffsetAt::Earliest, 1),
-        -3 => (OffsetAt::MaxTimestamp, 7),
-        -4 => (OffsetAt::EarliestLocal, 8),
-        -5 => (OffsetAt::LastTiered, 9),
-        -6 => (OffsetAt::EarliestPendingUpload, 11),
-        time if time >= 0 => (OffsetAt::Time(Timestamp(time)), 1),
+        -1 => (OffsetSpec::Latest, 1),
+        -2 => (OffsetSpec::Earliest, 1),
+        -3 => (OffsetSpec::MaxTimestamp, 7),
+        -4 => (OffsetSpec::EarliestLocal, 8),
+        -5 => (OffsetSpec::LastTiered, 9),
+        -6 => (OffsetSpec::EarliestPendingUpload, 11),
+        time if time >= 0 => (OffsetSpec::Time(Timestamp(time)), 1),
         _ => return Err(ErrorCode::UnsupportedVersion),
     };
     if version >= first_version { Ok(offset_spec) } else { Err(ErrorCode::UnsupportedVersion) }
@@ -154,10 +155,10 @@ fn leader_replica(
     topic: &Topic,
     requested: &ListOffsetsPartition,
 ) -> Result<Arc<Partition>, PartitionError> {
-    let partition = topic.partition(requested.partition_index)?;
+    let partition = topic.leader_partition(requested.partition_index)?;
     let client_epoch = (requested.current_leader_epoch >= 0)
         .then_some(LeaderEpoch(requested.current_leader_epoch));
-    check_epoch(&partition, client_epoch).map(|()| partition)
+    check_leader_epoch(&partition, client_epoch).map(|()| partition)
 }
 
 /// The response for one partition, with the fields and errors that this version knows.

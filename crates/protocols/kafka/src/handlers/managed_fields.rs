@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::groups::limits::OWNED_UNITS_MAX;
-use broker::groups::managed::{Description, Heartbeat, Kind, Refused, Source, Unit, Units};
+use broker::groups::managed::{
+    AssignmentUnit, AssignmentUnits, DetailedGroupError, GroupType, Heartbeat,
+    ManagedGroupDescription, UnitSource,
+};
 use broker::groups::{GroupReply, GroupRequest};
 use broker::{Broker, Image, TopicId};
 use uuid::Uuid;
@@ -17,7 +20,7 @@ use crate::request_context::RequestContext;
 /// Builds a heartbeat for the coordinator with the fields that consumer, share and streams groups have in common.
 pub(super) fn base_heartbeat(
     context: &RequestContext,
-    kind: Kind,
+    kind: GroupType,
     group: &str,
     member: &str,
     epoch: i32,
@@ -43,7 +46,7 @@ pub(super) fn to_arc_strs(names: &[Str]) -> Vec<Arc<str>> {
 }
 
 /// Collects the partitions or tasks that a member says it owns. Stops one above the limit, because each takes far more memory here than on the wire.
-pub(super) fn collect_owned(units: impl Iterator<Item = Unit>) -> Units {
+pub(super) fn collect_owned(units: impl Iterator<Item = AssignmentUnit>) -> AssignmentUnits {
     units.take(OWNED_UNITS_MAX + 1).collect()
 }
 
@@ -57,15 +60,17 @@ pub(super) fn to_millis(time: Duration) -> i32 {
 }
 
 /// The partitions of an assignment by topic.
-pub(super) fn partitions_by_topic_id(units: &Units) -> impl Iterator<Item = (Uuid, Vec<i32>)> {
-    let sources = Unit::by_source(units).into_iter();
+pub(super) fn partitions_by_topic_id(
+    units: &AssignmentUnits,
+) -> impl Iterator<Item = (Uuid, Vec<i32>)> {
+    let sources = AssignmentUnit::group_by_source(units).into_iter();
     sources.filter_map(|(source, partitions)| Some((Uuid::from_bytes(source.topic()?), partitions)))
 }
 
 /// The partitions of an assignment by topic, with each topic's name. Leaves out deleted topics.
 pub(super) fn partitions_by_topic(
     image: &Image,
-    assignment: &Units,
+    assignment: &AssignmentUnits,
 ) -> impl Iterator<Item = (Uuid, Str, Vec<i32>)> {
     partitions_by_topic_id(assignment).filter_map(|(id, partitions)| {
         Some((id, to_wire_str(&image.topic_by_id(TopicId(id))?.name), partitions))
@@ -74,16 +79,16 @@ pub(super) fn partitions_by_topic(
 
 /// Splits a streams assignment into its active and its standby tasks. `to_task_ids` converts a subtopology id and its partitions.
 pub(super) fn split_active_and_standby<T>(
-    assignment: &Units,
+    assignment: &AssignmentUnits,
     to_task_ids: fn(Str, Vec<i32>) -> T,
 ) -> (Vec<T>, Vec<T>) {
     let mut active = Vec::new();
     let mut standby = Vec::new();
-    for (source, partitions) in Unit::by_source(assignment) {
+    for (source, partitions) in AssignmentUnit::group_by_source(assignment) {
         match source {
-            Source::Active(id) => active.push(to_task_ids(to_wire_str(id), partitions)),
-            Source::Standby(id) => standby.push(to_task_ids(to_wire_str(id), partitions)),
-            Source::Topic(_) => {}
+            UnitSource::Active(id) => active.push(to_task_ids(to_wire_str(id), partitions)),
+            UnitSource::Standby(id) => standby.push(to_task_ids(to_wire_str(id), partitions)),
+            UnitSource::Topic(_) => {}
         }
     }
     (active, standby)
@@ -92,11 +97,12 @@ pub(super) fn split_active_and_standby<T>(
 /// Asks the coordinator to describe consumer, share or streams groups. A repeated id is described once, so that a small request cannot ask for a huge response.
 pub(super) fn describe_groups(
     broker: &Broker,
-    kind: Kind,
+    kind: GroupType,
     ids: &[Str],
-) -> impl Future<Output = Vec<(Str, Result<Description, Refused>)>> + use<> {
+) -> impl Future<Output = Vec<(Str, Result<ManagedGroupDescription, DetailedGroupError>)>> + use<> {
     let mut seen = HashSet::new();
-    let ids: Vec<Str> = ids.iter().filter(|id| seen.insert(id.as_str())).map(Str::detach).collect();
+    let ids: Vec<Str> =
+        ids.iter().filter(|id| seen.insert(id.as_str())).map(Str::deep_copy).collect();
     let groups = broker.groups().clone();
     async move {
         let mut described = Vec::with_capacity(ids.len());

@@ -157,7 +157,7 @@ impl RequestedTopics {
             RequestedTopics::All => RequestedTopics::All,
             RequestedTopics::Listed(identifiers) => {
                 let identifiers = identifiers.into_iter().map(|identifier| match identifier {
-                    TopicIdentifier::Name(name) => TopicIdentifier::Name(name.detach()),
+                    TopicIdentifier::Name(name) => TopicIdentifier::Name(name.deep_copy()),
                     TopicIdentifier::Id(id) => TopicIdentifier::Id(id),
                 });
                 RequestedTopics::Listed(identifiers.collect())
@@ -212,8 +212,11 @@ fn encode_metadata(
     let broker = &server.broker;
     // A node with a hung disk cannot store that it is fenced, so fence it in this response. The client then asks another node
     // next.
-    let corrected =
-        broker.member().quorum.is_cut_off_by_hung_disk().then(|| image.with_fenced(broker.node()));
+    let corrected = broker
+        .local_node()
+        .quorum
+        .is_cut_off_by_hung_disk()
+        .then(|| image.with_fenced(broker.node_id()));
     let image = corrected.as_ref().unwrap_or(image);
 
     let topics = match requested {

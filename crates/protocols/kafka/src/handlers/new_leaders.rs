@@ -46,7 +46,7 @@ impl<'a> LeaderHints<'a> {
             TopicRef::Id(id) => self.image.topic_by_id(id),
         };
         let partition = topic?.partition(partition)?;
-        let leader = partition.leader.filter(|leader| *leader != self.server.broker.node())?;
+        let leader = partition.leader.filter(|leader| *leader != self.server.broker.node_id())?;
         if !self.endpoints.iter().any(|node| node.id == leader.0) {
             self.endpoints.push(brokers::find_alive(
                 &self.image,

@@ -124,7 +124,7 @@ impl CommitResponseBuilder {
         }
 
         self.topics.push(OffsetCommitResponseTopic {
-            name: requested.name.detach(),
+            name: requested.name.deep_copy(),
             topic_id: requested.topic_id,
             partitions,
         });

@@ -72,7 +72,7 @@ fn missing_partitions(
     let exists = |index: i32| topic.is_some_and(|topic| topic.partition(index).is_some());
     let indexes = requested.partitions.iter().map(|partition| partition.partition_index);
     OffsetDeleteResponseTopic {
-        name: requested.name.detach(),
+        name: requested.name.deep_copy(),
         partitions: indexes
             .filter(|index| !exists(*index))
             .map(|index| OffsetDeleteResponsePartition {

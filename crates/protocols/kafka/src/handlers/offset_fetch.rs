@@ -139,7 +139,7 @@ impl PendingGroupFetch {
                 }
 
                 topics.push(OffsetFetchResponseTopics {
-                    name: topic.name.detach(),
+                    name: topic.name.deep_copy(),
                     topic_id: topic.topic_id,
                     partitions: topic
                         .partition_indexes

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use broker::error::PartitionError;
-use broker::read::check_epoch;
+use broker::read::check_leader_epoch;
 use broker::{Topic, TopicRef};
 use records::{LeaderEpoch, Offset};
 use wire::messages::offset_for_leader_epoch::{
@@ -62,9 +62,9 @@ fn end_offset_for_epoch(
     topic: &Topic,
     requested: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, PartitionError> {
-    let partition = topic.partition(requested.partition)?;
+    let partition = topic.leader_partition(requested.partition)?;
     let epoch = |value: i32| (value >= 0).then_some(LeaderEpoch(value));
-    check_epoch(&partition, epoch(requested.current_leader_epoch))?;
+    check_leader_epoch(&partition, epoch(requested.current_leader_epoch))?;
     let log = partition.log().map_err(|_| PartitionError::Offline)?;
     Ok(epoch(requested.leader_epoch).and_then(|epoch| partition.end_of_epoch(&log, epoch)))
 }

@@ -1,7 +1,7 @@
 //! What the handlers for users, ACLs and quotas share.
 
 use broker::Broker;
-use broker::access::{Acl, AclFilter, Action, Change, NameFilter, ResourceKind};
+use broker::access::{Acl, AclFilter, Action, PatternTypeFilter, PolicyChange, ResourceKind};
 use wire::{ErrorCode, Str};
 
 use crate::errors::ApiError;
@@ -39,11 +39,12 @@ pub(super) fn parse_acl_filter(
         }
     }
 
-    let patterns = [NameFilter::Covering, NameFilter::Literal, NameFilter::Prefixed];
+    let patterns =
+        [PatternTypeFilter::Covering, PatternTypeFilter::Literal, PatternTypeFilter::Prefixed];
     let [name, principal, host] = strings.map(|text| text.map(ToString::to_string));
     Ok(AclFilter {
         kind: parse_field("resource type", kind, ResourceKind::numbered(kind))?,
-        by: parse_field(
+        name_match: parse_field(
             "pattern type",
             pattern,
             patterns.into_iter().find(|candidate| *candidate as i8 == pattern),
@@ -63,15 +64,16 @@ pub(super) fn parse_acl_filter(
 
 /// The wire numbers of an ACL's pattern type and permission type.
 pub(super) fn pattern_and_permission_types(acl: &Acl) -> (i8, i8) {
-    let pattern = if acl.is_prefix { NameFilter::Prefixed } else { NameFilter::Literal };
+    let pattern =
+        if acl.is_prefix { PatternTypeFilter::Prefixed } else { PatternTypeFilter::Literal };
     (pattern as i8, if acl.allows { ALLOW } else { DENY })
 }
 
 /// The changes to the access policy for one entry of a request, or that entry's error.
-pub(super) type ChangeSet = Result<Vec<Change>, ApiError>;
+pub(super) type ChangeSet = Result<Vec<PolicyChange>, ApiError>;
 
 /// Returns the changes if the access policy accepts each of them, and otherwise the first error.
-pub(super) fn validate_changes(broker: &Broker, changes: Vec<Change>) -> ChangeSet {
+pub(super) fn validate_changes(broker: &Broker, changes: Vec<PolicyChange>) -> ChangeSet {
     let policy = broker.guard().policy();
     changes
         .iter()
@@ -96,7 +98,7 @@ pub(super) async fn apply_change_sets(
         .change_policy(&context.caller(broker), all_changes)
         .await
         .map(Vec::into_iter);
-    let mut take_outcome = |changes: Vec<Change>| {
+    let mut take_outcome = |changes: Vec<PolicyChange>| {
         let results = results.as_mut().map_err(|error| ApiError::from_error(&*error))?;
         let set_results: Vec<_> = results.take(changes.len()).collect();
         set_results

@@ -26,9 +26,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use broker::append::{Acknowledgement, Acks, Admission, Sender, append_from};
+use broker::append::{AckWait, Acks, BatchSender, TransactionVerification, append_from_sender};
 use broker::error::PartitionError;
-use broker::{AppendError, AppendRefusal, Appended, Partition, Topic};
+use broker::{AppendError, AppendedBatches, Partition, PartitionAppendError, Topic};
 use env::clock::{Deadline, Timer};
 use smallvec::SmallVec;
 use wire::ErrorCode;
@@ -56,7 +56,7 @@ const LEADER_HINTS_SINCE: i16 = 10;
 /// The batches of one partition, appended and not acknowledged yet.
 struct PendingAck {
     position: RequestPosition,
-    acknowledgement: Acknowledgement,
+    acknowledgement: AckWait,
 }
 
 /// A request that waits for acknowledgements.
@@ -133,11 +133,11 @@ fn append_all(
     admissions: &Admissions,
     schema_errors: &SchemaErrors,
 ) -> Reply {
-    let has_lost_quorum = server.broker.member().is_cut_off();
+    let has_lost_quorum = server.broker.local_node().is_cut_off_from_quorum();
     let sender = context
         .authorizer
         .as_ref()
-        .map(|authorizer| Sender::of(authorizer.guard(), &authorizer.caller));
+        .map(|authorizer| BatchSender::from_caller(authorizer.guard(), &authorizer.caller));
     let mut appender = Appender {
         server,
         context: &context,
@@ -153,7 +153,7 @@ fn append_all(
     for (topic_index, data) in request.topic_data.into_iter().enumerate() {
         let topic = server.broker.topic(topic_ref(context.version, data.topic_id, &data.name));
         if let Ok(topic) = &topic {
-            broker::activity::note_write(&topic.name);
+            broker::activity::record_topic_write(&topic.name);
         }
 
         let mut partition_responses = Vec::with_capacity(data.partition_data.len());
@@ -190,7 +190,7 @@ fn append_all(
 
     // The response must not keep the receive buffer alive while it waits.
     for topic in &mut response.responses {
-        topic.name = topic.name.detach();
+        topic.name = topic.name.deep_copy();
     }
 
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
@@ -204,7 +204,7 @@ fn append_all(
 struct Appender<'a> {
     server: &'a ServerState,
     context: &'a RequestContext,
-    sender: Sender<'a>,
+    sender: BatchSender<'a>,
     acks: Acks,
     admissions: &'a Admissions,
     schema_errors: &'a SchemaErrors,
@@ -243,9 +243,9 @@ impl Appender<'_> {
         }
 
         let response = success_response(data, &appended);
-        if partition.high_watermark() < appended.acknowledged_at {
+        if partition.high_watermark() < appended.end_offset {
             let acknowledgement =
-                Acknowledgement::of(partition, appended.acknowledged_at, appended.epoch, self.acks);
+                AckWait::new(partition, appended.end_offset, appended.epoch, self.acks);
             self.pending.push(PendingAck { position, acknowledgement });
         }
         response
@@ -261,7 +261,7 @@ impl Appender<'_> {
             Ok(topic) if topic.internal => Err(PartitionError::Internal),
             // Another node may lead the partition by now.
             Ok(_) if self.has_lost_quorum => Err(PartitionError::NotLeader),
-            Ok(topic) => topic.partition(index),
+            Ok(topic) => topic.leader_partition(index),
             Err(error) => Err(*error),
         }
     }
@@ -271,8 +271,8 @@ impl Appender<'_> {
         &self,
         partition: &Arc<Partition>,
         batches: &[u8],
-        admission: Admission,
-    ) -> Result<Appended, AppendRefusal> {
+        admission: TransactionVerification,
+    ) -> Result<AppendedBatches, PartitionAppendError> {
         if records::batch::has_reserved_producer(batches) {
             return Err(reserved_producer_error());
         }
@@ -281,7 +281,7 @@ impl Appender<'_> {
         if let Some(error) = new_producers.limit_error(broker, self.context, partition, batches) {
             return Err(error);
         }
-        append_from(self.sender, partition, batches, self.acks, admission)
+        append_from_sender(self.sender, partition, batches, self.acks, admission)
     }
 }
 
@@ -293,7 +293,7 @@ impl PendingProduce {
                 Poll::Ready(outcome) => outcome.err().map(|error| error.error_code()),
                 Poll::Pending => {
                     ready!(poll_timeout(&mut self.timer, self.timeout, pending_ack, task_context));
-                    Some(pending_ack.acknowledgement.too_late().error_code())
+                    Some(pending_ack.acknowledgement.timeout_cause().error_code())
                 }
             };
             if let Some(error) = error {
@@ -319,7 +319,7 @@ fn poll_timeout(
 
     let timer = timer.get_or_insert_with(|| Timer::at(Deadline::after(timeout)));
     ready!(timer.poll(task_context));
-    if pending_ack.acknowledgement.is_stored_here() {
+    if pending_ack.acknowledgement.is_stored_locally() {
         return Poll::Ready(());
     }
 
@@ -378,10 +378,13 @@ fn set_error(response: &mut ProduceResponse, position: RequestPosition, error: E
     }
 }
 
-fn success_response(data: &PartitionProduceData, appended: &Appended) -> PartitionProduceResponse {
+fn success_response(
+    data: &PartitionProduceData,
+    appended: &AppendedBatches,
+) -> PartitionProduceResponse {
     PartitionProduceResponse {
         index: data.index,
-        base_offset: appended.info.first.0,
+        base_offset: appended.info.first_offset.0,
         log_append_time_ms: appended.info.append_time.map_or(-1, |time| time.0),
         log_start_offset: appended.info.log_start.0,
         ..PartitionProduceResponse::default()
@@ -404,7 +407,7 @@ fn reject_all_partitions(request: ProduceRequest, error: ErrorCode) -> ProduceRe
 
 /// The error for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a gateway's batch for a duplicate.
 #[cold]
-fn reserved_producer_error() -> AppendRefusal {
+fn reserved_producer_error() -> PartitionAppendError {
     let message = "producer ids from 2^61 on belong to the broker".to_owned();
     AppendError::InvalidRecord { message, records: Vec::new() }.into()
 }

@@ -19,11 +19,11 @@ fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState
 fn to_partition_result(state: &QueueState) -> PartitionResult {
     PartitionResult {
         state_epoch: state.state_epoch,
-        start_offset: state.start_field(),
+        start_offset: state.encoded_start_offset(),
         state_batches: state
             .ranges
             .iter()
-            .map(|range| StateBatch::from_fields(range.fields()))
+            .map(|range| StateBatch::from_fields(range.to_fields()))
             .collect(),
         ..PartitionResult::default()
     }

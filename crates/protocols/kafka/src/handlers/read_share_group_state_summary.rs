@@ -20,7 +20,7 @@ fn to_partition_result(state: &QueueState) -> PartitionResult {
     PartitionResult {
         state_epoch: state.state_epoch,
         leader_epoch: state.leader_epoch.0,
-        start_offset: state.start_field(),
+        start_offset: state.encoded_start_offset(),
         delivery_complete_count: state.start.map_or(-1, |_| state.done),
         ..PartitionResult::default()
     }

@@ -5,8 +5,10 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use broker::admin::{AdminError, Mode};
-use broker::{AlterRefusal, AlterRequest, Broker, ConfigResource, NodeId, Refusal};
+use broker::admin::{AdminError, ExecutionMode};
+use broker::{
+    AlterConfigError, AlterConfigRequest, Broker, ConfigResource, ControllerError, NodeId,
+};
 use wire::{ErrorCode, Str};
 
 use crate::errors::ApiError;
@@ -36,10 +38,10 @@ pub(super) fn parse_config_resource(
         TOPIC => Ok(ConfigResource::Topic(name.to_owned())),
         BROKER if name.is_empty() => Ok(ConfigResource::ClusterDefault),
         BROKER => match name.parse() {
-            Ok(id) if id == broker.node().0 => Ok(ConfigResource::Broker(NodeId(id))),
+            Ok(id) if id == broker.node_id().0 => Ok(ConfigResource::Broker(NodeId(id))),
             Ok(id) => Err(ApiError::invalid_request(format!(
                 "Unexpected broker id, expected {}, but received {id}",
-                broker.node()
+                broker.node_id()
             ))),
             Err(_) => Err(ApiError::invalid_request(format!(
                 "Node id must be an integer, but it is: {name}"
@@ -98,7 +100,7 @@ pub(super) fn check_config_keys<'a>(
 #[derive(Default)]
 pub(super) struct ConfigAlterations {
     outcomes: Vec<(i8, Str, Result<(), ApiError>)>,
-    requests: Vec<AlterRequest>,
+    requests: Vec<AlterConfigRequest>,
     /// The index in `outcomes` for each of `requests`.
     outcome_indexes: Vec<usize>,
 }
@@ -109,7 +111,7 @@ impl ConfigAlterations {
         &mut self,
         resource_type: i8,
         name: &Str,
-        request: Result<AlterRequest, ApiError>,
+        request: Result<AlterConfigRequest, ApiError>,
     ) {
         let outcome = match request {
             Ok(request) => {
@@ -119,7 +121,7 @@ impl ConfigAlterations {
             }
             Err(api_error) => Err(api_error),
         };
-        self.outcomes.push((resource_type, name.detach(), outcome));
+        self.outcomes.push((resource_type, name.deep_copy(), outcome));
     }
 
     /// Executes the valid config changes. Returns the type, the name and the outcome of each resource, in the order of the request.
@@ -127,7 +129,7 @@ impl ConfigAlterations {
         mut self,
         broker: &Arc<Broker>,
         context: &RequestContext,
-        mode: Mode,
+        mode: ExecutionMode,
     ) -> Vec<(i8, Str, Result<(), ApiError>)> {
         let results = context.execute_admin(broker, self.requests, mode).await;
         for (index, result) in self.outcome_indexes.into_iter().zip(results) {
@@ -142,14 +144,16 @@ impl ConfigAlterations {
 }
 
 /// Converts a rejected config change into the error code and message that Kafka has for it.
-fn to_kafka_error(resource_type: i8, name: &str, error: &AdminError<AlterRefusal>) -> ApiError {
+fn to_kafka_error(resource_type: i8, name: &str, error: &AdminError<AlterConfigError>) -> ApiError {
     let mut api_error = ApiError::from_error(error);
     match error {
-        AdminError::Refused(AlterRefusal::Declined(Refusal::UnknownTopic { .. })) => {
+        AdminError::Rejected(AlterConfigError::Rejected(ControllerError::UnknownTopic {
+            ..
+        })) => {
             api_error.message = format!("The topic '{name}' does not exist.");
         }
         // For settings of brokers Kafka returns InvalidRequest.
-        AdminError::Refused(AlterRefusal::Config(_)) if resource_type == BROKER => {
+        AdminError::Rejected(AlterConfigError::Config(_)) if resource_type == BROKER => {
             api_error.code = ErrorCode::InvalidRequest;
         }
         _ => {}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use broker::security::Step;
+use broker::security::SaslStep;
 use broker::security::limits::LOGIN_REQUEST_BYTES_MAX;
 use wire::ErrorCode;
 use wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
@@ -50,16 +50,16 @@ pub(crate) async fn process_sasl_message(
     let result = login.step(message).await;
     let mut login_state = peer.auth_state.lock();
     let reason = match (result, &*login_state) {
-        (Ok((challenge, Step::More(login))), _) => {
+        (Ok((challenge, SaslStep::More(login))), _) => {
             *peer.sasl_exchange.lock() = Some(login);
             return Ok((challenge, 0));
         }
-        (Ok((_, Step::Done(caller))), AuthState::Authenticated(previous))
+        (Ok((_, SaslStep::Done(caller))), AuthState::Authenticated(previous))
             if caller.principal() != previous.principal() =>
         {
             "A connection cannot change its user.".to_owned()
         }
-        (Ok((challenge, Step::Done(caller))), _) => {
+        (Ok((challenge, SaslStep::Done(caller))), _) => {
             let now_ms = peer.broker.env().clock.wall_ms();
             let lifetime_ms = caller.expires_ms().map_or(0, |expires_ms| {
                 expires_ms.saturating_sub(now_ms).clamp(1, LIFETIME_MS_MAX)

@@ -18,7 +18,7 @@ pub(crate) fn handle(
 ) -> Reply {
     let guard = server.broker.guard();
     let login =
-        guard.begin_login(&server.listener_name, &request.mechanism, context.peer_address.ip());
+        guard.begin_sasl(&server.listener_name, &request.mechanism, context.peer_address.ip());
     let error = if login.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedSaslMechanism };
     if let Some(authorizer) = &context.authorizer {
         *authorizer.peer.sasl_exchange.lock() = login;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use broker::access::Action;
 use broker::groups::queue::LastAttempt;
 use broker::limits::FETCH_WAIT_MAX;
-use broker::queues::{Acquired, Allowance, Consumer, Demand, Fetched};
+use broker::queues::{AcquiredBatches, FetchBudget, FetchLimits, FetchResults, QueueConsumer};
 use records::delivery::QueueId;
 use wire::messages::share_fetch::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest,
@@ -45,14 +45,14 @@ pub(crate) fn handle(
     request: ShareFetchRequest,
 ) -> Reply {
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
-    let mut demand = Demand {
-        allowance: Allowance::new(
+    let mut demand = FetchLimits {
+        allowance: FetchBudget::new(
             request.max_records.into(),
             request.share_acquire_mode == RECORD_LIMIT,
         ),
         bytes_min: size(request.min_bytes),
         bytes_max: size(request.max_bytes).min(server.broker.config().fetch_max_bytes),
-        wait: Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0))
+        wait_max: Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0))
             .min(FETCH_WAIT_MAX),
     };
 
@@ -71,7 +71,7 @@ pub(crate) fn handle(
 
     let consumer = match update_session(server, &context, &request, &acknowledgements) {
         Ok(consumer) => consumer,
-        Err(api_error) => return reject_request(context, api_error, demand.wait),
+        Err(api_error) => return reject_request(context, api_error, demand.wait_max),
     };
     if super::share_fields::is_denied_dead_letter_topic(&server.broker, &context, &consumer) {
         // This consumer must not cause writes to the dead-letter topic, so its last delivery attempt is repeated instead.
@@ -95,11 +95,11 @@ pub(crate) fn handle(
         // Wait for the acknowledgements first, so that the locks of new records do not run while the response waits.
         let ack_outcomes = persisted.await;
         let fetched = match (should_acquire, demand.bytes_max) {
-            (false, _) => Fetched::new(),
+            (false, _) => FetchResults::new(),
             (true, 0) => {
                 // Wait although there is nothing to fetch, because clients ask again at once.
-                env::clock::sleep(demand.wait).await;
-                Fetched::new()
+                env::clock::sleep(demand.wait_max).await;
+                FetchResults::new()
             }
             (true, _) => consumer.fetch(demand).await,
         };
@@ -114,7 +114,7 @@ fn update_session(
     context: &RequestContext,
     request: &ShareFetchRequest,
     acknowledgements: &Acknowledgements<'_>,
-) -> Result<Arc<Consumer>, ApiError> {
+) -> Result<Arc<QueueConsumer>, ApiError> {
     let epoch = request.share_session_epoch;
     if epoch == OPENING_EPOCH && !acknowledgements.is_empty() {
         return Err(ApiError::invalid_request(
@@ -183,9 +183,9 @@ fn reject_request(context: RequestContext, api_error: ApiError, max_wait: Durati
 fn encode_share_fetch_response(
     server: &ServerState,
     context: &RequestContext,
-    consumer: &Consumer,
+    consumer: &QueueConsumer,
     ack_outcomes: BTreeMap<QueueId, Result<(), ApiError>>,
-    fetched: Fetched,
+    fetched: FetchResults,
 ) -> EncodedResponse {
     let mut partitions = BTreeMap::<QueueId, PartitionData>::new();
     let mut file_chunks = Vec::new();
@@ -237,7 +237,7 @@ fn encode_share_fetch_response(
 /// Puts acquired records into a partition's response. Copies regions of up to `copy_bytes_max` bytes that are in memory, and appends the others to `file_chunks`: the connection sends those from their files, and closes if it cannot read them. `None` if an index or a length overflows.
 fn add_acquired_records(
     data: &mut PartitionData,
-    acquired: Acquired,
+    acquired: AcquiredBatches,
     copy_max: usize,
     file_chunks: &mut Vec<FileChunk>,
 ) -> Option<()> {
@@ -255,7 +255,7 @@ fn add_acquired_records(
         file_chunks.push(FileChunk::new(region));
     }
 
-    data.records = Records::external(pieces);
+    data.records = Records::from_pieces(pieces);
     data.acquired_records.extend(acquired.deliveries.iter().map(|delivery| AcquiredRecords {
         first_offset: delivery.offsets.start.0,
         last_offset: delivery.offsets.end.0 - 1,

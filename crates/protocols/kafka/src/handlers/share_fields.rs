@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use broker::access::Action;
-use broker::queues::{Consumer, OPEN_RECORDS_MAX, SettleError, Settlement, Verdict};
+use broker::queues::{
+    AcknowledgeType, AcknowledgedRange, OPEN_RECORDS_MAX, QueueConsumer, SettleError,
+};
 use broker::{Broker, TopicId, TopicRef};
 use records::Offset;
 use records::delivery::{QueueId, StateError};
@@ -40,8 +42,8 @@ pub(super) fn leader_hint(leaders: &mut LeaderHints<'_>, id: QueueId, error: i16
         .map_or((-1, -1), |leader| (leader.id, leader.epoch))
 }
 
-pub(super) fn lock_timeout_ms(broker: &Broker, consumer: &Consumer) -> i32 {
-    let lock = broker.member().group_settings(consumer.group()).queue.record_lock_duration;
+pub(super) fn lock_timeout_ms(broker: &Broker, consumer: &QueueConsumer) -> i32 {
+    let lock = broker.local_node().group_settings(consumer.group()).queue.record_lock_duration;
     i32::try_from(lock.as_millis()).unwrap_or(i32::MAX)
 }
 
@@ -67,7 +69,7 @@ impl<'a> Acknowledgements<'a> {
         self,
         broker: &Broker,
         context: &RequestContext,
-        consumer: &Consumer,
+        consumer: &QueueConsumer,
         allows_renew: bool,
     ) -> impl Future<Output = BTreeMap<QueueId, Result<(), ApiError>>> + Send + use<> {
         let mut outcomes = BTreeMap::new();
@@ -86,7 +88,7 @@ impl<'a> Acknowledgements<'a> {
                     );
                 }
                 Ok(settlements) if !settlements.is_empty() => {
-                    pending_writes.push((id, consumer.settle(id, &settlements)));
+                    pending_writes.push((id, consumer.acknowledge(id, &settlements)));
                 }
                 Ok(_) => {
                     outcomes.insert(id, Ok(()));
@@ -106,20 +108,23 @@ impl<'a> Acknowledgements<'a> {
     }
 }
 
-fn has_reject(settlements: &[Settlement]) -> bool {
-    settlements.iter().any(|(_, verdict)| *verdict == Verdict::Reject)
+fn has_reject(settlements: &[AcknowledgedRange]) -> bool {
+    settlements.iter().any(|(_, verdict)| *verdict == AcknowledgeType::Reject)
 }
 
 /// Whether an ACL explicitly denies the caller to write to the dead-letter topic of the consumer's group.
 pub(super) fn is_denied_dead_letter_topic(
     broker: &Broker,
     context: &RequestContext,
-    consumer: &Consumer,
+    consumer: &QueueConsumer,
 ) -> bool {
-    let settings = broker.member().group_settings(consumer.group());
+    let settings = broker.local_node().group_settings(consumer.group());
     let Some(topic) = &settings.queue.dead_letter_topic else { return false };
     context.authorizer.as_ref().is_some_and(|authorizer| {
-        authorizer.guard().denial(authorizer.caller.who(), Action::Write, topic).is_some()
+        authorizer
+            .guard()
+            .denying_acl(authorizer.caller.principal_and_address(), Action::Write, topic)
+            .is_some()
     })
 }
 
@@ -127,8 +132,8 @@ pub(super) fn is_denied_dead_letter_topic(
 fn parse_ack_batches(
     batches: &[AckBatch<'_>],
     allows_renew: bool,
-) -> Result<Vec<Settlement>, &'static str> {
-    let mut ranges = Vec::<Settlement>::new();
+) -> Result<Vec<AcknowledgedRange>, &'static str> {
+    let mut ranges = Vec::<AcknowledgedRange>::new();
     let mut next_offset = Offset::ZERO;
     let mut type_count = 0;
     for &(first, last, types) in batches {
@@ -147,10 +152,10 @@ fn parse_ack_batches(
         for ack_type in types {
             let verdict = match ack_type {
                 // 0 is a gap: the client found no record at the offset.
-                0 | 1 => Verdict::Accept,
-                2 => Verdict::Release,
-                3 => Verdict::Reject,
-                4 if allows_renew => Verdict::Renew,
+                0 | 1 => AcknowledgeType::Accept,
+                2 => AcknowledgeType::Release,
+                3 => AcknowledgeType::Reject,
+                4 if allows_renew => AcknowledgeType::Renew,
                 _ => return Err("The acknowledgement type is not allowed in this request."),
             };
 
@@ -177,7 +182,7 @@ impl HasErrorCode for SettleError {
     fn error_code(&self) -> ErrorCode {
         match self {
             SettleError::Partition(error) => error.error_code(),
-            SettleError::NotHeld(_) | SettleError::NoRenewal => ErrorCode::InvalidRecordState,
+            SettleError::NotHeld(_) | SettleError::RenewalDisabled => ErrorCode::InvalidRecordState,
             SettleError::TimedOut => ErrorCode::RequestTimedOut,
         }
     }

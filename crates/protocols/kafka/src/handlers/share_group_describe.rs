@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker::Image;
-use broker::groups::managed::{Kind, MemberDescription};
+use broker::groups::managed::{GroupType, MemberDescription};
 use wire::messages::share_group_describe::{
     Assignment, DescribedGroup, Member, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
     TopicPartitions,
@@ -23,7 +23,7 @@ pub(crate) fn handle(
     context: RequestContext,
     request: ShareGroupDescribeRequest,
 ) -> Reply {
-    let outcomes = describe_groups(&server.broker, Kind::Share, &request.group_ids);
+    let outcomes = describe_groups(&server.broker, GroupType::Share, &request.group_ids);
     let image = server.broker.image();
     let operations = AuthorizedOperations::from_flag(request.include_authorized_operations);
     Reply::later(async move {

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use broker::groups::managed::{Heartbeat, Kind};
+use broker::groups::managed::{GroupType, Heartbeat};
 use wire::messages::share_group_heartbeat::{
     Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
 };
@@ -24,11 +24,17 @@ pub(crate) fn handle(
     request: ShareGroupHeartbeatRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let member_id = request.member_id.detach();
+    let member_id = request.member_id.deep_copy();
     let heartbeat = Box::new(Heartbeat {
         rack_id: request.rack_id.as_ref().map(to_arc_str),
         topics: request.subscribed_topic_names.as_deref().map(to_arc_strs),
-        ..base_heartbeat(&context, Kind::Share, &request.group_id, &member_id, request.member_epoch)
+        ..base_heartbeat(
+            &context,
+            GroupType::Share,
+            &request.group_id,
+            &member_id,
+            request.member_epoch,
+        )
     });
     let topic = |(topic_id, partitions)| TopicPartitions { topic_id, partitions };
     let assignment = move |units| Assignment {

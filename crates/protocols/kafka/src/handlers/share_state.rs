@@ -20,13 +20,13 @@ macro_rules! handler {
             };
             use records::delivery::StateOperation;
 
-            let (broker, group) = (server.broker.clone(), request.group_id.detach());
+            let (broker, group) = (server.broker.clone(), request.group_id.deep_copy());
             let topics = request.topics;
             let mut states = Vec::new();
             for topic in &topics {
                 for data in &topic.partitions {
                     states.push(parse_partition(
-                        QueueState::of(share_partition_id(topic.topic_id, data.partition)),
+                        QueueState::empty(share_partition_id(topic.topic_id, data.partition)),
                         data,
                     ));
                 }
@@ -69,5 +69,5 @@ pub(super) async fn run_state_operation(
     if valid.len() < count {
         return vec![Err(StateError::Invalid); count];
     }
-    broker.queues().queue_state_here(group, operation, &valid).await
+    broker.queues().call_local_coordinator(group, operation, &valid).await
 }

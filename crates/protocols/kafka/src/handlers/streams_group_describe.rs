@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::groups::managed::{self, InternalTopic, Kind, MemberDescription, TaskOffsets, Units};
+use broker::groups::managed::{
+    self, AssignmentUnits, GroupType, InternalTopic, MemberDescription, TaskOffsets,
+};
 use wire::messages::streams_group_describe::{
     Assignment, DescribedGroup, Endpoint, KeyValue, Member, StreamsGroupDescribeRequest,
     StreamsGroupDescribeResponse, Subtopology, TaskIds, TaskOffset, TopicInfo, Topology,
@@ -31,7 +33,7 @@ pub(crate) fn handle(
     context: RequestContext,
     request: StreamsGroupDescribeRequest,
 ) -> Reply {
-    let outcomes = describe_groups(&server.broker, Kind::Streams, &request.group_ids);
+    let outcomes = describe_groups(&server.broker, GroupType::Streams, &request.group_ids);
     let operations = AuthorizedOperations::from_flag(request.include_authorized_operations);
     let status = if request.include_topology_description { NOT_STORED } else { NOT_REQUESTED };
     Reply::later(async move {
@@ -108,7 +110,7 @@ fn to_task_offsets(offsets: &TaskOffsets) -> Vec<TaskOffset> {
     task_offsets.collect()
 }
 
-fn to_response_assignment(units: &Units) -> Assignment {
+fn to_response_assignment(units: &AssignmentUnits) -> Assignment {
     let (active_tasks, standby_tasks) =
         split_active_and_standby(units, |subtopology_id, partitions| TaskIds {
             subtopology_id,

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use broker::groups::GroupError;
 use broker::groups::managed::{
-    self, Copartition, EndpointPartitions, Heartbeat, HeartbeatReply, InternalTopic, Kind, Refused,
-    Source, StreamsHeartbeat, TaskOffsets, Unit, Units,
+    self, AssignmentUnit, AssignmentUnits, Copartition, DetailedGroupError, EndpointPartitions,
+    GroupType, Heartbeat, HeartbeatReply, InternalTopic, StreamsHeartbeat, TaskOffsets, UnitSource,
 };
 use wire::messages::streams_group_heartbeat::{
     Endpoint, EndpointToPartitions, KeyValue, Status, StreamsGroupHeartbeatRequest,
@@ -33,8 +33,8 @@ pub(crate) fn handle(
     request: StreamsGroupHeartbeatRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let member_id = request.member_id.detach();
-    let settings = broker.member().group_settings(&request.group_id);
+    let member_id = request.member_id.deep_copy();
+    let settings = broker.local_node().group_settings(&request.group_id);
     let heartbeat = to_coordinator_heartbeat(&context, &request).map(Box::new);
     Reply::later(async move {
         let outcome = async { broker.drivers().group_heartbeat(heartbeat?).await };
@@ -54,7 +54,7 @@ pub(crate) fn handle(
 fn to_coordinator_heartbeat(
     context: &RequestContext,
     request: &StreamsGroupHeartbeatRequest,
-) -> Result<Heartbeat, Refused> {
+) -> Result<Heartbeat, DetailedGroupError> {
     let endpoint = request.user_endpoint.as_ref();
     Ok(Heartbeat {
         instance_id: request.instance_id.as_ref().map(to_arc_str),
@@ -76,7 +76,7 @@ fn to_coordinator_heartbeat(
         },
         ..base_heartbeat(
             context,
-            Kind::Streams,
+            GroupType::Streams,
             &request.group_id,
             &request.member_id,
             request.member_epoch,
@@ -85,8 +85,13 @@ fn to_coordinator_heartbeat(
 }
 
 /// The tasks that the member says it runs; `None` if they have not changed. Warm-up tasks count as standby tasks.
-fn owned_tasks(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Units>, Refused> {
-    fn units(tasks: &[TaskIds], role: fn(Arc<str>) -> Source) -> impl Iterator<Item = Unit> {
+fn owned_tasks(
+    request: &StreamsGroupHeartbeatRequest,
+) -> Result<Option<AssignmentUnits>, DetailedGroupError> {
+    fn units(
+        tasks: &[TaskIds],
+        role: fn(Arc<str>) -> UnitSource,
+    ) -> impl Iterator<Item = AssignmentUnit> {
         tasks.iter().flat_map(move |ids| {
             role(to_arc_str(&ids.subtopology_id)).units(ids.partitions.clone())
         })
@@ -94,10 +99,11 @@ fn owned_tasks(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Units>, 
     match (&request.active_tasks, &request.standby_tasks, &request.warmup_tasks) {
         (None, None, None) => Ok(None),
         (Some(active), Some(standby), Some(warmup)) => {
-            let passive = units(standby, Source::Standby).chain(units(warmup, Source::Standby));
-            Ok(Some(collect_owned(units(active, Source::Active).chain(passive))))
+            let passive =
+                units(standby, UnitSource::Standby).chain(units(warmup, UnitSource::Standby));
+            Ok(Some(collect_owned(units(active, UnitSource::Active).chain(passive))))
         }
-        _ => Err(GroupError::InvalidRequest.because("send all three lists of tasks, or none")),
+        _ => Err(GroupError::InvalidRequest.with_message("send all three lists of tasks, or none")),
     }
 }
 
@@ -134,8 +140,8 @@ fn to_map(pairs: &[KeyValue]) -> BTreeMap<Arc<str>, Arc<str>> {
 }
 
 fn to_task_offsets(offsets: &[TaskOffset]) -> TaskOffsets {
-    let task = |task_offset: &TaskOffset| Unit {
-        source: Source::Active(to_arc_str(&task_offset.subtopology_id)),
+    let task = |task_offset: &TaskOffset| AssignmentUnit {
+        source: UnitSource::Active(to_arc_str(&task_offset.subtopology_id)),
         partition: task_offset.partition,
     };
     offsets.iter().map(|task_offset| (task(task_offset), task_offset.offset)).collect()

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use broker::NotInTransaction;
+use broker::VerificationError;
 use broker::groups::{CommitOffsets, GroupReply};
-use broker::transactions::{Participant, Producer};
+use broker::transactions::{Producer, TransactionalProducer};
 use records::{ProducerEpoch, ProducerId};
 use wire::ErrorCode;
 use wire::messages::offset_commit::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
@@ -60,7 +60,7 @@ pub(crate) fn handle(
         id: ProducerId(request.producer_id),
         epoch: ProducerEpoch(request.producer_epoch),
     };
-    let participant = Participant {
+    let participant = TransactionalProducer {
         transactional_id: request.transactional_id.to_string(),
         producer,
         version: if context.version >= IMPLICIT_ADD_SINCE {
@@ -107,20 +107,20 @@ fn to_offset_commit_topic(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitReq
 }
 
 /// The TxnOffsetCommit error for a group whose offsets could not be made part of the transaction.
-fn to_commit_error(error: NotInTransaction, version: i16) -> ErrorCode {
+fn to_commit_error(error: VerificationError, version: i16) -> ErrorCode {
     match error {
-        NotInTransaction::Concurrent if version >= IMPLICIT_ADD_SINCE => {
+        VerificationError::Concurrent if version >= IMPLICIT_ADD_SINCE => {
             ErrorCode::ConcurrentTransactions
         }
         // Older clients retry this one.
-        NotInTransaction::Concurrent | NotInTransaction::Unavailable => {
+        VerificationError::Concurrent | VerificationError::Unavailable => {
             ErrorCode::CoordinatorLoadInProgress
         }
-        NotInTransaction::Missing | NotInTransaction::InvalidState | NotInTransaction::Refused => {
-            ErrorCode::InvalidTxnState
-        }
-        NotInTransaction::Fenced => ErrorCode::InvalidProducerEpoch,
-        NotInTransaction::InvalidMapping => ErrorCode::InvalidProducerIdMapping,
+        VerificationError::Missing
+        | VerificationError::InvalidState
+        | VerificationError::Refused => ErrorCode::InvalidTxnState,
+        VerificationError::Fenced => ErrorCode::InvalidProducerEpoch,
+        VerificationError::InvalidMapping => ErrorCode::InvalidProducerIdMapping,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker::NodeId;
-use broker::admin::{Mode, UnregisterBroker};
+use broker::admin::{ExecutionMode, UnregisterBroker};
 use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use crate::errors::{HasErrorCode, to_error_message};
@@ -20,7 +20,7 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     Reply::later(async move {
         let removal = UnregisterBroker(NodeId(request.broker_id));
-        let outcome = context.execute_one_admin(&broker, removal, Mode::Apply).await;
+        let outcome = context.execute_one_admin(&broker, removal, ExecutionMode::Apply).await;
         context.encode_response(&UnregisterBrokerResponse {
             error_code: outcome.error_code().number(),
             error_message: outcome.as_ref().err().and_then(to_error_message),

@@ -21,7 +21,7 @@ pub(crate) fn is_feature_disabled(broker: &Broker, key: ApiKey) -> bool {
         ApiKey::StreamsGroupHeartbeat => Feature::Streams,
         _ => return false,
     };
-    broker.member().feature(feature) == 0
+    broker.local_node().feature_level(feature) == 0
 }
 
 /// Responds with `UnsupportedVersion` to a request for an API that is not implemented or is disabled. `Err` says why the connection has to close instead: for a malformed request, or for an API that only Kafka's own nodes use.

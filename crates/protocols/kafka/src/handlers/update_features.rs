@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use broker::admin::{Mode, UpdateFeatures};
+use broker::admin::{ExecutionMode, UpdateFeatures};
 use broker::{Broker, Feature};
 use wire::ErrorCode;
 use wire::messages::update_features::{
@@ -83,7 +83,7 @@ async fn update_features(
         }
     }
 
-    let mode = Mode::of_flag(request.validate_only);
+    let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
     context
         .execute_one_admin(broker, UpdateFeatures(levels), mode)
         .await

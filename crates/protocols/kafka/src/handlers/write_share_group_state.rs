@@ -17,7 +17,7 @@ fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState
         state_epoch: data.state_epoch,
         leader_epoch: data.leader_epoch.into(),
         ranges: ranges.collect::<Option<_>>()?,
-        ..state.starting_at(data.start_offset)
+        ..state.with_encoded_start_offset(data.start_offset)
     })
 }
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use broker::Marker;
+use broker::TransactionMarker;
 use broker::transactions::TopicPartition;
 use records::{ProducerEpoch, ProducerId};
 use wire::Str;
@@ -26,7 +26,7 @@ pub(crate) fn handle(
     request: WriteTxnMarkersRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let markers: Vec<(Marker, Vec<TopicPartition>)> = request
+    let markers: Vec<(TransactionMarker, Vec<TopicPartition>)> = request
         .markers
         .iter()
         .map(|marker| (to_marker(marker), marker_partitions(marker)))
@@ -56,8 +56,8 @@ pub(crate) fn handle(
     })
 }
 
-fn to_marker(marker: &WritableTxnMarker) -> Marker {
-    Marker {
+fn to_marker(marker: &WritableTxnMarker) -> TransactionMarker {
+    TransactionMarker {
         producer_id: ProducerId(marker.producer_id),
         epoch: ProducerEpoch(marker.producer_epoch),
         committed: marker.transaction_result,

@@ -26,7 +26,7 @@ impl Wire {
     fn new(budget: usize) -> Wire {
         let budget = Budget::new(budget, FRAME_MAX);
         let (ours, peer) = duplex(64 << 20);
-        let input = ReceiveBuffer::new(budget.grant(), FRAME_MAX);
+        let input = ReceiveBuffer::new(budget.request_reservation(), FRAME_MAX);
         Wire { budget, input, stream: Stream::Simulated(ours), peer }
     }
 
@@ -57,7 +57,7 @@ impl Wire {
     }
 
     fn held(&self) -> i64 {
-        self.budget.total() - self.budget.left()
+        self.budget.total() - self.budget.free_bytes()
     }
 }
 
@@ -182,8 +182,8 @@ async fn a_busy_peer_is_read_in_larger_pieces_while_memory_is_plenty() {
 
     // The same while other connections hold more than half of the budget.
     let mut wire = Wire::new(64 << 20);
-    let mut others = wire.budget.tally();
-    others.count(40 << 20);
+    let mut others = wire.budget.response_account();
+    others.set_bytes(40 << 20);
     reads_of(&mut wire, &frame, 500).await;
     let then = reads_of(&mut wire, &frame, 500).await;
     assert!(then >= 500 * 1004 / (16 * 1024), "{then} reads");
@@ -192,8 +192,8 @@ async fn a_busy_peer_is_read_in_larger_pieces_while_memory_is_plenty() {
 #[tokio::test]
 async fn small_requests_never_wait_for_the_budget() {
     let mut wire = Wire::new(1 << 20);
-    let mut all = wire.budget.tally();
-    all.count(10 << 20);
+    let mut all = wire.budget.response_account();
+    all.set_bytes(10 << 20);
     for round in 0..100 {
         let body = vec![1; 7_000 + round];
         wire.send(&framed(&body)).await;
@@ -212,7 +212,7 @@ async fn frames_that_fill_the_budget_come_through_one_by_one() {
     let budget = Budget::new(FRAME_MAX, FRAME_MAX);
     let mut wires: Vec<Wire> = (0..8)
         .map(|_| {
-            let input = ReceiveBuffer::new(budget.grant(), FRAME_MAX);
+            let input = ReceiveBuffer::new(budget.request_reservation(), FRAME_MAX);
             Wire { input, budget: budget.clone(), ..Wire::new(0) }
         })
         .collect();
@@ -234,13 +234,13 @@ async fn frames_that_fill_the_budget_come_through_one_by_one() {
                 waited += 1;
             }
         }
-        let held = budget.total() - budget.left();
+        let held = budget.total() - budget.free_bytes();
         assert!(held <= budget.total() * 3 / 2, "{held} bytes are held");
     }
 
     assert_eq!(done, [true; 8], "some frames never came through");
     assert!(waited > 0, "nothing had to wait: the test shows nothing");
-    assert_eq!(budget.left(), budget.total());
+    assert_eq!(budget.free_bytes(), budget.total());
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ fn bytes(bytes: &[u8]) -> Chunk {
 
 /// A region whose bytes count up.
 fn file(len: u8) -> Region {
-    Region::of((0..len).collect())
+    Region::from_bytes((0..len).collect())
 }
 
 fn region(file: &Region, position: u64, len: usize) -> Chunk {

@@ -13,9 +13,9 @@ use crate::handlers::create_delegation_token::token_owner;
 
 rows! {
     EnvelopeRequest(request, authorizer) => check_request!(match &request.request_data {
-        message if message.starts_with(broker::ADMINISTERED) => Ok(()),
-        message if questions::changes_nothing(message) => authorizer.check_cluster(Describe),
-        message if questions::is_question(message) => authorizer.check_cluster(Alter),
+        message if message.starts_with(broker::ADMIN_REQUEST_PREFIX) => Ok(()),
+        message if questions::is_read_only_request(message) => authorizer.check_cluster(Describe),
+        message if questions::is_operator_request(message) => authorizer.check_cluster(Alter),
         _ => authorizer.check_is_node(),
     });
     DescribeClusterRequest(_, _) => filter_response(Ok(None), |authorizer, response: &mut Self::Response| {

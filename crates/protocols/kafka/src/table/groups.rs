@@ -41,7 +41,7 @@ rows! {
                 (coordinator.error_code, coordinator.node_id, coordinator.port) = (code, -1, -1);
             }),
             4.. => check_each_item!(request.coordinator_keys => coordinators, allowed, |key, coordinator, code| {
-                (coordinator.key, coordinator.error_code, coordinator.node_id, coordinator.port) = (key.detach(), code, -1, -1);
+                (coordinator.key, coordinator.error_code, coordinator.node_id, coordinator.port) = (key.deep_copy(), code, -1, -1);
             }),
         }
     };

@@ -148,7 +148,8 @@ fn authorize_metadata(
     filter_response(Ok(None), move |authorizer, response: &mut MetadataResponse| {
         // A consumer with a pattern would fail on a queue that no ACL can open for it.
         let is_hidden = |name: &str| {
-            is_listing && authorizer.guard().is_closed_queue(authorizer.caller.principal(), name)
+            is_listing
+                && authorizer.guard().is_reserved_for_queue(authorizer.caller.principal(), name)
         };
         response.topics.retain(|topic| {
             let name = name_or_empty(&topic.name);

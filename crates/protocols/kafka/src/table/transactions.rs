@@ -11,7 +11,7 @@ use crate::authorizer::RequestAuthorizer;
 rows! {
     InitProducerIdRequest(request, authorizer) => check_request!(match &request.transactional_id {
         Some(id) => authorizer.check_transactional_id(Write, id),
-        None if authorizer.guard().permits_some(&authorizer.caller, Write, ResourceKind::Topic) => Ok(()),
+        None if authorizer.guard().permits_any_resource(&authorizer.caller, Write, ResourceKind::Topic) => Ok(()),
         None => authorizer.check_cluster(IdempotentWrite),
     });
     AddPartitionsToTxnRequest(request, authorizer) => match authorizer.version {
@@ -74,7 +74,7 @@ fn authorize_add_partitions(
         |response: &mut AddPartitionsToTxnResponse, _| {
             for (topic, allowed) in topics.iter().zip(&topic_results) {
                 let entry = push_default(&mut response.results_by_topic_v3_and_below);
-                entry.name = topic.name.detach();
+                entry.name = topic.name.deep_copy();
                 for index in &topic.partitions {
                     let partition = push_default(&mut entry.results_by_partition);
                     partition.partition_index = *index;

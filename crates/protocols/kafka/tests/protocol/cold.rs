@@ -62,7 +62,7 @@ async fn what_is_not_in_memory_comes_all_the_same() {
             node.sim.disk.shorten_reads(read_bytes);
             let mut all = Vec::new();
             while all.len() < produced.len() {
-                node.sim.disk.forget_pages();
+                node.sim.disk.drop_page_cache();
                 let offset = i64::try_from(all.len()).unwrap();
                 let answer = client.call(FETCH_BY_NAME, &fetch_up_to("a", bytes, offset)).await;
                 let more = fetched(&answer);
@@ -81,7 +81,7 @@ async fn a_disk_that_does_not_answer_holds_up_nobody_else() {
     let mut other = node.connect().await;
     let produced = fill(&mut reader, "old", &[10_000; 10]).await;
     other.create("new", 1).await;
-    node.sim.disk.forget_pages();
+    node.sim.disk.drop_page_cache();
     node.sim.disk.stall_reads(true);
 
     let fetch = reader.send(FETCH_BY_NAME, &fetch_request("old", 0, 0)).await;
@@ -113,7 +113,7 @@ async fn nor_does_one_that_stops_in_the_middle_of_an_answer() {
     reader.stream.read_exact(&mut len).await.unwrap();
 
     // The pipe is full.
-    node.sim.disk.forget_pages();
+    node.sim.disk.drop_page_cache();
     node.sim.disk.stall_reads(true);
     let mut frame = vec![0; usize::try_from(i32::from_be_bytes(len)).unwrap()];
     let (head, rest) = frame.split_at_mut(60_000);
@@ -139,7 +139,7 @@ async fn a_read_goes_on_when_its_segment_is_deleted() {
     let mut reader = node.connect().await;
     let mut other = node.connect().await;
     let produced = fill(&mut reader, "old", &[200_000; 20]).await;
-    node.sim.disk.forget_pages();
+    node.sim.disk.drop_page_cache();
     node.sim.disk.stall_reads(true);
 
     // The fetch finds its regions in memory, and then sends them from the files.
@@ -156,7 +156,7 @@ async fn a_read_goes_on_when_its_segment_is_deleted() {
 
     let deleted = other.call(6, &delete).await;
     assert_eq!(deleted.responses[0].error_code, 0);
-    node.sim.disk.forget_pages();
+    node.sim.disk.drop_page_cache();
     let mut frame = vec![0; usize::try_from(i32::from_be_bytes(len)).unwrap()];
     reader.stream.read_exact(&mut frame).await.unwrap();
 
@@ -174,7 +174,7 @@ async fn a_disk_that_cannot_read_is_an_error_of_its_partition() {
         let topic = format!("old-{bytes}");
         let produced = fill(&mut client, &topic, &[bytes]).await;
         let warm = fill(&mut client, &format!("new-{bytes}"), &[bytes]).await;
-        node.sim.disk.forget_pages();
+        node.sim.disk.drop_page_cache();
         client.call(FETCH_BY_NAME, &fetch_request(&format!("new-{bytes}"), 0, 0)).await;
         node.sim.disk.fail_reads(true);
 
@@ -206,7 +206,7 @@ async fn a_single_node_serves_all_records_but_a_damaged_one() {
             let len = node.sim.env().disk.read(segment, 1 << 20).unwrap().len() as u64;
             assert!(node.sim.disk.flip_bit(segment, len * 2 / 3 - 10, 3));
             if age.is_zero() {
-                node.sim.disk.forget_pages();
+                node.sim.disk.drop_page_cache();
             } else {
                 // Another program brings the damage into the page cache.
                 node.sim.env().disk.read(segment, 1 << 20).unwrap();

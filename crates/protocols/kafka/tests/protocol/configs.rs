@@ -83,7 +83,7 @@ async fn no_keys_mean_all_keys() {
 async fn wrong_resources_are_refused_as_in_kafka() {
     let node = Node::start().await;
     let mut client = node.connect().await;
-    let here = node.broker.node().0.to_string();
+    let here = node.broker.node_id().0.to_string();
     let other = format!("Unexpected broker id, expected {here} or empty string, but received 777");
     let other_logger = format!("Unexpected broker id, expected {here} but received 777");
 
@@ -162,7 +162,7 @@ async fn wrong_changes_are_refused_as_in_kafka() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     client.create("t", 1).await;
-    let here = node.broker.node().0.to_string();
+    let here = node.broker.node_id().0.to_string();
     let other = format!("Unexpected broker id, expected {here}, but received 777");
     let retention = ("retention.ms", SET, Some("1"));
 
@@ -236,7 +236,8 @@ async fn groups_have_settings_over_those_of_the_broker() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     let limits = || {
-        ["g", "other"].map(|id| node.broker.member().group_settings(id).queue.delivery_count_limit)
+        ["g", "other"]
+            .map(|id| node.broker.local_node().group_settings(id).queue.delivery_count_limit)
     };
 
     for (change, expected, source) in [
@@ -310,7 +311,7 @@ async fn validation_alters_nothing() {
 async fn brokers_take_settings_for_themselves_and_for_all() {
     let node = Node::start().await;
     let mut client = node.connect().await;
-    let here = node.broker.node().0.to_string();
+    let here = node.broker.node_id().0.to_string();
     let key = "message.max.bytes";
     for (name, set, expected) in [("", "50000", "50000"), (&*here, "60000", "60000")] {
         let change = edits(BROKER, name, &[(key, SET, Some(set))]);
@@ -433,7 +434,7 @@ async fn a_client_that_writes_back_what_it_has_read_loses_no_setting() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     client.create("t", 1).await;
-    let here = node.broker.node().0.to_string();
+    let here = node.broker.node_id().0.to_string();
     let of_topic = [
         ("segment.ms", "3600000"),
         ("durability", "relaxed"),

@@ -364,7 +364,7 @@ async fn a_stranger_may_not_commit_for_a_group() {
 async fn groups_are_found_where_they_are() {
     let node = Node::start().await;
     let mut client = node.connect().await;
-    let here = node.broker.node().0;
+    let here = node.broker.node_id().0;
     for version in 0..=3 {
         let request = FindCoordinatorRequest { key: "g".into(), ..Default::default() };
         let answer = client.call(version, &request).await;

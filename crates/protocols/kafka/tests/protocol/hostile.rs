@@ -14,12 +14,12 @@ async fn expect_unharmed(node: &Node) {
     drop(client);
     let budget = node.broker.budget();
     for _ in 0..200 {
-        if budget.left() == budget.total() {
+        if budget.free_bytes() == budget.total() {
             return;
         }
         env::clock::sleep(Duration::from_millis(5)).await;
     }
-    panic!("{} bytes of the budget are held by nobody", budget.total() - budget.left());
+    panic!("{} bytes of the budget are held by nobody", budget.total() - budget.free_bytes());
 }
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn a_large_frame_that_does_not_come_holds_no_memory() {
     let mut client = node.connect().await;
     client.call(9, &MetadataRequest::default()).await;
     let budget = node.broker.budget();
-    let held = budget.total() - budget.left();
+    let held = budget.total() - budget.free_bytes();
     assert!(held <= 100 * 64 * 1024, "{held} bytes are held for what was only declared");
 
     drop(clients);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::config::{BrokerConfig, Settings};
-use broker::{Broker, Endpoint, Security};
+use broker::{Broker, Endpoint, SecurityProtocol};
 use bytes::Bytes;
 use env::net::Stream;
 use env::sim::Sim;
@@ -63,11 +63,12 @@ impl Node {
             name: "PLAINTEXT".to_owned(),
             host: address.ip().to_string(),
             port: address.port(),
-            security: Security::Plaintext,
+            security: SecurityProtocol::Plaintext,
         };
 
-        let starting = Broker::open(env, config, vec![endpoint]).await.expect("the metadata opens");
-        let startup_server = StartupServer::open(&starting.waiting(), listener);
+        let starting =
+            Broker::prepare_start(env, config, vec![endpoint]).await.expect("the metadata opens");
+        let startup_server = StartupServer::open(&starting.starting_node(), listener);
         let broker = starting.finish().await.expect("the broker starts");
         let listener = startup_server.close().await.expect("the listener comes back");
         let server = Server::new(broker.clone());

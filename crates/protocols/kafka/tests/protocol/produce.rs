@@ -54,7 +54,7 @@ async fn the_producer_ids_of_gateways_are_refused() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     client.create("t", 1).await;
-    for id in [ProducerId::of_gateway(0), ProducerId::of_key([0xff; 8])] {
+    for id in [ProducerId::for_gateway(0), ProducerId::for_idempotency_key([0xff; 8])] {
         let forged = records::batch::with_producer(&batch(&["x"]), id, ProducerEpoch(0), 0);
         let answer = client.call(3, &produce_request("t", 0, forged.unwrap())).await;
         let code = answer.responses[0].partition_responses[0].error_code;

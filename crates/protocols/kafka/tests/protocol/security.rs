@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use broker::access::scram::ScramClientFirst;
-use broker::access::{Acl, Action, Change, Hash, Resource, ResourceKind};
+use broker::access::{Acl, Action, PolicyChange, Resource, ResourceKind, ScramHash};
 use wire::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest};
 
 use crate::node::{Client, Node};
@@ -41,12 +41,14 @@ impl Node {
             "connection.failed.authentication.delay.ms=0",
         ];
         let node = Node::with(&[&ours, flags].concat()).await;
-        node.change(["admin", "app"].map(|user| Change::password(user, PASSWORD, user)).concat())
-            .await;
+        node.change(
+            ["admin", "app"].map(|user| PolicyChange::set_password(user, PASSWORD, user)).concat(),
+        )
+        .await;
         node
     }
 
-    async fn change(&self, changes: Vec<Change>) {
+    async fn change(&self, changes: Vec<PolicyChange>) {
         let caller = self.broker.guard().anonymous(Ipv4Addr::LOCALHOST.into());
         let results =
             self.broker.accounts().change_policy(&caller, changes).await.expect("a quorum");
@@ -56,9 +58,11 @@ impl Node {
     /// Replaces all rules.
     async fn set_rules(&self, rules: &[&str]) {
         let policy = self.broker.guard().policy();
-        let removals = policy.acls().iter().cloned().map(Change::RemoveAcl);
-        self.change(removals.chain(rules.iter().map(|text| Change::AddAcl(rule(text)))).collect())
-            .await;
+        let removals = policy.acls().iter().cloned().map(PolicyChange::RemoveAcl);
+        self.change(
+            removals.chain(rules.iter().map(|text| PolicyChange::AddAcl(rule(text)))).collect(),
+        )
+        .await;
     }
 
     async fn connect_as(&self, user: &str) -> Client {
@@ -92,11 +96,14 @@ impl Client {
     ) -> SaslAuthenticateResponse {
         let hello = ScramClientFirst::new(user, is_token, "nonce");
         let challenge = self.sasl("SCRAM-SHA-256", hello.message()).await.auth_bytes;
-        let proof =
-            hello.prove(Hash::Sha256, password.as_bytes(), &String::from_utf8_lossy(&challenge));
+        let proof = hello.client_final(
+            ScramHash::Sha256,
+            password.as_bytes(),
+            &String::from_utf8_lossy(&challenge),
+        );
         self.call(
             2,
-            &SaslAuthenticateRequest { auth_bytes: proof.expect("a challenge").answer.into() },
+            &SaslAuthenticateRequest { auth_bytes: proof.expect("a challenge").message.into() },
         )
         .await
     }

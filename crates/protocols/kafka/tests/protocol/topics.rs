@@ -52,7 +52,7 @@ async fn metadata_tells_where_everything_is() {
     client.create("t", 2).await;
     let answer = client.call(11, &named(&["t"])).await;
     let broker = &answer.brokers[0];
-    let here = node.broker.node().0;
+    let here = node.broker.node_id().0;
     assert_eq!((broker.node_id, &*broker.host), (here, "127.0.0.1"));
     assert_eq!(broker.port, i32::from(node.address.port()));
     assert_eq!(answer.controller_id, here);
@@ -202,7 +202,7 @@ async fn impossible_topics_are_refused_as_in_kafka() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     client.create("taken", 1).await;
-    let here = node.broker.node().0;
+    let here = node.broker.node_id().0;
     for (topic, error, message) in [
         (topic("taken", 1, 1), ErrorCode::TopicAlreadyExists, "Topic 'taken' already exists."),
         (
@@ -324,7 +324,7 @@ async fn topics_grow() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     client.create("t", 2).await;
-    let here = node.broker.node().0;
+    let here = node.broker.node_id().0;
     let grow = |name: &str, count, assignments: Option<Vec<Vec<i32>>>| CreatePartitionsTopic {
         name: Str::from(name),
         count,
@@ -520,7 +520,7 @@ async fn the_cluster_is_described() {
         let answer = client.call(version, &request).await;
         assert_eq!(answer.error_code, 0, "version {version}");
         assert_eq!(answer.cluster_id, node.broker.image().cluster_id());
-        assert_eq!(answer.controller_id, node.broker.node().0);
+        assert_eq!(answer.controller_id, node.broker.node_id().0);
         assert_eq!(answer.cluster_authorized_operations, 8096);
         assert_eq!(answer.brokers.len(), 1, "version {version}");
     }

@@ -3,7 +3,7 @@
 use crate::agent::MqttAgent;
 use gateway::Agent;
 use gateway::admin::AdminRequest;
-use gateway::admin::json;
+use gateway::admin::encode_response;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::Message;
@@ -14,9 +14,9 @@ use crate::machine::Message;
 pub enum MqttRequest {
     /// [`MqttAgent::count_sessions`]
     Count,
-    /// [`MqttAgent::is_served`]
+    /// [`MqttAgent::has_listener`]
     IsServed,
-    /// [`MqttAgent::rules`]
+    /// [`MqttAgent::topic_mappings`]
     Rules,
     /// [`MqttAgent::sessions`]
     Sessions(String, String, usize),
@@ -42,19 +42,21 @@ impl AdminRequest for MqttRequest {
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = MqttAgent::new(agent);
         match self {
-            MqttRequest::Count => json(&agent.count_sessions().await),
-            MqttRequest::IsServed => json(&agent.is_served()),
-            MqttRequest::Rules => json(&agent.rules()),
+            MqttRequest::Count => encode_response(&agent.count_sessions().await),
+            MqttRequest::IsServed => encode_response(&agent.has_listener()),
+            MqttRequest::Rules => encode_response(&agent.topic_mappings()),
             MqttRequest::Sessions(prefix, after, count) => {
-                json(&agent.sessions(&prefix, &after, count).await)
+                encode_response(&agent.sessions(&prefix, &after, count).await)
             }
-            MqttRequest::Session(client) => json(&agent.session(&client).await),
-            MqttRequest::Disconnect(client) => json(&agent.disconnect(&client).await),
-            MqttRequest::Delete(client) => json(&agent.delete_session(&client).await),
-            MqttRequest::Retained(filter, after) => json(&agent.retained(&filter, &after).await),
-            MqttRequest::Branches(prefix) => json(&agent.branches(&prefix).await),
-            MqttRequest::Subscribe(filter) => json(&agent.subscribe(&filter).await),
-            MqttRequest::Publish(name, payload, qos, is_retained) => json(
+            MqttRequest::Session(client) => encode_response(&agent.session(&client).await),
+            MqttRequest::Disconnect(client) => encode_response(&agent.disconnect(&client).await),
+            MqttRequest::Delete(client) => encode_response(&agent.delete_session(&client).await),
+            MqttRequest::Retained(filter, after) => {
+                encode_response(&agent.retained(&filter, &after).await)
+            }
+            MqttRequest::Branches(prefix) => encode_response(&agent.branches(&prefix).await),
+            MqttRequest::Subscribe(filter) => encode_response(&agent.subscribe(&filter).await),
+            MqttRequest::Publish(name, payload, qos, is_retained) => encode_response(
                 &agent
                     .publish(&Message {
                         name,

@@ -4,22 +4,22 @@ use crate::agent::MqttAgent;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use broker::access::Action;
-use http::api::page::limit;
+use http::api::page::page_limit;
 use http::call::Call;
 use http::error::{Result, invalid};
 use http::exchange::{Json, Query};
-use http::routes::{Need, Route, route};
+use http::routes::{RequiredAccess, Route, route};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Census, Message, RetainedMessage, Summary};
+use crate::machine::{Message, RetainedMessage, ShardStats, Summary};
 
 /// The routes.
 #[must_use]
 #[rustfmt::skip]
 pub fn routes() -> Vec<Route> {
     use Action::{Alter, Describe};
-    use Need::{Cluster, Login};
+    use RequiredAccess::{Cluster, Authenticated};
     vec![
         route("GET mqtt", Cluster(Describe), overview, "Counts MQTT sessions and retained messages, and lists the topic mappings"),
         route("GET mqtt/sessions", Cluster(Describe), sessions, "Lists MQTT sessions"),
@@ -27,8 +27,8 @@ pub fn routes() -> Vec<Route> {
         route("DELETE mqtt/sessions/{client}", Cluster(Alter), delete, "Disconnects an MQTT client and deletes its session"),
         route("DELETE mqtt/sessions/{client}/connection", Cluster(Alter), disconnect, "Disconnects an MQTT client"),
         route("GET mqtt/names", Cluster(Describe), names, "Lists one level of the MQTT topics that have retained messages"),
-        route("GET mqtt/retained", Login, retained, "Lists retained messages, if the caller may subscribe to the filter"),
-        route("POST mqtt/messages", Login, publish, "Publishes a message, if the caller may write to its MQTT topic"),
+        route("GET mqtt/retained", Authenticated, retained, "Lists retained messages, if the caller may subscribe to the filter"),
+        route("POST mqtt/messages", Authenticated, publish, "Publishes a message, if the caller may write to its MQTT topic"),
     ]
 }
 
@@ -195,10 +195,10 @@ fn to_api_message(
 
 /// Responds with the numbers of sessions and retained messages, and with the topic mappings.
 async fn overview(call: Call, (): ()) -> Result<Json<Mqtt>> {
-    let Census { sessions, connected, shares, retained, retained_bytes } =
+    let ShardStats { sessions, connected, shares, retained, retained_bytes } =
         agent(&call).count_sessions().await?;
     let rules = agent(&call)
-        .rules()?
+        .topic_mappings()?
         .into_iter()
         .map(|(prefix, topic)| MqttRule { prefix, topic })
         .collect();
@@ -214,7 +214,7 @@ async fn overview(call: Call, (): ()) -> Result<Json<Mqtt>> {
 
 /// Lists one page of sessions. The cursor is the client id of the last one, if more follow.
 async fn sessions(call: Call, Query(query): Query<Clients>) -> Result<Json<Part<MqttSession>>> {
-    let count = limit(query.limit, 100)?;
+    let count = page_limit(query.limit, 100)?;
     let mut summaries = agent(&call).sessions(&query.prefix, &query.cursor, count + 1).await?;
     let has_more = summaries.len() > count;
     summaries.truncate(count);
@@ -224,7 +224,7 @@ async fn sessions(call: Call, Query(query): Query<Clients>) -> Result<Json<Part<
 }
 
 async fn session(call: Call, (): ()) -> Result<Json<MqttSessionDetails>> {
-    let (summary, subscriptions) = agent(&call).session(call.name("client")).await?;
+    let (summary, subscriptions) = agent(&call).session(call.path_param("client")).await?;
     let subscriptions = subscriptions.iter().map(|subscription| MqttSubscription {
         filter: subscription.text(),
         qos: subscription.qos,
@@ -236,11 +236,11 @@ async fn session(call: Call, (): ()) -> Result<Json<MqttSessionDetails>> {
 }
 
 async fn delete(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).delete_session(call.name("client")).await?)
+    Ok(agent(&call).delete_session(call.path_param("client")).await?)
 }
 
 async fn disconnect(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).disconnect(call.name("client")).await?)
+    Ok(agent(&call).disconnect(call.path_param("client")).await?)
 }
 
 /// Lists one level of the tree of retained messages: the messages directly under a prefix, and the longer prefixes.

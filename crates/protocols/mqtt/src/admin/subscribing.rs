@@ -27,18 +27,23 @@ impl MqttAgent {
 
     /// Opens a clean session with a random client id, and subscribes it to `filter` with QoS 1.
     async fn open_subscriber(&self, filter: &str) -> Result<CliSubscriber> {
-        Kind::Invalid.unless(
-            names::is_filter(filter) && !filter.starts_with("$share/") && !filter.starts_with("$queue/"),
+        Kind::Invalid.ensure(
+            names::is_valid_filter(filter) && !filter.starts_with("$share/") && !filter.starts_with("$queue/"),
             "A filter has levels between slashes. + and a final # are whole levels. The command cannot join a share.",
         )?;
 
         let gateway = self.gateway();
         let window = 1;
-        let client = format!("{}-{}", self.client(), random_text(gateway.env()));
+        let client = format!("{}-{}", self.client_id(), random_text(gateway.env()));
         let agent =
             MqttAgent::new(Agent::new(gateway.clone(), self.caller().clone(), client.into()));
-        let attach =
-            AttachRequest { level: 5, is_clean: true, expiry_seconds: 0, will: None, window };
+        let attach = AttachRequest {
+            protocol_level: 5,
+            is_clean: true,
+            expiry_seconds: 0,
+            will: None,
+            in_flight_max: window,
+        };
         let (mut session, _) = agent.attach(attach).await?;
         let subscription =
             Subscription { filter: filter.into(), qos: 1, ..Subscription::default() };
@@ -56,7 +61,7 @@ impl MqttAgent {
 }
 
 impl Subscriber for CliSubscriber {
-    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
+    fn next_messages(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         let CliSubscriber(session) = self;
         Box::pin(poll_fn(|context| {
             if session.poll_eviction(context).is_ready() {

@@ -131,7 +131,7 @@ fn decode_will(
     let properties = reader.properties(version, &allowed)?;
     let name = reader.text()?.to_owned();
     let payload = reader.binary()?;
-    Reason::TOPIC_NAME_INVALID.ensure(names::is_name(&name), BAD_NAME)?;
+    Reason::TOPIC_NAME_INVALID.ensure(names::is_valid_topic(&name), BAD_NAME)?;
 
     // A copy, because the frame has the password too.
     let payload = Bytes::copy_from_slice(&payload);
@@ -162,10 +162,10 @@ pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
     };
     let packet = match first_byte {
         0x30..=0x3F => return decode_publish(reader, version, first_byte).map(Packet::Publish),
-        0x40 => decode_ack(&mut reader, version, Ack::Accepted)?,
-        0x50 => decode_ack(&mut reader, version, Ack::Received)?,
-        0x62 => decode_ack(&mut reader, version, Ack::Released)?,
-        0x70 => decode_ack(&mut reader, version, Ack::Completed)?,
+        0x40 => decode_ack(&mut reader, version, Ack::PubAck)?,
+        0x50 => decode_ack(&mut reader, version, Ack::PubRec)?,
+        0x62 => decode_ack(&mut reader, version, Ack::PubRel)?,
+        0x70 => decode_ack(&mut reader, version, Ack::PubComp)?,
         0x82 => decode_subscribe(&mut reader, version)?,
         0xA2 => {
             let (id, _) = (reader.packet_id()?, reader.properties(version, &[])?);
@@ -226,7 +226,7 @@ fn decode_publish(
             "the message has neither a topic name nor an alias",
         )?;
     } else {
-        Reason::TOPIC_NAME_INVALID.ensure(names::is_name(&name), BAD_NAME)?;
+        Reason::TOPIC_NAME_INVALID.ensure(names::is_valid_topic(&name), BAD_NAME)?;
     }
 
     let message = Message {

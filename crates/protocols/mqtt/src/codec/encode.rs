@@ -153,10 +153,10 @@ pub(crate) fn disconnect(out: &mut Vec<u8>, recipient: Recipient, error: Fault) 
 /// Appends a PUBACK, PUBREC, PUBREL or PUBCOMP. Only MQTT 5 has a reason code, which is omitted on success.
 pub(crate) fn ack(out: &mut Vec<u8>, version: Version, kind: Ack, packet_id: u16, reason: Reason) {
     let first_byte = match kind {
-        Ack::Accepted => 0x40,
-        Ack::Received => 0x50,
-        Ack::Released => 0x62,
-        Ack::Completed => 0x70,
+        Ack::PubAck => 0x40,
+        Ack::PubRec => 0x50,
+        Ack::PubRel => 0x62,
+        Ack::PubComp => 0x70,
     };
     let [high, low] = packet_id.to_be_bytes();
     if version == Version::V5 && reason != Reason::SUCCESS {

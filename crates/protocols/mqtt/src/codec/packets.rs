@@ -118,17 +118,13 @@ pub struct Publish {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ack {
     /// PUBACK.
-    #[deprecated = "RN:pub:7652362:Accepted:PubAck"]
-    Accepted,
+    PubAck,
     /// PUBREC.
-    #[deprecated = "RN:pub:8215510:Received:PubRec"]
-    Received,
+    PubRec,
     /// PUBREL.
-    #[deprecated = "RN:pub:4931241:Released:PubRel"]
-    Released,
+    PubRel,
     /// PUBCOMP.
-    #[deprecated = "RN:pub:7830370:Completed:PubComp"]
-    Completed,
+    PubComp,
 }
 
 /// Splits a subscription such as `$share/GROUP/FILTER` into its group, if it is shared, and its filter. `None` if it is invalid.
@@ -136,12 +132,12 @@ pub(crate) fn split_filter(text: &str) -> Option<(Option<&str>, &str)> {
     let (group, filter) = match text.strip_prefix("$share/") {
         Some(rest) => {
             let (group, filter) =
-                rest.split_once('/').filter(|(group, _)| names::is_name(group))?;
+                rest.split_once('/').filter(|(group, _)| names::is_valid_topic(group))?;
             (Some(group), filter)
         }
         // EMQX's short form of a shared subscription. EMQX also calls its group `$queue`.
         None if let Some(filter) = text.strip_prefix("$queue/") => (Some("$queue"), filter),
         None => (None, text),
     };
-    names::is_filter(filter).then_some((group, filter))
+    names::is_valid_filter(filter).then_some((group, filter))
 }

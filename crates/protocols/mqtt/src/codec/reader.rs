@@ -91,7 +91,9 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn text(&mut self) -> Result<&'a str, Fault> {
-        let text = str::from_utf8(self.length_prefixed()?).ok().filter(|text| names::is_text(text));
+        let text = str::from_utf8(self.length_prefixed()?)
+            .ok()
+            .filter(|text| names::is_valid_mqtt_string(text));
         text.ok_or(MALFORMED.error("a string is not UTF-8, or has a control character"))
     }
 
@@ -138,8 +140,10 @@ impl<'a> Reader<'a> {
             CONTENT_TYPE => properties.message().content_type = Some(self.text()?.to_owned()),
             RESPONSE_TOPIC => {
                 let name = self.text()?;
-                Reason::PROTOCOL_ERROR
-                    .ensure(names::is_name(name), "the response topic is not a topic name")?;
+                Reason::PROTOCOL_ERROR.ensure(
+                    names::is_valid_topic(name),
+                    "the response topic is not a topic name",
+                )?;
                 properties.message().reply_to = Some(name.to_owned());
             }
             CORRELATION_DATA => properties.message().correlation = Some(self.binary()?),

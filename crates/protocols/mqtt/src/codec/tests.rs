@@ -81,7 +81,7 @@ proptest! {
         prop_assert!(connect(&frame).is_err());
         for version in VERSIONS {
             if let Ok(Packet::Publish(it)) = packet(&frame, version) {
-                prop_assert!(names::is_name(&it.message.name) || it.alias.is_some());
+                prop_assert!(names::is_valid_topic(&it.message.name) || it.alias.is_some());
             }
         }
     }

@@ -4,7 +4,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use env::clock::{Deadline, Timer};
-use listeners::UNCOUNTED_BYTES;
+use listeners::UNCOUNTED_INPUT_BYTES;
 
 use super::{CloseReason, Connection, Phase};
 use crate::codec::encode;
@@ -24,13 +24,13 @@ impl Connection {
         is_delivery_blocked: bool,
     ) -> Result<(), CloseReason> {
         self.start_delivery_deadline(is_delivery_blocked);
-        if self.input.bytes().len() > UNCOUNTED_BYTES {
+        if self.input.bytes().len() > UNCOUNTED_INPUT_BYTES {
             self.deadlines.packet.get_or_insert_with(|| Deadline::after(PACKET_TIME));
         }
 
         let is_reading_paused = self.request_queue.is_full() || self.input.waits_for_memory();
         let keep_alive_seconds = self.negotiated.keep_alive_seconds;
-        if is_reading_paused && self.session.is_held() && keep_alive_seconds > 0 {
+        if is_reading_paused && self.session.is_waiting_for_disk() && keep_alive_seconds > 0 {
             // The client's PINGREQ is not being read, so send a PINGRESP unasked every half keep-alive period.
             let period = Duration::from_millis(500 * u64::from(keep_alive_seconds));
             self.deadlines.pingresp.get_or_insert_with(|| Deadline::after(period));
@@ -54,7 +54,7 @@ impl Connection {
         }
         if clear_if_expired(&mut self.deadlines.stall) {
             self.deadlines.is_stalled = is_delivery_blocked;
-            if is_delivery_blocked { self.session.stall() } else { self.session.shed() }
+            if is_delivery_blocked { self.session.stall() } else { self.session.release_buffers() }
         }
         self.check_read_timeouts(is_reading_paused);
         Ok(())

@@ -68,8 +68,10 @@ impl Connection {
             }
 
             let copies_max = self.copies_max();
-            let Poll::Ready(delivery) = self.session.poll_next(context, copies_max) else { break false };
-            self.session.mark_lost(
+            let Poll::Ready(delivery) = self.session.poll_next(context, copies_max) else {
+                break false;
+            };
+            self.session.invalidate_truncated(
                 self.send_window.in_flight.iter_mut().map(|in_flight| &mut in_flight.sent),
             );
             let now_ms = *now_ms.get_or_insert_with(|| self.now_ms());
@@ -93,7 +95,7 @@ impl Connection {
 
     /// Whether the session takes no new messages, although the client would.
     pub(super) fn is_delivery_paused(&self) -> bool {
-        self.send_window.unsent_count > 0 || self.session.is_waiting()
+        self.send_window.unsent_count > 0 || self.session.is_delivery_paused()
     }
 
     fn now_ms(&self) -> i64 {
@@ -106,7 +108,7 @@ impl Connection {
     fn deliver(&mut self, delivery: Delivery, now_ms: i64) -> bool {
         let Delivery { message, copies, origin } = delivery;
         let (source, mut lease) = match origin {
-            Origin::Own(source) => (source, None),
+            Origin::Unshared(source) => (source, None),
             Origin::Shared(lease) => (Source::Arrived, Some(lease)),
         };
 
@@ -252,19 +254,19 @@ impl Connection {
 
     /// Handles a PUBACK, a PUBREC or a PUBCOMP. One that matches no message in flight does no harm.
     pub(super) fn handle_ack(&mut self, kind: Ack, packet_id: u16, reason: Reason) {
-        let qos = if kind == Ack::Accepted { 1 } else { 2 };
+        let qos = if kind == Ack::PubAck { 1 } else { 2 };
         let index = self
             .send_window
             .in_flight
             .iter()
             .position(|in_flight| (in_flight.sent.id, in_flight.sent.qos) == (packet_id, qos));
         match (kind, index) {
-            (Ack::Received, Some(index)) if !reason.is_failure() => self.send_pubrel(index),
-            (Ack::Received, None) if !reason.is_failure() => {
+            (Ack::PubRec, Some(index)) if !reason.is_failure() => self.send_pubrel(index),
+            (Ack::PubRec, None) if !reason.is_failure() => {
                 self.write_pubrel(packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
             }
             // A PUBCOMP counts only after a PUBREC.
-            (Ack::Completed, Some(index))
+            (Ack::PubComp, Some(index))
                 if self.send_window.in_flight[index].sent.source != Source::Arrived => {}
             (_, Some(index)) => {
                 if let Some(lease) =
@@ -294,6 +296,6 @@ impl Connection {
     }
 
     fn write_pubrel(&mut self, id: u16, reason: Reason) {
-        encode::ack(self.output.tail(), self.negotiated.version, Ack::Released, id, reason);
+        encode::ack(self.output.tail(), self.negotiated.version, Ack::PubRel, id, reason);
     }
 }

@@ -1,14 +1,14 @@
 //! Splits the received bytes into packets.
 
 use bytes::Bytes;
-use listeners::Input;
+use listeners::InputBuffer;
 
 use crate::codec::frame_len;
 use crate::codec::packets::{Fault, Reason};
 
 /// Takes the next packet out of `input`, if it is complete. One above `bytes_max` is an error with the text `too_large_text`.
 pub(crate) fn next_frame(
-    input: &mut Input,
+    input: &mut InputBuffer,
     bytes_max: usize,
     too_large_text: &'static str,
 ) -> Result<Option<Bytes>, Fault> {
@@ -29,6 +29,6 @@ pub(crate) fn record_limit_error(reason: Reason, text: &str) {
     ]
     .contains(&reason)
     {
-        broker::refusals::note("mqtt", &text);
+        broker::refusals::record_limit_hit("mqtt", &text);
     }
 }

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::config::FrontEnd;
-use broker::security::{Caller, Entrance, TurnedAway, random_text};
+use broker::security::{Caller, Entrance, LoginError, random_text};
 use env::clock::{sleep, timeout};
 use env::net::Stream;
 use gateway::{Agent, Gateway, Kind};
-use listeners::{ConnectionPermit, Input, Output, READ_BYTES, Tls, linger, websocket};
+use listeners::{
+    ConnectionPermit, InputBuffer, OutputBuffer, SOCKET_READ_BYTES_MAX, Tls, linger, websocket,
+};
 
 use super::framing::{next_frame, record_limit_error};
 use super::{Connection, Negotiated};
@@ -30,7 +32,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 /// A connection before its CONNACK.
 struct NewConnection {
     stream: Stream,
-    input: Input,
+    input: InputBuffer,
     connection_info: Entrance,
     /// The user, if the client's certificate authenticates one.
     certificate_user: Option<Caller>,
@@ -87,7 +89,7 @@ pub(crate) async fn open(
                 let caller =
                     authenticate(&gateway, &connect, connection_info, certificate_user).await?;
                 drop(unauthenticated_permit);
-                if !permit.assign(&caller) {
+                if !permit.assign_user(&caller) {
                     let text = "The user has its share of mqtt.max.connections.";
                     return Err(ConnectError::new(Reason::SERVER_UNAVAILABLE, text));
                 }
@@ -113,7 +115,7 @@ pub(crate) async fn open(
     tracing::debug!(%peer, reason = text, "MQTT client refused");
     let reason = reason?;
     record_limit_error(reason, &text);
-    let mut output = Output::default();
+    let mut output = OutputBuffer::default();
     encode::connack_error(output.tail(), recipient, reason, &text);
     linger(connection.stream, output).await;
     None
@@ -137,7 +139,7 @@ async fn read_connect_frame(
     )
     .await?;
     let mut connection =
-        NewConnection { stream, input: Input::default(), connection_info, certificate_user };
+        NewConnection { stream, input: InputBuffer::default(), connection_info, certificate_user };
     connection.fill().await?;
 
     // A WebSocket begins with an HTTP GET.
@@ -147,7 +149,7 @@ async fn read_connect_frame(
         let options = websocket::HandshakeOptions {
             subprotocols: &["mqtt", "mqttv3.1"],
             origins: guard.is_open().then_some(&origins),
-            message_bytes_max: config.mqtt.packet_bytes_max as usize + READ_BYTES,
+            message_bytes_max: config.mqtt.packet_bytes_max as usize + SOCKET_READ_BYTES_MAX,
             is_text: false,
         };
         connection.stream =
@@ -203,8 +205,8 @@ async fn authenticate(
 
     outcome.map_err(|error| {
         let reason = match error {
-            TurnedAway::TooWeak(_) => Reason::NOT_AUTHORIZED,
-            TurnedAway::Failed(_) => Reason::BAD_USER_NAME_OR_PASSWORD,
+            LoginError::TooWeak(_) => Reason::NOT_AUTHORIZED,
+            LoginError::Failed(_) => Reason::BAD_USER_NAME_OR_PASSWORD,
         };
         ConnectError::new(reason, error.to_string())
     })
@@ -230,11 +232,11 @@ async fn attach_session(
     let config = gateway.config();
     let request = AttachRequest {
         // The versions are declared in the order of their protocol levels: 3, 4 and 5.
-        level: 3 + connect.version as u8,
+        protocol_level: 3 + connect.version as u8,
         is_clean: connect.is_clean_start,
         expiry_seconds: connect.expiry_seconds.min(config.mqtt.expiry_seconds_max),
         will: connect.will.take(),
-        window: connect.receive_max.min(config.mqtt.in_flight_max),
+        in_flight_max: connect.receive_max.min(config.mqtt.in_flight_max),
     };
     let agent = MqttAgent::new(Agent::new(gateway.clone(), caller, client_id.into()));
     Ok(agent.attach(request).await?)
@@ -248,14 +250,14 @@ fn accept(
     resumed: Option<ResumedProgress>,
 ) -> Box<Connection> {
     let config = session.agent().gateway().config();
-    let mut output = Output::default();
+    let mut output = OutputBuffer::default();
     let expiry_seconds = connect.expiry_seconds.min(config.mqtt.expiry_seconds_max);
     encode::connack(
         output.tail(),
         connect.version,
         &Connack {
             is_session_present: resumed.is_some(),
-            assigned_id: connect.client_id.is_empty().then(|| &**session.agent().client()),
+            assigned_id: connect.client_id.is_empty().then(|| &**session.agent().client_id()),
             expiry_seconds: Some(expiry_seconds)
                 .filter(|seconds| *seconds < connect.expiry_seconds),
             packet_bytes_max: config.mqtt.packet_bytes_max,
@@ -266,12 +268,12 @@ fn accept(
         version: connect.version,
         is_bridge: connect.is_bridge,
         keep_alive_seconds: connect.keep_alive_seconds,
-        in_flight_max: session.window(),
+        in_flight_max: session.in_flight_max(),
         expiry_seconds,
         sent_bytes_max: connect.packet_bytes_max,
         received_bytes_max: config.mqtt.packet_bytes_max,
     };
     let agent = session.agent();
-    connection.input.charge_to(agent.gateway().budget().payer(agent.caller(), "mqtt"));
+    connection.input.charge_to(agent.gateway().budget().quota_owner(agent.caller(), "mqtt"));
     Connection::new(connection.stream, connection.input, output, negotiated, session, resumed)
 }

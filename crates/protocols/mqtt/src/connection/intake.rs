@@ -165,12 +165,11 @@ impl RequestQueue {
 impl PendingAck {
     /// Whether this is the PUBCOMP for a packet id that was in use.
     pub(super) fn releases_packet_id(&self) -> bool {
-        self.kind == Some(Ack::Completed)
-            && matches!(self.outcome, Outcome::Decided(Reason::SUCCESS))
+        self.kind == Some(Ack::PubComp) && matches!(self.outcome, Outcome::Decided(Reason::SUCCESS))
     }
 
     /// Whether this is the PUBREC for a packet id.
     pub(super) fn is_pubrec_for(&self, id: u16) -> bool {
-        self.kind == Some(Ack::Received) && self.packet_id == id
+        self.kind == Some(Ack::PubRec) && self.packet_id == id
     }
 }

@@ -28,7 +28,7 @@ fn checksum(message: &Message) -> u32 {
 
 /// Whether the client can be sent this acknowledgement. Versions before 5 have no negative acknowledgement, and a message that is not stored is never acknowledged.
 fn can_acknowledge(version: Version, kind: Ack, reason: Reason) -> bool {
-    version == Version::V5 || kind == Ack::Completed || !reason.is_failure()
+    version == Version::V5 || kind == Ack::PubComp || !reason.is_failure()
 }
 
 /// Collects the requests of one request batch.
@@ -70,7 +70,7 @@ impl RequestBatchBuilder<'_> {
                     None => Reason::PACKET_IDENTIFIER_NOT_FOUND,
                 };
                 Ok(PendingAck {
-                    kind: Some(Ack::Completed),
+                    kind: Some(Ack::PubComp),
                     packet_id,
                     outcome: Outcome::Decided(reason),
                 })
@@ -79,8 +79,8 @@ impl RequestBatchBuilder<'_> {
                 let outcome = self.add_message(packet_id, message)?;
                 let kind = match message.qos {
                     0 => None,
-                    1 => Some(Ack::Accepted),
-                    _ => Some(Ack::Received),
+                    1 => Some(Ack::PubAck),
+                    _ => Some(Ack::PubRec),
                 };
                 Ok(PendingAck { kind, packet_id, outcome })
             }
@@ -211,7 +211,7 @@ impl Connection {
                 match outcomes {
                     Poll::Ready(outcomes) => self.finish_request_batch(outcomes)?,
                     // Subscription changes overtake messages that wait for disk space.
-                    Poll::Pending if self.session.is_held() => {}
+                    Poll::Pending if self.session.is_waiting_for_disk() => {}
                     Poll::Pending => return Ok(None),
                 }
             }
@@ -304,7 +304,7 @@ impl Connection {
         let reason_of = |outcome: gateway::Result<()>| match outcome {
             Ok(()) => Ok(Reason::SUCCESS),
             Err(error) if matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime) => {
-                error.note_limit("mqtt");
+                error.record_if_limit_exceeded("mqtt");
                 Ok(Reason::IMPLEMENTATION_SPECIFIC_ERROR)
             }
             // The messages may be stored or not. The request batch stays, so that the session keeps its outbox.
@@ -323,7 +323,7 @@ impl Connection {
         for PendingAck { kind, packet_id, outcome } in request_batch.acks {
             let reason = match outcome {
                 Outcome::Decided(reason) => reason,
-                Outcome::AwaitsAppend(BatchIndexes { own: primary, copies }) => {
+                Outcome::AwaitsAppend(BatchIndexes { primary, copies }) => {
                     let batch_indexes = std::iter::once(&primary).chain(&copies);
                     if let Some(failure) = batch_indexes
                         .map(|index| reasons[*index])
@@ -354,7 +354,7 @@ impl Connection {
     /// Counts a message that its topic has rejected. With QoS 2, this frees its packet id before the PUBREC is sent.
     fn handle_rejected_publish(&mut self, kind: Option<Ack>, packet_id: u16) {
         Dropped::Refused.count();
-        if kind != Some(Ack::Received) {
+        if kind != Some(Ack::PubRec) {
             return;
         }
 

@@ -14,7 +14,7 @@ use crate::machine::Progress;
 impl Connection {
     /// Holds the next packets back until all changes so far are stored.
     pub(super) fn hold_output_until_saved(&mut self) {
-        self.output.hold(self.saves.request());
+        self.output.hold_until_saved(self.saves.request());
     }
 
     /// Schedules a save for a change whose loss would only repeat messages.

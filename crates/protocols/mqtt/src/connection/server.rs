@@ -30,7 +30,7 @@ impl Server {
         let limits_gateway = gateway.clone();
         let limits = move |_| {
             let config = limits_gateway.config();
-            Limits::of_many(
+            Limits::capped_by_open_files(
                 &config,
                 (config.mqtt.connections_max, "mqtt.max.connections"),
                 open_files_max,
@@ -59,10 +59,10 @@ impl Server {
             }
         };
 
-        listeners::Backlog::prepare(&listener);
+        listeners::SlowConsumerMonitor::limit_send_buffers(&listener);
         let connection_table = self.gateway.connections().clone();
         self.tasks.spawn_supervised(&self.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, &counts, Some(&connection_table), serve).await
+            listeners::accept_loop(&mut listener, &counts, Some(&connection_table), serve).await
         });
     }
 
@@ -71,7 +71,7 @@ impl Server {
         self.is_stopping.store(true, Ordering::Release);
         let storing = disconnect_all_gracefully(&self.gateway);
         // Without its cluster, the node can only send DISCONNECT.
-        let is_unavailable = self.gateway.obstacle().is_some();
+        let is_unavailable = self.gateway.unavailable_reason().is_some();
         let wait = if is_unavailable { STOP_TIME / 20 } else { STOP_TIME };
         timeout(wait, storing).await;
         self.tasks.stop().await;
@@ -85,7 +85,7 @@ async fn evict_when_unavailable(gateway: Arc<Gateway>) {
     loop {
         sleep(PERIOD).await;
         unavailable_seconds =
-            if gateway.obstacle().is_some() { unavailable_seconds + 1 } else { 0 };
+            if gateway.unavailable_reason().is_some() { unavailable_seconds + 1 } else { 0 };
         if unavailable_seconds == UNAVAILABLE_SECONDS_MAX {
             timeout(PERIOD, disconnect_all(&gateway)).await;
         }

@@ -37,7 +37,7 @@ impl RequestedSubscription {
             Err(error) if error.is(Kind::Denied) => return Reason::NOT_AUTHORIZED,
             Err(error) => &error.message,
         };
-        broker::refusals::note("mqtt", &limit_text);
+        broker::refusals::record_limit_hit("mqtt", &limit_text);
         Reason::QUOTA_EXCEEDED
     }
 }

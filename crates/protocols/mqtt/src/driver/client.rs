@@ -4,21 +4,23 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::config::Rule;
+use broker::config::MqttMappingRule;
 use broker::coordinator::partition_for;
 use broker::internal::SESSIONS_TOPIC;
 use broker::{NodeId, TopicImage};
 use env::clock::sleep;
 use futures_util::future::try_join_all;
 use gateway::limits::CALL_TIME_MAX;
-use gateway::{Eviction, Flow, Position, Remote, RequestDeadlines, Result, incomplete};
+use gateway::{
+    Eviction, InternalClient, Position, RequestDeadlines, Result, WriteFlow, incomplete_response,
+};
 use tokio::sync::watch;
 
 use super::inbox::Inboxes;
 use super::mapping::MappedPartition;
 use super::rpc::{Evict, ShardRequest};
-use super::shards::Sessions;
-use crate::machine::{Holder, Marks, Page, Reply, Request};
+use super::shards::LocalShards;
+use crate::machine::{Page, PartitionOffsets, Reply, Request, SessionHolder};
 
 /// How long a connection has to hand its session over. After that, the session goes on from its last save.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,9 +29,9 @@ const EVICTIONS_MAX: usize = 200;
 
 /// A [`Remote`] that reaches the shards too.
 pub(crate) struct ShardClient {
-    internal_client: Arc<Remote>,
+    internal_client: Arc<InternalClient>,
     /// The shards that this node leads.
-    pub local_shards: Sessions,
+    pub local_shards: LocalShards,
     /// For each shard, the bytes of retained messages that this node may still store without a reservation, and until when. The lock is held for a look-up.
     pub(super) allowances:
         parking_lot::Mutex<std::collections::BTreeMap<i32, (usize, env::clock::Deadline)>>,
@@ -42,16 +44,16 @@ pub(crate) struct ShardClient {
 }
 
 impl Deref for ShardClient {
-    type Target = Remote;
+    type Target = InternalClient;
 
-    fn deref(&self) -> &Remote {
+    fn deref(&self) -> &InternalClient {
         &self.internal_client
     }
 }
 
 impl ShardClient {
-    pub(crate) fn new(internal_client: Arc<Remote>) -> ShardClient {
-        let sessions = Sessions::new(internal_client.replicas.node.clone());
+    pub(crate) fn new(internal_client: Arc<InternalClient>) -> ShardClient {
+        let sessions = LocalShards::new(internal_client.replicas.node.clone());
         ShardClient {
             internal_client,
             local_shards: sessions,
@@ -71,7 +73,7 @@ impl ShardClient {
     pub(crate) async fn wait_for_session_tasks(&self) {
         loop {
             let mut is_busy = false;
-            self.local_shards.look(|shard| is_busy |= shard.is_busy());
+            self.local_shards.inspect_all(|shard| is_busy |= shard.is_busy());
             if !is_busy {
                 return;
             }
@@ -80,7 +82,10 @@ impl ShardClient {
     }
 
     /// The end offsets of partitions. Every record acknowledged before the call is below them, unless an open transaction holds it back.
-    pub(crate) async fn end_offsets(&self, partitions: &[MappedPartition]) -> Result<Marks> {
+    pub(crate) async fn end_offsets(
+        &self,
+        partitions: &[MappedPartition],
+    ) -> Result<PartitionOffsets> {
         self.list_offsets(partitions, Position::End).await
     }
 
@@ -89,21 +94,25 @@ impl ShardClient {
         &self,
         partitions: &[MappedPartition],
         position: Position,
-    ) -> Result<Marks> {
-        let offsets =
-            Vec::from_iter(partitions.iter().map(|partition| self.locate(partition.id, position)));
+    ) -> Result<PartitionOffsets> {
+        let offsets = Vec::from_iter(
+            partitions.iter().map(|partition| self.resolve_offset(partition.id, position)),
+        );
         let offsets = try_join_all(offsets).await?;
         Ok(partitions.iter().map(|partition| partition.id).zip(offsets).collect())
     }
 
     /// The topic that a mapping names. It is created if it is missing.
-    pub(crate) async fn ensure_mapped_topic(&self, mapping: &Rule) -> Result<Arc<TopicImage>> {
-        self.ensure(&mapping.topic, self.replicas.create_mqtt_topic(&mapping.topic)).await
+    pub(crate) async fn ensure_mapped_topic(
+        &self,
+        mapping: &MqttMappingRule,
+    ) -> Result<Arc<TopicImage>> {
+        self.ensure_topic(&mapping.topic, self.replicas.create_mqtt_topic(&mapping.topic)).await
     }
 
     /// Creates the topic of the session shards if it is missing.
     pub(crate) async fn ensure_shards(&self) -> Result<()> {
-        self.ensure(SESSIONS_TOPIC, self.replicas.auto_create(SESSIONS_TOPIC)).await.map(drop)
+        self.ensure_topic(SESSIONS_TOPIC, self.replicas.auto_create(SESSIONS_TOPIC)).await.map(drop)
     }
 
     pub(crate) fn shard_of(&self, key: &str) -> Result<i32> {
@@ -119,7 +128,7 @@ impl ShardClient {
     /// Sends a request to the shard that owns `key` on behalf of a connection, and waits while the shard's disk is full.
     pub(crate) async fn call_with_backpressure(
         &self,
-        flow: &Flow,
+        flow: &WriteFlow,
         key: &str,
         request: Request,
     ) -> Result<Reply> {
@@ -131,7 +140,8 @@ impl ShardClient {
     }
 
     async fn call_shard(&self, shard_index: i32, request: Request) -> Result<Reply> {
-        self.call_shard_until(shard_index, request, self.router.within(CALL_TIME_MAX)).await
+        self.call_shard_until(shard_index, request, self.router.deadlines_after(CALL_TIME_MAX))
+            .await
     }
 
     /// Sends a request to the leader of shard `shard_index`, with leader epochs if all nodes can read them, and unwraps the reply.
@@ -141,13 +151,13 @@ impl ShardClient {
         request: Request,
         deadlines: RequestDeadlines,
     ) -> Result<Reply> {
-        let request = request.dated();
+        let request = request.with_epochs();
         let topic_partition = (SESSIONS_TOPIC.into(), shard_index);
         Ok(self
             .router
-            .at_leader(&topic_partition, &ShardRequest(shard_index, request), deadlines)
+            .call_leader(&topic_partition, &ShardRequest(shard_index, request), deadlines)
             .await?
-            .plain())
+            .unwrap_envelope())
     }
 
     /// Sends a request to all shards. There are none before MQTT is first used.
@@ -167,11 +177,11 @@ impl ShardClient {
         &self,
         filter: &str,
         after: &str,
-        barrier: Marks,
+        barrier: PartitionOffsets,
     ) -> Result<Page> {
         let request = Request::Retained { filter: filter.into(), after: after.to_owned(), barrier };
         let replies = match self.shard_of(filter) {
-            Ok(shard_index) if names::is_name(filter) => {
+            Ok(shard_index) if names::is_valid_topic(filter) => {
                 vec![self.call_shard(shard_index, request).await?]
             }
             _ => self.call_all_shards(request).await?,
@@ -179,7 +189,7 @@ impl ShardClient {
 
         let mut merged = Page::default();
         for reply in replies {
-            let Reply::Page(page) = reply else { return Err(incomplete()) };
+            let Reply::Page(page) = reply else { return Err(incomplete_response()) };
             merged.found.extend(page.found);
             merged.resume = merged.resume.into_iter().chain(page.resume).min();
         }
@@ -193,7 +203,7 @@ impl ShardClient {
     }
 
     /// Tells a connection to release its session. This is retried in the background if the connection's node does not confirm it soon.
-    pub(crate) async fn evict(self: &Arc<ShardClient>, holder: Holder, reason: Eviction) {
+    pub(crate) async fn evict(self: &Arc<ShardClient>, holder: SessionHolder, reason: Eviction) {
         let node = NodeId(holder.node);
         if !self.try_evict(node, vec![holder.token], reason).await {
             self.evict_later(node, vec![holder.token], reason);
@@ -224,6 +234,6 @@ impl ShardClient {
     async fn try_evict(&self, node: NodeId, tokens: Vec<u64>, reason: Eviction) -> bool {
         let request = Evict(tokens, reason);
         self.node().image().is_alive(node)
-            && self.router.at_node(node, &request, EVICTION_TIMEOUT).await.is_ok()
+            && self.router.call_node(node, &request, EVICTION_TIMEOUT).await.is_ok()
     }
 }

@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use broker::access::Action;
-use broker::security::{Decision, Guard};
+use broker::security::{AccessDecision, SecurityGuard};
 use broker::topology::naming::exchange_resource;
 use broker::topology::{Binding, DEFAULT_HOST, Hop, Name, Queue, Route, SHARED_EXCHANGE, Topology};
 
 /// An MQTT name that `mqtt.amq.topic.filters` shares with the exchange.
 pub(crate) struct ExchangeTopic<'a> {
-    pub guard: &'a Guard,
+    pub guard: &'a SecurityGuard,
     pub name: &'a str,
     /// The topic that stores its messages.
     pub topic: &'a str,
@@ -28,7 +28,7 @@ impl ExchangeTopic<'_> {
             return topology.route_shared(routing_key, &|_| true);
         }
         let exchange = exchange_resource(DEFAULT_HOST, SHARED_EXCHANGE);
-        if self.guard.denial(publisher, Action::Write, &exchange).is_some() {
+        if self.guard.denying_acl(publisher, Action::Write, &exchange).is_some() {
             return Vec::new();
         }
         let (principal, _) = publisher;
@@ -42,7 +42,7 @@ impl ExchangeTopic<'_> {
         topology.route_shared(routing_key, &|hop| {
             let is_hidden =
                 matches!(hop, Hop::Binding(binding) if self.is_denied_to_binding(topology, binding));
-            !is_hidden && self.guard.denial_of_hop(topology, publisher, DEFAULT_HOST, hop).is_none()
+            !is_hidden && self.guard.acl_denying_hop(topology, publisher, DEFAULT_HOST, hop).is_none()
         })
     }
 
@@ -53,8 +53,8 @@ impl ExchangeTopic<'_> {
         topology.author(&Route::Binding(binding.clone())).is_some_and(|author| {
             let identity = (&*author.principal, author.address, "");
             let decision =
-                self.guard.explain_names(identity, Action::Read, (self.name, self.topic));
-            matches!(decision, Decision::Rule(acl) if !acl.allows)
+                self.guard.explain_mqtt_topic(identity, Action::Read, (self.name, self.topic));
+            matches!(decision, AccessDecision::Acl(acl) if !acl.allows)
         })
     }
 }

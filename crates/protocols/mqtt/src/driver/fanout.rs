@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use env::clock::sleep;
-use gateway::following::{EpochBoundary, FollowOutcome};
-use gateway::limits::RETRY_PAUSE;
+use gateway::following::{EpochBoundary, ReadOutcome};
+use gateway::limits::RETRY_BACKOFF;
 use gateway::{PartitionId, Position, Response, Result};
-use names::Trie;
+use names::FilterTrie;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -22,7 +22,7 @@ use super::inbox::{Chunk, Inbox, InboxEntry};
 use super::mapping::{self, MappedPartition};
 use super::sharing::SharedSubscriptions;
 use crate::limits::MAINTENANCE_PERIOD;
-use crate::machine::{Marks, mark_of};
+use crate::machine::{PartitionOffsets, partition_value};
 use crate::metrics::Dropped;
 
 /// How long one read of a fetcher waits.
@@ -47,7 +47,7 @@ pub(crate) struct Fanout {
 #[derive(Default)]
 struct State {
     /// The inboxes of each filter, by the subscription keys of their subscriptions.
-    filters: Trie<BTreeMap<u64, Arc<Inbox>>>,
+    filters: FilterTrie<BTreeMap<u64, Arc<Inbox>>>,
     fetchers: HashMap<PartitionId, RunningFetcher>,
     /// When the fetchers were last compared with the topic mappings.
     checked_ms: i64,
@@ -128,8 +128,8 @@ impl Fanout {
         inbox: &Arc<Inbox>,
         subscriptions: impl Iterator<Item = (u64, &'a str)>,
         partitions: &[MappedPartition],
-        end_offsets: &Marks,
-    ) -> Marks {
+        end_offsets: &PartitionOffsets,
+    ) -> PartitionOffsets {
         let mut state = self.state.write();
         // Older subscriptions must get a new partition from its start.
         if state.filters.is_empty()
@@ -146,7 +146,7 @@ impl Fanout {
 
         self.subscribed.notify_one();
         let start = |mapped: &MappedPartition| {
-            let end = mark_of(end_offsets, mapped.id);
+            let end = partition_value(end_offsets, mapped.id);
             // Start the fetcher also if its end is unknown, because a session saves its offsets with the epoch of their fetcher.
             if !state.fetchers.contains_key(&mapped.id) {
                 self.start_fetcher(&mut state, mapped, end.unwrap_or(UNKNOWN_OFFSET));
@@ -225,7 +225,8 @@ impl Fanout {
             .fetchers
             .get(&partition)
             .map(|running| running.fetcher.epoch.load(Ordering::Acquire));
-        fetcher_epoch.is_some_and(|epoch| self.shard_client.renew(partition, epoch).is_none())
+        fetcher_epoch
+            .is_some_and(|epoch| self.shard_client.latest_valid_epoch(partition, epoch).is_none())
     }
 
     /// Starts a fetcher for each mapped partition that a filter can match, and stops those that were not needed for `MAPPING_GRACE_MS`.
@@ -236,13 +237,14 @@ impl Fanout {
             .node()
             .config()
             .mqtt
-            .rules()
+            .mapping_rules()
             .map(|mapping| mapping.topic.clone())
             .collect();
         let mut subscribed_partitions =
             mapping::mapped_partitions(self.shard_client.node(), |_| true);
         let partitions = subscribed_partitions.iter().map(|partition| partition.id).collect();
-        subscribed_partitions.retain(|partition| state.filters.reaches(&partition.mapping.prefix));
+        subscribed_partitions
+            .retain(|partition| state.filters.overlaps_prefix(&partition.mapping.prefix));
 
         for mapped in subscribed_partitions {
             // A partition that is newer than its mapping is read from offset 0. Producers choose timestamps, so a search by time is only
@@ -275,7 +277,7 @@ impl Fanout {
         mapped: &MappedPartition,
         position: i64,
     ) {
-        let epoch = self.shard_client.epoch(mapped.id).into();
+        let epoch = self.shard_client.leader_epoch(mapped.id).into();
         let fetcher = Arc::new(Fetcher {
             mapped: Mutex::new(mapped.clone()),
             position: position.into(),
@@ -298,7 +300,7 @@ impl Fanout {
                     error = error.message,
                     "cannot follow a partition for MQTT; trying again"
                 );
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
             }
             // The connections send this chunk before the next one comes.
             tokio::task::yield_now().await;
@@ -312,15 +314,21 @@ impl Fanout {
         let mapped = fetcher.mapped.lock().clone();
         let last_seen_epoch = fetcher.epoch.load(Ordering::Acquire);
         let (response, epoch) = match fetcher.position.load(Ordering::Acquire) {
-            UNKNOWN_OFFSET if self.shard_client.renew(mapped.id, last_seen_epoch).is_some() => {
-                let start = self.shard_client.locate(mapped.id, Position::Time(since_ms)).await?;
+            UNKNOWN_OFFSET
+                if self.shard_client.latest_valid_epoch(mapped.id, last_seen_epoch).is_some() =>
+            {
+                let start =
+                    self.shard_client.resolve_offset(mapped.id, Position::Time(since_ms)).await?;
                 (records::Offset(start).into(), last_seen_epoch)
             }
             from => {
-                match self.shard_client.feed(mapped.id, (from, last_seen_epoch), FETCH_WAIT).await?
+                match self
+                    .shard_client
+                    .read_for_subscribers(mapped.id, (from, last_seen_epoch), FETCH_WAIT)
+                    .await?
                 {
-                    FollowOutcome::Records(response, epoch) => (response, epoch),
-                    FollowOutcome::Cut(EpochBoundary { end, epoch }) => {
+                    ReadOutcome::Records(response, epoch) => (response, epoch),
+                    ReadOutcome::Truncated(EpochBoundary { end_offset: end, epoch }) => {
                         // No subscription begins or rejoins in between.
                         let _state = self.state.write();
                         self.shard_client.inboxes.notify_truncation(mapped.id, end);
@@ -347,7 +355,7 @@ impl Fanout {
                 &state,
                 &mapped,
                 &response,
-                !self.shard_client.deliveries().is_plentiful(),
+                !self.shard_client.delivery_budget().is_mostly_free(),
             );
         }
 

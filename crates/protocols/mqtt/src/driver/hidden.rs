@@ -14,7 +14,7 @@ use std::time::Duration;
 use env::clock::{Deadline, sleep};
 use futures_util::future::join_all;
 use gateway::Rpc;
-use gateway::limits::{NODE_WAIT, RETRY_PAUSE};
+use gateway::limits::{NODE_TIMEOUT, RETRY_BACKOFF};
 use gateway::{Disposition, Result};
 
 use super::client::ShardClient;
@@ -134,10 +134,10 @@ impl SuspendedMessages {
         for (offset, name) in &undeliverable {
             let key = LeaseKey { offset: *offset, token: lease_token };
             let disposition = match readers.as_ref().and_then(|readers| readers.get(&**name)) {
-                None => Disposition::Suspend(pause.max(RETRY_PAUSE)),
+                None => Disposition::Suspend(pause.max(RETRY_BACKOFF)),
                 Some(ReaderState::Ready) => {
                     for_other_nodes += 1;
-                    Disposition::Suspend(RETRY_PAUSE)
+                    Disposition::Suspend(RETRY_BACKOFF)
                 }
                 Some(ReaderState::Offline) => {
                     // A suspension gives the lease the next token.
@@ -156,7 +156,7 @@ impl SuspendedMessages {
         }
 
         if for_other_nodes > 0 {
-            sleep(RETRY_PAUSE.min(YIELD_PER_MESSAGE * for_other_nodes)).await;
+            sleep(RETRY_BACKOFF.min(YIELD_PER_MESSAGE * for_other_nodes)).await;
         }
         undelivered_count
     }
@@ -204,9 +204,9 @@ impl SuspendedMessages {
         {
             let is_denied = |MemberLogin { principal, connection }: &MemberLogin| match connection {
                 Some(LastConnection { address, client }) => {
-                    shard_client.guard.denies_name((principal, *address, client), name)
+                    shard_client.guard.denies_mqtt_topic((principal, *address, client), name)
                 }
-                None => shard_client.guard.hides_name(principal, name),
+                None => shard_client.guard.hides_mqtt_topic(principal, name),
             };
             if !offline_logins.iter().all(|login| login.as_ref().is_some_and(is_denied)) {
                 *reader_state = ReaderState::Offline;
@@ -222,7 +222,7 @@ pub(crate) async fn call_live_nodes<R: Rpc>(
     request: R,
 ) -> Vec<Result<R::Reply>> {
     let image = shard_client.node().image();
-    let call = |node| shard_client.router.at_node(node, &request, NODE_WAIT);
+    let call = |node| shard_client.router.call_node(node, &request, NODE_TIMEOUT);
     let live = image.brokers().filter(|broker| !broker.fenced);
     join_all(Vec::from_iter(live.map(|broker| call(broker.id)))).await
 }

@@ -10,25 +10,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 
-use broker::config::Rule;
+use broker::config::MqttMappingRule;
 use bytes::Bytes;
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use gateway::{Eviction, PartitionId, Response};
-use names::Trie;
+use names::FilterTrie;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::lease::Lease;
 use super::mapping::MappedPartition;
 use crate::limits::{INBOX_BYTES_MAX, INBOX_CHUNKS_MAX};
-use crate::machine::{Marks, Message};
+use crate::machine::{Message, PartitionOffsets};
 use crate::record;
 
 /// The records of one read that match at least one subscription, decoded once.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     pub partition: PartitionId,
-    pub mapping: Rule,
+    pub mapping: MqttMappingRule,
     /// The messages, each after its offset.
     pub messages: Vec<(i64, Arc<Message>)>,
     /// The read covered everything below this offset.
@@ -70,7 +70,7 @@ struct State {
     /// The session's cursors, sorted by partition. A partition without an entry is live.
     cursors: Vec<PartitionCursor>,
     /// The offsets at which logs were truncated. The session takes no entry before it has moved its cursors back.
-    truncations: Marks,
+    truncations: PartitionOffsets,
     waker: Option<Waker>,
     /// Whether the session has found the inbox empty.
     is_waiting: bool,
@@ -97,7 +97,7 @@ impl Chunk {
     /// Matches the records of a read against `filters`. Returns the chunk and, for each filter with matches, its value in the trie and
     /// the indexes of its messages in the chunk.
     pub(crate) fn match_records<'a, T>(
-        filters: &'a Trie<T>,
+        filters: &'a FilterTrie<T>,
         MappedPartition { id, mapping }: &MappedPartition,
         response: &Response,
     ) -> (Chunk, Vec<(&'a T, Vec<u32>)>) {
@@ -107,11 +107,11 @@ impl Chunk {
         let mut match_index_by_filter = HashMap::new();
         let mut last_match = 0;
         for stored in &response.messages {
-            let record = gateway::stored::parse(&stored.record);
+            let record = gateway::stored::parse_record(&stored.record);
             let name = record::mqtt_topic_of(mapping, &record);
             let index = u32::try_from(messages.len()).unwrap_or(u32::MAX);
             let mut is_matched = false;
-            filters.select(&name, &mut |value| {
+            filters.for_each_match(&name, &mut |value| {
                 if matches
                     .get(last_match)
                     .is_none_or(|(last_value, _)| !std::ptr::eq(*last_value, value))
@@ -335,7 +335,7 @@ impl Inbox {
         self.0.lock().truncations.retain(|(partition, _)| !is_past(*partition));
     }
 
-    pub(crate) fn take_truncations(&self) -> Marks {
+    pub(crate) fn take_truncations(&self) -> PartitionOffsets {
         std::mem::take(&mut self.0.lock().truncations)
     }
 

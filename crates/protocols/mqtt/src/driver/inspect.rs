@@ -11,16 +11,18 @@ use env::clock::timeout;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Gateway, Kind, PartitionId, Result};
-use insight::permission::{PermissionQuery, Verdict};
+use insight::permission::{PermissionDecision, PermissionQuery};
 use insight::{
-    DeliveryStatus, Inspect, Inspector, MessageLocation, Need, Pending, Progress, Question, Reader,
-    RoutePlan, Selector, State, Step,
+    DeliveryState, DeliveryStatus, Inspect, Inspector, MessageLocation, Progress, Question,
+    ReaderBacklog, ReaderProgress, RecordFilter, RequiredPermission, RoutePlan, RouteStep,
 };
 use records::{Offset, Record};
 
 use crate::driver::client::ShardClient;
 use crate::driver::mapping;
-use crate::machine::{Generation, RecordDelivery, Request, SessionShard, SessionView, mark_of};
+use crate::machine::{
+    Generation, RecordDelivery, Request, SessionShard, SessionView, partition_value,
+};
 use crate::record::{has_qos_0, key_of, mqtt_topic_of};
 use crate::special;
 use broker::topology::SHARED_EXCHANGE;
@@ -39,25 +41,25 @@ pub(crate) struct SessionInspector(pub Arc<ShardClient>);
 
 impl Inspect for SessionInspector {
     /// Reports the backlogs of the sessions and shared subscriptions in the shards that this node leads. It first waits briefly for the shards to scan up to the end offsets.
-    fn readers<'a>(
+    fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,
         includes_all: bool,
-    ) -> BoxFuture<'a, Vec<Reader>> {
+    ) -> BoxFuture<'a, Vec<ReaderBacklog>> {
         Box::pin(async move {
             let shard_client = &self.0;
             let mut readers = Vec::new();
             let mut shares = Vec::new();
             let mut has_sessions = false;
-            shard_client
-                .drivers
-                .look(|shard: &SessionShard| has_sessions |= shard.census().sessions > 0);
+            shard_client.drivers.for_each_machine(|shard: &SessionShard| {
+                has_sessions |= shard.stats().sessions > 0
+            });
 
             let scanning = async {
                 let barrier = shard_client
                     .end_offsets(&mapping::mapped_partitions(shard_client.node(), |_| true))
                     .await?;
-                shard_client.call_all_shards(Request::after(barrier)).await
+                shard_client.call_all_shards(Request::wait_for_scan(barrier)).await
             };
             if includes_all && has_sessions {
                 drop(timeout(INSPECT_TIMEOUT, Box::pin(scanning)).await);
@@ -65,7 +67,7 @@ impl Inspect for SessionInspector {
 
             let image = shard_client.node().image();
             let deadline = shard_client.router.now() + INSPECT_TIMEOUT;
-            shard_client.drivers.look(|shard: &SessionShard| {
+            shard_client.drivers.for_each_machine(|shard: &SessionShard| {
                 if includes_all {
                     readers.extend(
                         shard.sessions().flat_map(|view| backlogs(&image, view)).take(BACKLOGS_MAX),
@@ -91,7 +93,7 @@ impl Inspect for SessionInspector {
 
     /// The state of one message for each session and shared subscription whose shard this node leads. For a message without an offset, it
     /// also lists the sessions whose filters nearly match.
-    fn standings<'a>(
+    fn delivery_statuses<'a>(
         &'a self,
         inspector: &'a Inspector,
         location: &'a MessageLocation,
@@ -107,10 +109,10 @@ impl Inspect for SessionInspector {
             );
             let mut statuses = Vec::new();
             let mut shares = Vec::new();
-            self.0.drivers.look(|shard: &SessionShard| {
+            self.0.drivers.for_each_machine(|shard: &SessionShard| {
                 let matching_statuses = shard.sessions().filter_map(|view| {
                     let standing = delivery_status(view, &name, location)?;
-                    if self.0.guard.permits_names(
+                    if self.0.guard.permits_mqtt_topic(
                         view.owner(),
                         Action::Read,
                         (&name, &location.topic),
@@ -120,7 +122,7 @@ impl Inspect for SessionInspector {
 
                     Some(DeliveryStatus::new(
                         standing.reader,
-                        State::Skipped,
+                        DeliveryState::Skipped,
                         "its user may not read this name",
                     ))
                 });
@@ -144,19 +146,18 @@ impl Inspect for SessionInspector {
 
             let share_queries =
                 shares.into_iter().take(STATUSES_MAX).map(|(reader, queue)| async move {
-                    if location
-                        .offset
-                        .is_some_and(|offset| Some(Offset(offset)) < anchored::start_of(&queue))
-                    {
+                    if location.offset.is_some_and(|offset| {
+                        Some(Offset(offset)) < anchored::start_offset_of(&queue)
+                    }) {
                         DeliveryStatus::new(
                             reader,
-                            State::Skipped,
+                            DeliveryState::Skipped,
                             "the share began after this message",
                         )
                     } else {
                         DeliveryStatus {
                             holder: None,
-                            ..inspector.in_queue(reader, &queue, location).await
+                            ..inspector.delivery_status_in_queue(reader, &queue, location).await
                         }
                     }
                 });
@@ -169,10 +170,14 @@ impl Inspect for SessionInspector {
     }
 
     /// Describes the undelivered messages of the session or shared subscription called `name`, for each partition.
-    fn pending<'a>(&'a self, _: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
+    fn reader_progress<'a>(
+        &'a self,
+        _: &'a Inspector,
+        name: &'a str,
+    ) -> BoxFuture<'a, Vec<ReaderProgress>> {
         let image = self.0.node().image();
         let mut pending = Vec::new();
-        self.0.drivers.look(|shard: &SessionShard| {
+        self.0.drivers.for_each_machine(|shard: &SessionShard| {
             pending.extend(
                 shard
                     .sessions()
@@ -191,7 +196,7 @@ impl Inspect for SessionInspector {
     }
 
     /// Returns a predicate for the records that an MQTT session or shared subscription would receive. `None` for another protocol's consumer.
-    fn selects<'a>(&self, pending: &'a Pending) -> Option<Selector<'a>> {
+    fn record_filter<'a>(&self, pending: &'a ReaderProgress) -> Option<RecordFilter<'a>> {
         let kind = pending.reader.backlog.kind.strip_prefix("mqtt-")?;
         let mapping = mapping::find(self.0.node(), pending.partition).map(|mapped| mapped.mapping);
         Some(Box::new(move |record| {
@@ -199,18 +204,18 @@ impl Inspect for SessionInspector {
                 return false;
             };
             // Nothing with QoS 0 waits for a session.
-            pending.selector.iter().any(|filter| names::matches(filter, &name))
+            pending.filter_terms.iter().any(|filter| names::matches(filter, &name))
                 && (kind == "share" || !has_qos_0(record))
         }))
     }
 
     /// Explains whether the ACLs allow a query on an MQTT topic, without its `$delayed`, `$share` or `$queue` prefix. `None` for other resources.
-    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
-        let mut name = query.resource().names()?;
+    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<PermissionDecision> {
+        let mut name = query.resource().mqtt_filter()?;
         if query.action == Action::Write {
             name = match special::published_name(name) {
                 Ok(name) => name,
-                Err(error) => return Some(Verdict::refused(error.message)),
+                Err(error) => return Some(PermissionDecision::denied(error.message)),
             };
         } else if let Some(shared) = name.strip_prefix("$share/") {
             name = shared.split_once('/').map_or(name, |(_, filter)| filter);
@@ -221,20 +226,23 @@ impl Inspect for SessionInspector {
         let config = gateway.config();
         let identity = (&*query.principal, query.address, &*query.client_id);
         let topic = &config.mqtt.rule_for(name).topic;
-        Some(gateway.guard().explain_names(identity, query.action, (name, topic)).into())
+        Some(gateway.guard().explain_mqtt_topic(identity, query.action, (name, topic)).into())
     }
 
     /// Explains in which topics a message to an MQTT topic would be stored, without publishing it. `None` for other protocols.
-    fn route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
+    fn plan_route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
         (query.protocol == "mqtt").then(|| {
-            let name =
-                query.to.as_deref().or(query.key.as_deref()).filter(|name| names::is_name(name));
-            let name = name.ok_or_else(|| Kind::Invalid.because("Give a name without + and #."))?;
+            let name = query
+                .to
+                .as_deref()
+                .or(query.key.as_deref())
+                .filter(|name| names::is_valid_topic(name));
+            let name = name.ok_or_else(|| Kind::Invalid.error("Give a name without + and #."))?;
             let (seconds, name) = special::split_delay(name)?;
             agent.require(Action::Describe, Resource::CLUSTER)?;
 
             let config = agent.gateway().config();
-            Kind::Invalid.unless(
+            Kind::Invalid.ensure(
                 !special::is_system_topic(name),
                 "Only the broker publishes below $SYS/broker.",
             )?;
@@ -243,7 +251,7 @@ impl Inspect for SessionInspector {
             }
 
             let mapping = config.mqtt.rule_for(name);
-            let mut steps = vec![Step::new(
+            let mut steps = vec![RouteStep::new(
                 "rule",
                 &format!("{}#", mapping.prefix),
                 true,
@@ -259,7 +267,7 @@ impl Inspect for SessionInspector {
                     .into_iter()
                     .filter_map(|queue| image.topic_by_id(queue.topic));
                 topics.extend(queues.map(|topic| (topic.name.clone(), Some(key.clone().into()))));
-                steps.push(Step::new(
+                steps.push(RouteStep::new(
                     "exchange",
                     SHARED_EXCHANGE,
                     true,
@@ -273,15 +281,15 @@ impl Inspect for SessionInspector {
 
 impl SessionInspector {
     /// Describes the queue of a shared subscription in each partition that its filter can match.
-    fn pending_for_share(&self, name: &str, generation: &Generation) -> Vec<Pending> {
+    fn pending_for_share(&self, name: &str, generation: &Generation) -> Vec<ReaderProgress> {
         let reached = mapping::mapped_partitions(self.0.node(), |prefix| {
-            names::reaches(filter_of(name), prefix)
+            names::overlaps_prefix(filter_of(name), prefix)
         });
-        let pending = |mapped: mapping::MappedPartition| Pending {
+        let pending = |mapped: mapping::MappedPartition| ReaderProgress {
             reader: share_reader(name, &mapped.mapping.topic),
             partition: mapped.id,
             progress: Progress::Queue(share_queue_name(generation, mapped.id).to_string()),
-            selector: vec![filter_of(name).to_owned()],
+            filter_terms: vec![filter_of(name).to_owned()],
         };
         reached.into_iter().map(pending).collect()
     }
@@ -290,37 +298,37 @@ impl SessionInspector {
 /// Counts the backlog of a shared subscription, until `deadline` at the latest. It has no index, so this reads the log.
 async fn count_share_backlog(
     inspector: &Inspector,
-    pending: Pending,
+    pending: ReaderProgress,
     deadline: Duration,
-) -> Reader {
+) -> ReaderBacklog {
     let mut reader = pending.reader.clone();
-    let time_left = deadline.saturating_sub(inspector.remote.router.now());
-    let counted = inspector.scan(pending, 0, time_left).await;
+    let time_left = deadline.saturating_sub(inspector.internal_client.router.now());
+    let counted = inspector.scan_backlog(pending, 0, time_left).await;
     let backlog = &mut reader.backlog;
     (backlog.waiting, backlog.in_flight) =
-        counted.as_ref().map(|count| (count.waiting, count.held)).unzip();
+        counted.as_ref().map(|count| (count.waiting, count.in_flight)).unzip();
     (backlog.oldest, backlog.estimated) =
-        counted.map_or((None, false), |count| (count.oldest, count.is_estimate));
+        counted.map_or((None, false), |count| (count.oldest_timestamp, count.is_estimate));
     reader
 }
 
 /// Describes what waits for a session in each partition: its cursor, its unacknowledged offsets and its filters.
-fn pending_for_session(image: &Image, view: SessionView<'_>) -> Vec<Pending> {
-    let pending = |reader: Reader| {
-        let (partition, _) = *reader.heads.first()?;
+fn pending_for_session(image: &Image, view: SessionView<'_>) -> Vec<ReaderProgress> {
+    let pending = |reader: ReaderBacklog| {
+        let (partition, _) = *reader.first_unsettled_offsets.first()?;
         let first_offset = view
-            .waiting()
+            .pending_messages()
             .filter(|waiting| waiting.partition == partition)
             .map(|waiting| waiting.first)
             .min();
         let unacked_offsets =
             view.sent().filter(|(id, _)| *id == partition).map(|(_, offset)| offset).collect();
         let selector = view.filters().map(str::to_owned).collect();
-        Some(Pending {
+        Some(ReaderProgress {
             reader,
             partition,
             progress: Progress::Cursor(first_offset.unwrap_or(i64::MAX), unacked_offsets),
-            selector,
+            filter_terms: selector,
         })
     };
     backlogs(image, view).filter_map(pending).collect()
@@ -330,16 +338,22 @@ fn filter_of(share: &str) -> &str {
     share.split_once('/').unwrap_or_default().1
 }
 
-fn share_reader(name: &str, topic: &str) -> Reader {
-    Reader::new("mqtt-share", &format!("$share/{name}"), Some(topic), Need::Cluster)
+fn share_reader(name: &str, topic: &str) -> ReaderBacklog {
+    ReaderBacklog::new(
+        "mqtt-share",
+        &format!("$share/{name}"),
+        Some(topic),
+        RequiredPermission::Cluster,
+    )
 }
 
 fn share_queue_name(generation: &Generation, partition: PartitionId) -> Arc<str> {
-    anchored::name(generation.id, mark_of(&generation.starts, partition).unwrap_or(0))
+    anchored::queue_name(generation.id, partition_value(&generation.starts, partition).unwrap_or(0))
 }
 
-fn session_reader(view: SessionView<'_>, topic: &str) -> Reader {
-    let mut reader = Reader::new("mqtt-session", view.client, Some(topic), Need::Cluster);
+fn session_reader(view: SessionView<'_>, topic: &str) -> ReaderBacklog {
+    let mut reader =
+        ReaderBacklog::new("mqtt-session", view.client, Some(topic), RequiredPermission::Cluster);
     reader.backlog.consumers = Some(view.is_connected().into());
     reader.backlog.in_flight = Some(0);
     let (principal, ..) = view.owner();
@@ -348,14 +362,15 @@ fn session_reader(view: SessionView<'_>, topic: &str) -> Reader {
 }
 
 /// The backlog of a session in each partition in which it has unsent or unacknowledged messages.
-fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader> + use<> {
-    let mut readers = BTreeMap::<PartitionId, Reader>::new();
-    let unsent = view.waiting().map(|waiting| (waiting.partition, waiting.first, Some(waiting)));
+fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = ReaderBacklog> + use<> {
+    let mut readers = BTreeMap::<PartitionId, ReaderBacklog>::new();
+    let unsent =
+        view.pending_messages().map(|waiting| (waiting.partition, waiting.first, Some(waiting)));
     for (partition, first_offset, waiting) in
         unsent.chain(view.sent().map(|(partition, offset)| (partition, offset, None)))
     {
         let Some(topic) = image.topic_by_id(partition.topic_id()) else { continue };
-        let Reader { backlog, heads, .. } =
+        let ReaderBacklog { backlog, first_unsettled_offsets: heads, .. } =
             readers.entry(partition).or_insert_with(|| session_reader(view, &topic.name));
         backlog.estimated |=
             waiting.is_some_and(|waiting| waiting.is_estimate || backlog.waiting > Some(0));
@@ -382,28 +397,30 @@ fn delivery_status(
     location: &MessageLocation,
 ) -> Option<DeliveryStatus> {
     let (subscription, delivery) =
-        view.reached(name, location.partition, location.offset.unwrap_or(i64::MAX))?;
+        view.delivery_state(name, location.partition, location.offset.unwrap_or(i64::MAX))?;
     let filter = &subscription.filter;
     let is_connected = view.is_connected();
     let (state, detail) = match delivery {
-        RecordDelivery::TooOld => (State::Skipped, ", but began after this message"),
+        RecordDelivery::TooOld => (DeliveryState::Skipped, ", but began after this message"),
         RecordDelivery::Untracked if !is_connected && location.offset.is_none() => {
-            (State::Skipped, " with QoS 0, but the client is away")
+            (DeliveryState::Skipped, " with QoS 0, but the client is away")
         }
-        RecordDelivery::Untracked if location.offset.is_none() => (State::Waiting, ""),
+        RecordDelivery::Untracked if location.offset.is_none() => (DeliveryState::Waiting, ""),
         RecordDelivery::Untracked => {
-            (State::Unknown, "; QoS 0 and clean sessions keep no progress")
+            (DeliveryState::Unknown, "; QoS 0 and clean sessions keep no progress")
         }
         RecordDelivery::Unsent if location.has_qos_0 && !is_connected => {
-            (State::Skipped, ", but a message with QoS 0 waits for nobody")
+            (DeliveryState::Skipped, ", but a message with QoS 0 waits for nobody")
         }
         RecordDelivery::Passed if location.has_qos_0 => {
-            (State::Unknown, "; with QoS 0, it got the message only if it was connected")
+            (DeliveryState::Unknown, "; with QoS 0, it got the message only if it was connected")
         }
-        RecordDelivery::Unsent => (State::Waiting, ""),
-        RecordDelivery::Sent if is_connected => (State::Held, ""),
-        RecordDelivery::Sent => (State::Waiting, "; it was sent and not acknowledged"),
-        RecordDelivery::Passed => (State::Done, "; it got the message, or subscribed after it"),
+        RecordDelivery::Unsent => (DeliveryState::Waiting, ""),
+        RecordDelivery::Sent if is_connected => (DeliveryState::InFlight, ""),
+        RecordDelivery::Sent => (DeliveryState::Waiting, "; it was sent and not acknowledged"),
+        RecordDelivery::Passed => {
+            (DeliveryState::Done, "; it got the message, or subscribed after it")
+        }
     };
 
     let status = DeliveryStatus::new(
@@ -412,7 +429,7 @@ fn delivery_status(
         &format!("its filter '{filter}' matches{detail}"),
     );
     Some(DeliveryStatus {
-        holder: (state == State::Held).then(|| view.client.to_owned()),
+        holder: (state == DeliveryState::InFlight).then(|| view.client.to_owned()),
         ..status
     })
 }
@@ -423,9 +440,10 @@ fn near_miss(
     name: &str,
     location: &MessageLocation,
 ) -> Option<DeliveryStatus> {
-    let filter = view.all_filters().find(|filter| insight::route::is_near(filter, name, '/'))?;
+    let filter =
+        view.all_filters().find(|filter| insight::route::is_near_miss(filter, name, '/'))?;
     view.all_filters().all(|filter| !names::matches(filter, name)).then(|| {
         let reason = format!("its filter '{filter}' does not match the name '{name}'");
-        DeliveryStatus::new(session_reader(view, &location.topic), State::Skipped, &reason)
+        DeliveryStatus::new(session_reader(view, &location.topic), DeliveryState::Skipped, &reason)
     })
 }

@@ -6,12 +6,12 @@ use super::fanout::Fanout;
 
 /// Ends the connections of this node in good order: their sessions are stored, and their wills sent.
 pub(crate) async fn disconnect_all_gracefully(gateway: &Gateway) {
-    let shards = &gateway.part::<Fanout>().shard_client;
+    let shards = &gateway.extension::<Fanout>().shard_client;
     shards.evict_all(Eviction::Stopping).await;
     shards.wait_for_session_tasks().await;
 }
 
 /// Ends the connections of a node that has lost its cluster.
 pub(crate) async fn disconnect_all(gateway: &Gateway) {
-    gateway.part::<Fanout>().shard_client.evict_all(Eviction::Lost).await;
+    gateway.extension::<Fanout>().shard_client.evict_all(Eviction::Lost).await;
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use broker::Node;
 use broker::activity::drops::DropDetails;
-use broker::config::Rule;
+use broker::config::MqttMappingRule;
 use gateway::PartitionId;
 
 use crate::metrics::Dropped;
@@ -13,7 +13,7 @@ use crate::metrics::Dropped;
 #[derive(Clone, Debug)]
 pub(crate) struct MappedPartition {
     pub id: PartitionId,
-    pub mapping: Rule,
+    pub mapping: MqttMappingRule,
 }
 
 /// The partitions of all mappings whose prefix `accepts_prefix` accepts, sorted.
@@ -24,7 +24,7 @@ pub(crate) fn mapped_partitions(
     let config = node.config();
     let image = node.image();
     let mut partitions = Vec::new();
-    for mapping in config.mqtt.rules().filter(|mapping| accepts_prefix(&mapping.prefix)) {
+    for mapping in config.mqtt.mapping_rules().filter(|mapping| accepts_prefix(&mapping.prefix)) {
         if let Some(topic) = image.topic(&mapping.topic) {
             let ids = (0..).take(topic.partitions.len()).map(|index| PartitionId::of(topic, index));
             partitions.extend(ids.map(|id| MappedPartition { id, mapping: mapping.clone() }));
@@ -37,7 +37,7 @@ pub(crate) fn mapped_partitions(
 
 /// The epoch for offsets that an earlier release has stored without one, if the log may have lost its end since.
 pub(crate) fn legacy_offset_epoch(node: &Node, id: PartitionId) -> Option<i32> {
-    Some(id.in_image(&node.image())?.safety.undated_epoch()?.0)
+    Some(id.in_image(&node.image())?.safety.assumed_offset_epoch()?.0)
 }
 
 /// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped or given another prefix.
@@ -67,6 +67,6 @@ pub(crate) fn find(node: &Node, id: PartitionId) -> Option<MappedPartition> {
     let topic: Arc<str> = node.image().topic_by_id(id.topic_id())?.name.clone();
     Some(MappedPartition {
         id,
-        mapping: node.config().mqtt.rules().find(|mapping| mapping.topic == topic)?.clone(),
+        mapping: node.config().mqtt.mapping_rules().find(|mapping| mapping.topic == topic)?.clone(),
     })
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use env::clock::Deadline;
-use gateway::{PartitionId, Result, incomplete};
+use gateway::{PartitionId, Result, incomplete_response};
 
 use super::client::ShardClient;
 use crate::machine::{ALLOWANCE_MS, Reply, Request};
@@ -47,7 +47,7 @@ impl ShardClient {
                 Ok(true)
             }
             Reply::Full => Ok(false),
-            _ => Err(incomplete()),
+            _ => Err(incomplete_response()),
         }
     }
 }

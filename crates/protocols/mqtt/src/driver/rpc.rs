@@ -19,7 +19,7 @@ impl link::Request for ShardRequest {
     /// A late claim or deletion would end the session that the client has begun at another node. Other changes name their holder.
     fn effect(&self) -> Effect {
         let ShardRequest(_, request) = self;
-        match request.plain() {
+        match request.without_epochs() {
             Request::Claim(..) | Request::Delete(_) => Effect::IdempotentWrite,
             _ => Effect::Conditional,
         }

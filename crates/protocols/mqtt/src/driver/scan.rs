@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::clock::{sleep, timeout};
-use gateway::following::{EpochBoundary, FollowOutcome};
-use gateway::limits::RETRY_PAUSE;
-use gateway::{PartitionId, Position, Response, Result, Stored};
+use gateway::following::{EpochBoundary, ReadOutcome};
+use gateway::limits::RETRY_BACKOFF;
+use gateway::{PartitionId, Position, Response, Result, StoredRecord};
 use tokio::sync::watch;
 
 use super::client::ShardClient;
@@ -50,7 +50,7 @@ pub(crate) async fn run(shard_client: Arc<ShardClient>, partition: PartitionId) 
                     error = error.message,
                     "cannot scan a partition for MQTT; trying again"
                 );
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
             }
         }
     }
@@ -62,22 +62,27 @@ fn next_action(
     MappedPartition { id, mapping }: &MappedPartition,
 ) -> ScanAction {
     let mut need = ScanAction::Nothing;
-    shard_client.local_shards.change(|shard, _, _| {
+    shard_client.local_shards.update_all(|shard, _, _| {
         if shard.epoch(*id).is_none()
-            && shard.scanned(*id).is_some()
+            && shard.next_scan_offset(*id).is_some()
             && let Some(epoch) = mapping::legacy_offset_epoch(shard_client.node(), *id)
         {
-            shard.date(*id, epoch);
+            shard.set_epoch(*id, epoch);
         }
-        let last_seen_epoch = shard.epoch(*id).unwrap_or_else(|| shard_client.epoch(*id));
-        need = need.min(match (shard.scanned(*id), shard_client.renew(*id, last_seen_epoch)) {
-            (None, _) => ScanAction::Start(shard.beginning(&mapping.topic)),
-            (Some(_), None) => ScanAction::CheckTruncation(last_seen_epoch),
-            (Some(from), Some(epoch)) => {
-                shard.date(*id, epoch);
-                ScanAction::ReadFrom(from)
-            }
-        });
+        let last_seen_epoch = shard.epoch(*id).unwrap_or_else(|| shard_client.leader_epoch(*id));
+        need = need.min(
+            match (
+                shard.next_scan_offset(*id),
+                shard_client.latest_valid_epoch(*id, last_seen_epoch),
+            ) {
+                (None, _) => ScanAction::Start(shard.scan_start(&mapping.topic)),
+                (Some(_), None) => ScanAction::CheckTruncation(last_seen_epoch),
+                (Some(from), Some(epoch)) => {
+                    shard.set_epoch(*id, epoch);
+                    ScanAction::ReadFrom(from)
+                }
+            },
+        );
     });
     need
 }
@@ -89,11 +94,12 @@ async fn scan_once(
     scan_requests: &mut watch::Receiver<()>,
 ) -> Result<Duration> {
     let id = mapped.id;
-    let epoch = shard_client.epoch(id);
+    let epoch = shard_client.leader_epoch(id);
     let from = match next_action(shard_client, mapped) {
         ScanAction::CheckTruncation(last_seen_epoch) => {
-            let EpochBoundary { end, epoch } = shard_client.cut(mapped.id, last_seen_epoch).await?;
-            shard_client.local_shards.change(|shard, _, changes| {
+            let EpochBoundary { end_offset: end, epoch } =
+                shard_client.end_offset_for_epoch(mapped.id, last_seen_epoch).await?;
+            shard_client.local_shards.update_all(|shard, _, changes| {
                 if shard.epoch(id) == Some(last_seen_epoch) {
                     shard.rewind(id, end, epoch, changes);
                 }
@@ -103,7 +109,8 @@ async fn scan_once(
         ScanAction::Nothing => return Ok(MAINTENANCE_PERIOD),
         ScanAction::ReadFrom(from) => from,
         ScanAction::Start(scan_start) => {
-            let offset_for_time = |time_ms| shard_client.locate(mapped.id, Position::Time(time_ms));
+            let offset_for_time =
+                |time_ms| shard_client.resolve_offset(mapped.id, Position::Time(time_ms));
             let start = match scan_start {
                 ScanStart::Unknown => {
                     offset_for_time(shard_client.now_ms() - FIRST_LOOK_BACK_MS).await?
@@ -113,13 +120,13 @@ async fn scan_once(
                 }
                 ScanStart::Start => 0,
             };
-            shard_client.local_shards.change(|shard, _, changes| {
+            shard_client.local_shards.update_all(|shard, _, changes| {
                 // A shard that needs all records must not get a start that was found by time, nor the reverse. A later step serves it.
-                let is_same_kind = (shard.beginning(&mapped.mapping.topic) == ScanStart::Start)
+                let is_same_kind = (shard.scan_start(&mapped.mapping.topic) == ScanStart::Start)
                     == (scan_start == ScanStart::Start);
-                if is_same_kind && shard.scanned(id).is_none() {
-                    shard.date(id, epoch);
-                    shard.start(id, start, changes);
+                if is_same_kind && shard.next_scan_offset(id).is_none() {
+                    shard.set_epoch(id, epoch);
+                    shard.start_scan(id, start, changes);
                 }
             });
             shard_client.scan_advanced.send_replace(());
@@ -133,10 +140,10 @@ async fn scan_once(
         {}
     };
     let response = tokio::select! {
-            response = shard_client.follow(mapped.id, (from, epoch), FETCH_WAIT) => response?,
+            response = shard_client.read_at_position(mapped.id, (from, epoch), FETCH_WAIT) => response?,
     () = new_shard => return Ok(Duration::ZERO),
     };
-    let FollowOutcome::Records(response, _) = response else { return Ok(Duration::ZERO) };
+    let ReadOutcome::Records(response, _) = response else { return Ok(Duration::ZERO) };
 
     // The topic mapping may have changed during the wait.
     if let Some(mapped) = mapping::find(shard_client.node(), id) {
@@ -172,24 +179,25 @@ fn apply_to_shards(
         .iter()
         .map(|stored| scanned_record(shard_client, mapped, stored))
         .collect();
-    shard_client.local_shards.change(|shard, context, changes| {
+    shard_client.local_shards.update_all(|shard, context, changes| {
         // This shard was loaded during the read, and has to be rewound first.
-        if shard.epoch(id).is_some_and(|epoch| shard_client.renew(id, epoch).is_none()) {
+        if shard.epoch(id).is_some_and(|epoch| shard_client.latest_valid_epoch(id, epoch).is_none())
+        {
             return;
         }
-        if response.offset < from && shard.scanned(id).is_some() {
-            shard.start(id, response.offset, changes);
+        if response.offset < from && shard.next_scan_offset(id).is_some() {
+            shard.start_scan(id, response.offset, changes);
         }
         mapping::report_dropped(
             shard_client.node(),
             id,
-            shard.rename(id, &mapped.mapping.prefix, changes),
+            shard.set_prefix(id, &mapped.mapping.prefix, changes),
         );
-        not_retained_count += shard.absorb(
+        not_retained_count += shard.apply_records(
             id,
             &(from..response.offset),
             &records,
-            context.number,
+            context.shard_index,
             context.limits,
             changes,
         );
@@ -200,7 +208,7 @@ fn apply_to_shards(
         let limit = format_args!(
             "a message in {topic} is not retained: mqtt.max.retained.bytes, or its share of that, is used up"
         );
-        broker::refusals::note("mqtt", &limit);
+        broker::refusals::record_limit_hit("mqtt", &limit);
     }
 }
 
@@ -208,10 +216,10 @@ fn apply_to_shards(
 fn scanned_record<'a>(
     shard_client: &ShardClient,
     MappedPartition { id, mapping }: &'a MappedPartition,
-    stored: &'a Stored,
+    stored: &'a StoredRecord,
 ) -> ScannedRecord<'a> {
-    let record = gateway::stored::parse(&stored.record);
-    let &Stored { offset, timestamp, .. } = stored;
+    let record = gateway::stored::parse_record(&stored.record);
+    let &StoredRecord { offset, timestamp, .. } = stored;
     let name = record::mqtt_topic_of(mapping, &record);
     let shard = record::is_retained(&record).then(|| shard_client.shard_of(&name).ok()).flatten();
     let retained = shard.map(|shard| {
@@ -227,7 +235,7 @@ fn scanned_record<'a>(
             message,
             topic: Some(mapping.topic.clone()),
         };
-        Box::new(Retainable { shard, kept: retained, now_ms: shard_client.stamp_ms() })
+        Box::new(Retainable { shard, retained, now_ms: shard_client.message_timestamp_ms() })
     });
-    ScannedRecord { offset, name, kept: retained }
+    ScannedRecord { offset, name, retainable: retained }
 }

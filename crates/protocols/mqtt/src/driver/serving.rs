@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::config::Rule;
+use broker::config::MqttMappingRule;
 use broker::entries::Entry;
-use broker::queues::{Lease, Line, Selector};
+use broker::queues::{Lease, OrderingKeyHash, RecordSelector};
 use broker::{NodeId, TopicRef};
 use env::clock::{sleep, timeout};
 use futures_util::future::join_all;
-use gateway::limits::SETTLED_AFTER;
+use gateway::limits::METADATA_PROPAGATION_TIME;
 use gateway::{Disposition, Kind, Response, Result, unavailable};
 use records::Offset;
 
@@ -27,16 +27,16 @@ use crate::record::mqtt_topic_of;
 const QUEUE_OPEN_PAUSE: Duration = Duration::from_millis(2);
 
 struct FilterSelector {
-    mapping: Rule,
+    mapping: MqttMappingRule,
     filter: Arc<str>,
 }
 
-impl Selector for FilterSelector {
+impl RecordSelector for FilterSelector {
     fn matches(&self, _: i32, entry: &Entry) -> bool {
         names::matches(&self.filter, &mqtt_topic_of(&self.mapping, &entry.record()))
     }
 
-    fn line(&self, _: &Entry) -> Option<Line> {
+    fn ordering_key(&self, _: &Entry) -> Option<OrderingKeyHash> {
         None
     }
 }
@@ -50,7 +50,7 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<SharedSubscriptions>
         async |client: Arc<ShardClient>, request, validity: gateway::link::Validity| {
             client
                 .router
-                .relays()
+                .response_pools()
                 .lease(validity.sender, client.clone().lease_shared(request))
                 .await
         },
@@ -74,11 +74,11 @@ impl ShardClient {
     fn is_rewinding(&self, shard_index: i32) -> bool {
         let image = self.node().image();
         let mut is_rewinding = false;
-        self.local_shards.look_at(shard_index, |shard| {
+        self.local_shards.inspect(shard_index, |shard| {
             is_rewinding = shard.epochs().any(|(id, shard_epoch)| {
                 id.in_image(&image).is_some_and(|partition| {
                     partition.leader.is_some() && partition.leader_epoch.0 > shard_epoch
-                }) && self.renew(id, shard_epoch).is_none()
+                }) && self.latest_valid_epoch(id, shard_epoch).is_none()
             });
         });
         is_rewinding
@@ -89,23 +89,23 @@ impl ShardClient {
         self: Arc<Self>,
         ShardRequest(shard_index, request): ShardRequest,
     ) -> Result<Reply> {
-        if let Request::Claim(_, claim) = request.plain() {
+        if let Request::Claim(_, claim) = request.without_epochs() {
             // Refuse the claim of a node that is not alive, because the shard would take the session away again at once.
             let image = self.node().image();
             let node = image.broker(NodeId(claim.holder.node));
             let is_alive =
                 node.is_some_and(|broker| broker.epoch == claim.holder.epoch && !broker.fenced);
-            Kind::Unavailable.unless(is_alive, "the cluster has not admitted the client's node")?;
+            Kind::Unavailable.ensure(is_alive, "the cluster has not admitted the client's node")?;
         }
 
         let needs_offsets = matches!(
-            request.plain(),
+            request.without_epochs(),
             Request::Claim(..) | Request::Join(..) | Request::Starts(_) | Request::Retained { .. }
         );
         let reply = match request {
             _ if needs_offsets && self.is_rewinding(shard_index) => Reply::Later,
             Request::Retained { .. } => self.call_after_barrier(shard_index, request).await,
-            _ => self.local_shards.ask(shard_index, request).await,
+            _ => self.local_shards.call(shard_index, request).await,
         };
 
         match reply {
@@ -114,7 +114,7 @@ impl ShardClient {
                 self.scan_requested.send_replace(());
                 Err(unavailable("the coordinator of the session is not ready"))
             }
-            reply => Ok(reply.sourced()),
+            reply => Ok(reply.with_source_topics()),
         }
     }
 
@@ -123,14 +123,14 @@ impl ShardClient {
         let started_at = self.router.now();
         let mut scan_advanced = self.scan_advanced.subscribe();
         loop {
-            match self.local_shards.ask(shard_index, request.clone()).await {
+            match self.local_shards.call(shard_index, request.clone()).await {
                 Reply::Behind => self.scan_requested.send_replace(()),
                 reply => return reply,
             }
-            timeout(SETTLED_AFTER / 10, scan_advanced.changed()).await;
+            timeout(METADATA_PROPAGATION_TIME / 10, scan_advanced.changed()).await;
             // This node will never scan a partition that its topic mappings do not map.
             if let Request::Retained { barrier, .. } = &mut request
-                && self.router.now() > started_at + SETTLED_AFTER
+                && self.router.now() > started_at + METADATA_PROPAGATION_TIME
             {
                 barrier.retain(|(partition, _)| mapping::find(self.node(), *partition).is_some());
             }
@@ -146,13 +146,14 @@ impl ShardClient {
             prefix,
             filter,
         } = request;
-        let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
-        let mapping = Rule { prefix, topic: partition.id().topic.clone() };
+        let partition =
+            self.replicas.topic(TopicRef::Id(id.topic_id()))?.leader_partition(id.number)?;
+        let mapping = MqttMappingRule { prefix, topic: partition.id().topic.clone() };
         let selection = FilterSelector { mapping, filter };
         let partitions = [id.number];
         let deadline = self.router.now() + SHARED_WAIT;
-        let subscription = self.drivers.leases.subscription(&queue, id.topic_id(), &partitions);
-        let subscription = subscription.map_err(|error| Kind::Busy.because(error))?;
+        let subscription = self.drivers.leases.subscribe(&queue, id.topic_id(), &partitions);
+        let subscription = subscription.map_err(|error| Kind::Busy.error(error))?;
 
         loop {
             let is_sequential = false;
@@ -176,7 +177,7 @@ impl ShardClient {
         let Settle { queue: SharedQueue { name: queue, partition: id }, dispositions } = request;
         let id = records::delivery::QueueId { topic: id.topic, partition: id.number };
         let settle = |(offset, token, disposition): (i64, i64, Disposition)| {
-            self.drivers.leases.dispose(&queue, id, Offset(offset), token, disposition.into())
+            self.drivers.leases.update_lease(&queue, id, Offset(offset), token, disposition.into())
         };
         // A lease that has ended is no failure: its message is with another member.
         let outcomes = join_all(dispositions.into_iter().map(settle)).await.into_iter();

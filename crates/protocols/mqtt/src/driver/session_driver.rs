@@ -8,7 +8,7 @@ use broker::NodeId;
 use broker::queues::anchored;
 use env::JoinSet;
 use env::clock::{sleep, timeout};
-use gateway::limits::{CALL_TIME_MAX, RETRY_PAUSE};
+use gateway::limits::{CALL_TIME_MAX, RETRY_BACKOFF};
 use gateway::{Eviction, Kind, Result, unavailable};
 use records::delivery::QueueId;
 use tokio::task::AbortHandle;
@@ -26,7 +26,7 @@ pub(crate) async fn run(shard_client: Arc<ShardClient>) {
     let sessions = &shard_client.local_shards;
     let maintaining = async {
         loop {
-            sessions.coordinator.until_leading().await;
+            sessions.coordinator.wait_until_leader().await;
             maintain_shards(&shard_client).await;
         }
     };
@@ -54,12 +54,12 @@ async fn maintain_shards(shard_client: &Arc<ShardClient>) {
     let mut scans = JoinSet::supervised(&shard_client.node().env.supervisor);
     let mut running_scans = HashMap::<_, AbortHandle>::new();
     let mut scan_requests = shard_client.scan_requested.subscribe();
-    while shard_client.local_shards.leads() {
+    while shard_client.local_shards.leads_any() {
         // Read the mappings before their partitions, so that a mapping that arrives in between is still new in the next iteration.
         let config = shard_client.node().config();
         let prefixes = config
             .mqtt
-            .rules()
+            .mapping_rules()
             .map(|mapping| (mapping.topic.clone(), mapping.prefix.clone()))
             .collect();
         let mapped = mapping::mapped_partitions(shard_client.node(), |_| true)
@@ -82,15 +82,17 @@ async fn maintain_shards(shard_client: &Arc<ShardClient>) {
                 broker.epoch > epoch || (broker.epoch == epoch && broker.fenced)
             })
         };
-        shard_client.local_shards.change(|shard, context, changes| {
-            for (partition, waiting) in shard.map(&mapped, &prefixes, context.now_ms, changes) {
+        shard_client.local_shards.update_all(|shard, context, changes| {
+            for (partition, waiting) in
+                shard.update_mappings(&mapped, &prefixes, context.now_ms, changes)
+            {
                 mapping::report_dropped(shard_client.node(), partition, waiting);
             }
-            let retained = shard.census().retained;
+            let retained = shard.stats().retained;
             for holder in shard.tick(context.now_ms, is_lost, changes) {
                 lost_connections.entry(holder.node).or_default().push(holder.token);
             }
-            Dropped::Expired.add((retained - shard.census().retained) as u64);
+            Dropped::Expired.add((retained - shard.stats().retained) as u64);
         });
         lost_connections.into_iter().for_each(|(node, tokens)| {
             shard_client.evict_later(NodeId(node), tokens, Eviction::Lost);
@@ -107,13 +109,13 @@ async fn maintain_shards(shard_client: &Arc<ShardClient>) {
 async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
     let sessions = &shard_client.local_shards;
     let has_failed = loop {
-        if !sessions.is_due(&job).await {
+        if !sessions.wait_until_committed(&job).await {
             return;
         }
 
         // Stop when this node loses the shard, because the next leader repeats the job.
         let leadership_lost = async {
-            while sessions.has(&job) {
+            while sessions.leads_shard_of(&job) {
                 sleep(MAINTENANCE_PERIOD / 5).await;
             }
         };
@@ -125,7 +127,7 @@ async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
         match outcome {
             Ok(()) => break false,
             Err(error) if matches!(error.kind, Kind::Unavailable | Kind::TimedOut | Kind::Busy) => {
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
             }
             Err(error) => {
                 tracing::warn!(
@@ -138,7 +140,7 @@ async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
         }
     };
     while !sessions.finish(&job, has_failed) {
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }
 
@@ -146,10 +148,10 @@ async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
 async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
     match job.work() {
         Work::SessionTask(_, SessionTask::Append(packed)) => {
-            let storing = shard_client.store(
+            let storing = shard_client.append_with_producer_id(
                 packed.partition,
                 packed.batch.clone(),
-                shard_client.router.within(CALL_TIME_MAX),
+                shard_client.router.deadlines_after(CALL_TIME_MAX),
             );
             shard_client.ignore_if_queue_deleted(packed, storing.await.map(drop))
         }
@@ -182,10 +184,10 @@ async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
             Ok(())
         }
         Work::CountUnmapped(generation, id, offsets) => {
-            let name = anchored::name(*generation, offsets.start);
+            let name = anchored::queue_name(*generation, offsets.start);
             let queues = &shard_client.drivers.queues;
             let queue = QueueId { topic: id.topic, partition: id.number };
-            let unfinished_count = queues.unfinished(&name, queue, offsets.clone()).await;
+            let unfinished_count = queues.count_unfinished(&name, queue, offsets.clone()).await;
             mapping::report_dropped(
                 shard_client.node(),
                 *id,
@@ -193,13 +195,13 @@ async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
             );
             Ok(())
         }
-        Work::Retire(generation, starts) => {
+        Work::DeleteShareQueues(generation, starts) => {
             for (id, start) in starts {
                 let queue = QueueId { topic: id.topic, partition: id.number };
                 shard_client
                     .drivers
                     .queues
-                    .delete_anchored(&anchored::name(*generation, *start), queue)
+                    .delete_anchored(&anchored::queue_name(*generation, *start), queue)
                     .await?;
             }
             Ok(())

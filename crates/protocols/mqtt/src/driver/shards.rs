@@ -9,22 +9,21 @@ use std::time::Duration;
 
 use crate::machine::{Changes, Limits, Reply, Request, SessionShard, Work};
 use broker::Node;
-use broker::append::acknowledged;
+use broker::append::wait_for_acks;
 use broker::claims::ClaimsReport;
-use broker::coordinator::Token;
+use broker::coordinator::RequestToken;
 use broker::internal::SESSIONS_TOPIC;
 use records::{ProducerId, Timestamp};
 use tokio::sync::{Mutex, mpsc};
 
-use broker::coordinator::{Coordinator, DueTask, Machine, Shard, Step, Unavailable};
+use broker::coordinator::{Coordinator, DueTask, Machine, Shard, ShardError, Step};
 
 /// How long a reply waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The shards of this node.
 #[derive(Debug)]
-#[deprecated = "RN:pub:6259729:Sessions:LocalShards"]
-pub struct Sessions {
+pub struct LocalShards {
     node: Arc<Node>,
     pub(crate) coordinator: Arc<Coordinator<SessionShard>>,
     jobs: Mutex<mpsc::UnboundedReceiver<DueTask<Work>>>,
@@ -36,12 +35,11 @@ pub struct Job {
     due: DueTask<Work>,
 }
 
-/// What [`Sessions::change`] passes to its closure beside the shard.
+/// What [`LocalShards::update_all`] passes to its closure beside the shard.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardContext {
     /// The shard's partition.
-    #[deprecated = "RN:pub:5511765:number:shard_index"]
-    pub number: i32,
+    pub shard_index: i32,
     /// The time.
     pub now_ms: i64,
     /// The shard's limits.
@@ -56,8 +54,8 @@ impl Job {
     }
 }
 
-impl Sessions {
-    pub(crate) fn new(node: Arc<Node>) -> Sessions {
+impl LocalShards {
+    pub(crate) fn new(node: Arc<Node>) -> LocalShards {
         let (tasks, jobs) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             node.env.clone(),
@@ -66,44 +64,42 @@ impl Sessions {
             node.quorum.clone(),
             tasks,
         );
-        Sessions { node, coordinator: Arc::new(coordinator), jobs: Mutex::new(jobs) }
+        LocalShards { node, coordinator: Arc::new(coordinator), jobs: Mutex::new(jobs) }
     }
 
     /// Whether this node leads any shard.
     #[must_use]
-    #[deprecated = "RN:pub:748975:leads:leads_any"]
-    pub fn leads(&self) -> bool {
+    pub fn leads_any(&self) -> bool {
         !self.coordinator.shards().is_empty()
     }
 
     /// Passes a request to a shard, and waits for stable storage.
-    #[deprecated = "RN:pub:6093353:ask:call"]
-    pub async fn ask(&self, shard_index: i32, request: Request) -> Reply {
+    pub async fn call(&self, shard_index: i32, request: Request) -> Reply {
         match self.coordinator.shard(shard_index) {
-            Some(shard) => self.coordinator.ask(&shard, (request, self.limits()), None).await,
+            Some(shard) => self.coordinator.submit(&shard, (request, self.limits()), None).await,
             None => Reply::Later,
         }
     }
 
     /// Calls `inspect` with each shard that is loaded.
-    #[deprecated = "RN:pub:9643129:look:inspect_all"]
-    pub fn look(&self, mut inspect: impl FnMut(&SessionShard)) {
+    pub fn inspect_all(&self, mut inspect: impl FnMut(&SessionShard)) {
         for shard in &self.coordinator.shards() {
-            shard.look(&mut inspect);
+            shard.with_machine(&mut inspect);
         }
     }
 
     /// Calls `inspect` with one shard, if it is loaded.
-    #[deprecated = "RN:pub:573070:look_at:inspect"]
-    pub fn look_at(&self, shard_index: i32, inspect: impl FnOnce(&SessionShard)) {
+    pub fn inspect(&self, shard_index: i32, inspect: impl FnOnce(&SessionShard)) {
         if let Some(shard) = self.coordinator.shard(shard_index) {
-            shard.look(inspect);
+            shard.with_machine(inspect);
         }
     }
 
     /// Calls `change` with each shard that is loaded and can store records.
-    #[deprecated = "RN:pub:3425746:change:update_all"]
-    pub fn change(&self, mut change: impl FnMut(&mut SessionShard, ShardContext, &mut Changes)) {
+    pub fn update_all(
+        &self,
+        mut change: impl FnMut(&mut SessionShard, ShardContext, &mut Changes),
+    ) {
         let limits = self.limits();
         for shard in self.coordinator.shards() {
             self.update_shard(&shard, limits, &mut change);
@@ -116,12 +112,11 @@ impl Sessions {
     }
 
     /// Waits until the record that caused a job is committed. Returns false if this node has lost the shard's leadership meanwhile.
-    #[deprecated = "RN:pub:1846640:is_due:wait_until_committed"]
-    pub async fn is_due(&self, job: &Job) -> bool {
+    pub async fn wait_until_committed(&self, job: &Job) -> bool {
         let Some(shard) = self.shard_of(job) else { return false };
         // The records stay in the log while too few replicas have them.
-        while acknowledged(shard.partition(), job.due.after, job.due.epoch).await.is_err()
-            || self.node.is_cut_off()
+        while wait_for_acks(shard.partition(), job.due.after_offset, job.due.epoch).await.is_err()
+            || self.node.is_cut_off_from_quorum()
         {
             env::clock::sleep(COMMIT_TIMEOUT / 10).await;
             if self.shard_of(job).is_none() {
@@ -133,16 +128,14 @@ impl Sessions {
 
     /// Whether this node still leads the shard that has given a job.
     #[must_use]
-    #[deprecated = "RN:pub:24738:has:leads_shard_of"]
-    pub fn has(&self, job: &Job) -> bool {
+    pub fn leads_shard_of(&self, job: &Job) -> bool {
         self.shard_of(job).is_some()
     }
 
-    /// Like [`Sessions::has`], and waits for any metadata that a new coordinator has announced.
-    #[deprecated = "RN:pub:8843209:confirm:confirm_leadership"]
-    pub async fn confirm(&self, job: &Job) -> bool {
+    /// Like [`LocalShards::leads_shard_of`], and waits for any metadata that a new coordinator has announced.
+    pub async fn confirm_leadership(&self, job: &Job) -> bool {
         let Some(shard) = self.shard_of(job) else { return false };
-        self.coordinator.confirm(&shard).await && !self.node.is_cut_off()
+        self.coordinator.confirm_leadership(&shard).await && !self.node.is_cut_off_from_quorum()
     }
 
     /// Reports the end of a job. Returns false if that has to be repeated.
@@ -166,15 +159,11 @@ impl Sessions {
     ) -> bool {
         let mut has_changed = false;
         // After a refused append, the whole shard would have to be replayed.
-        if !shard.partition().lacks_replicas() && !self.node.is_cut_off() {
-            self.coordinator.change(shard, |machine, _, now| {
+        if !shard.partition().is_under_min_isr() && !self.node.is_cut_off_from_quorum() {
+            self.coordinator.update_machine(shard, |machine, _, now| {
                 let shard_index = shard.partition().id().index;
                 let mut changes = Changes::default();
-                change(
-                    machine,
-                    ShardContext { number: shard_index, now_ms: now.0, limits },
-                    &mut changes,
-                );
+                change(machine, ShardContext { shard_index, now_ms: now.0, limits }, &mut changes);
                 has_changed = true;
                 to_step(changes, Vec::new())
             });
@@ -190,16 +179,19 @@ impl Sessions {
         Limits {
             sessions: config.mqtt.sessions_max.div_ceil(shard_count),
             retained_bytes: config.mqtt.retained_bytes_max / shard_count,
-            has_logins: config.security.is_enforced,
+            has_authentication: config.security.enforces_acls,
         }
     }
 }
 
-fn to_step(Changes { records, work }: Changes, replies: Vec<(Token, Reply)>) -> Step<SessionShard> {
-    Step { records, transaction: None, replies, barrier: true, tasks: work }
+fn to_step(
+    Changes { records, work }: Changes,
+    replies: Vec<(RequestToken, Reply)>,
+) -> Step<SessionShard> {
+    Step { records, transaction: None, replies, awaits_earlier_appends: true, tasks: work }
 }
 
-/// The shard has no transactions and no parked requests, and [`Sessions::change`] passes on the time.
+/// The shard has no transactions and no parked requests, and [`LocalShards::update_all`] passes on the time.
 impl Machine for SessionShard {
     const TOPIC: &'static str = SESSIONS_TOPIC;
     const COPIES_RECORDS: bool = true;
@@ -210,16 +202,19 @@ impl Machine for SessionShard {
 
     /// Reports the offset ranges that MQTT still needs in each requested partition, so that retention keeps them.
     fn report_claims(&self, report: &mut ClaimsReport) {
-        for (topic, partition) in report.wanted_of_mqtt() {
-            self.claims(gateway::PartitionId::of(&topic, partition), |claimant, epoch, offsets| {
-                let offsets = records::Offset(offsets.start)..records::Offset(offsets.end);
-                report.add(
-                    (topic.id, partition),
-                    claimant,
-                    epoch.map(records::LeaderEpoch),
-                    [offsets],
-                );
-            });
+        for (topic, partition) in report.requested_mqtt_partitions() {
+            self.retention_claims(
+                gateway::PartitionId::of(&topic, partition),
+                |claimant, epoch, offsets| {
+                    let offsets = records::Offset(offsets.start)..records::Offset(offsets.end);
+                    report.add(
+                        (topic.id, partition),
+                        claimant,
+                        epoch.map(records::LeaderEpoch),
+                        [offsets],
+                    );
+                },
+            );
         }
     }
 
@@ -235,28 +230,28 @@ impl Machine for SessionShard {
         SessionShard::replay(self, key, value);
     }
 
-    fn begin(&mut self, _: Duration) {
-        SessionShard::begin(self);
+    fn finish_replay(&mut self, _: Duration) {
+        SessionShard::finish_replay(self);
     }
 
-    fn doubt_time(&mut self, ms: i64) {
-        SessionShard::doubt_time(self, ms);
+    fn set_clock_uncertainty(&mut self, ms: i64) {
+        SessionShard::set_clock_uncertainty(self, ms);
     }
 
     /// Handles one request. Its reply waits for the commit of the shard's records, unless it only reads retained messages.
-    fn take(
+    fn handle_request(
         &mut self,
         _: Duration,
         now: Timestamp,
-        token: Token,
+        token: RequestToken,
         (request, limits): Self::Request,
     ) -> Step<Self> {
         // Retained messages follow from committed records of other partitions, so a subscriber need not wait for their copies to be
-        // committed. `Request::after` has no filter, and has to wait: retention deletes those records once it has the reply.
+        // committed. `Request::wait_for_scan` has no filter, and has to wait: retention deletes those records once it has the reply.
         let barrier = !matches!(&request, Request::Retained { filter, .. } if !filter.is_empty());
         let mut changes = Changes::default();
         let reply = self.handle(request, now.0, limits, &mut changes);
-        Step { barrier, ..to_step(changes, vec![(token, reply)]) }
+        Step { awaits_earlier_appends: barrier, ..to_step(changes, vec![(token, reply)]) }
     }
 
     fn deadline(&self) -> Option<Duration> {
@@ -267,7 +262,7 @@ impl Machine for SessionShard {
         to_step(Changes::default(), Vec::new())
     }
 
-    fn end(&mut self, _: Unavailable) -> Vec<(Token, Reply)> {
+    fn shut_down(&mut self, _: ShardError) -> Vec<(RequestToken, Reply)> {
         Vec::new()
     }
 
@@ -286,11 +281,11 @@ impl Machine for SessionShard {
         )
     }
 
-    fn refuse(_: &Self::Request, _: Unavailable) -> Reply {
+    fn reject_request(_: &Self::Request, _: ShardError) -> Reply {
         Reply::Later
     }
 
-    fn replace(_: Reply, _: Unavailable) -> Reply {
+    fn fail_reply(_: Reply, _: ShardError) -> Reply {
         Reply::Later
     }
 }
@@ -301,12 +296,14 @@ mod tests {
 
     fn waits_for_commit(request: Request) -> bool {
         let request = (request, Limits::default());
-        SessionShard::default().take(Duration::ZERO, Timestamp(0), Token(0), request).barrier
+        SessionShard::default()
+            .handle_request(Duration::ZERO, Timestamp(0), RequestToken(0), request)
+            .awaits_earlier_appends
     }
 
     #[test]
     fn retention_waits_until_the_retained_copies_are_committed_and_a_subscriber_does_not() {
-        assert!(waits_for_commit(Request::after(Vec::new())));
+        assert!(waits_for_commit(Request::wait_for_scan(Vec::new())));
 
         let filter = "plant/#".into();
         let page = Request::Retained { filter, after: String::new(), barrier: Vec::new() };

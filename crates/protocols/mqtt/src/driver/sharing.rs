@@ -12,9 +12,9 @@ use broker::access::Action;
 use broker::queues::anchored;
 use broker::security::Caller;
 use env::clock::{Deadline, sleep, timeout};
-use gateway::limits::{NODE_WAIT, RETRY_PAUSE};
-use gateway::stored::keep;
-use gateway::{Disposition, PartitionId, Stored};
+use gateway::limits::{NODE_TIMEOUT, RETRY_BACKOFF};
+use gateway::stored::try_reserve_memory;
+use gateway::{Disposition, PartitionId, StoredRecord};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -25,7 +25,7 @@ use super::inbox::Inbox;
 use super::lease::{Credit, LeaseKey, OpenLeases, REQUEUE};
 use super::mapping::{self, MappedPartition};
 use crate::limits::{MAINTENANCE_PERIOD, SHARED_LEASE, SHARED_WAIT};
-use crate::machine::{Generation, Reply, Request, mark_of};
+use crate::machine::{Generation, Reply, Request, partition_value};
 use crate::record;
 
 /// The most messages in one lease.
@@ -213,7 +213,7 @@ impl Member {
 
     fn may_read(&self, shard_client: &ShardClient, name_or_filter: &str, topic: &str) -> bool {
         let Subscriber { caller, client, .. } = &self.subscriber;
-        shard_client.guard.permits_names(
+        shard_client.guard.permits_mqtt_topic(
             (caller.principal(), caller.address(), client),
             Action::Read,
             (name_or_filter, topic),
@@ -239,11 +239,11 @@ impl SharedSubscription {
             let previous_policy = std::mem::replace(&mut policy, shard_client.guard.policy());
             self.announce_changes(&shard_client, !Arc::ptr_eq(&previous_policy, &policy));
             let partitions = mapping::mapped_partitions(shard_client.node(), |prefix| {
-                names::reaches(&self.filter, prefix)
+                names::overlaps_prefix(&self.filter, prefix)
             });
             for (id, lease_task) in &mut lease_tasks {
                 lease_task.epoch =
-                    lease_task.epoch.and_then(|epoch| shard_client.renew(*id, epoch));
+                    lease_task.epoch.and_then(|epoch| shard_client.latest_valid_epoch(*id, epoch));
             }
 
             // Find the partitions whose start may be truncated. The shard answers only after it has rewound them, so its reply confirms their
@@ -259,8 +259,9 @@ impl SharedSubscription {
                 }));
             drop(image);
 
-            let lacks_start =
-                partitions.iter().any(|mapped| mark_of(&generation.starts, mapped.id).is_none());
+            let lacks_start = partitions
+                .iter()
+                .any(|mapped| partition_value(&generation.starts, mapped.id).is_none());
             if (lacks_start || !unconfirmed.is_empty())
                 && let Ok(reply) =
                     shard_client.call(&self.name, Request::Starts(self.name.clone())).await
@@ -276,12 +277,14 @@ impl SharedSubscription {
             }
 
             for MappedPartition { id, .. } in partitions {
-                if let Some(start) = mark_of(&generation.starts, id)
+                if let Some(start) = partition_value(&generation.starts, id)
                     && lease_tasks.get(&id).is_none_or(|task| task.start != start)
                 {
-                    let queue =
-                        SharedQueue { name: anchored::name(generation.id, start), partition: id };
-                    let confirmed_epoch = Arc::new(AtomicI32::new(shard_client.epoch(id)));
+                    let queue = SharedQueue {
+                        name: anchored::queue_name(generation.id, start),
+                        partition: id,
+                    };
+                    let confirmed_epoch = Arc::new(AtomicI32::new(shard_client.leader_epoch(id)));
                     let task = shard_client.spawn(self.clone().serve_queue(
                         shard_client.clone(),
                         queue,
@@ -347,7 +350,7 @@ impl SharedSubscription {
                     .await
                 {
                     Some(count) => undelivered_count = count,
-                    None => sleep(RETRY_PAUSE).await,
+                    None => sleep(RETRY_BACKOFF).await,
                 }
             }
 
@@ -371,7 +374,11 @@ impl SharedSubscription {
                 {
                     // After a failure, the leases run out and their messages come again.
                     let _ = shard_client
-                        .at(mapped.id, &Settle { queue: queue.clone(), dispositions }, SHARED_LEASE)
+                        .call_leader(
+                            mapped.id,
+                            &Settle { queue: queue.clone(), dispositions },
+                            SHARED_LEASE,
+                        )
                         .await;
                 }
             }
@@ -441,33 +448,42 @@ impl SharedSubscription {
         // apart.
         let mut memory_reservation = (self.members.lock().list.first()).map(|member| {
             shard_client
-                .deliveries()
-                .room_for(member.subscriber.caller.principal(), &mapped.mapping.topic)
+                .delivery_budget()
+                .new_reservation_for(member.subscriber.caller.principal(), &mapped.mapping.topic)
         })?;
         let (messages, token) = loop {
             let token = (shard_client.node().env.random.next_u64() >> 1).cast_signed();
             let prefix = mapped.mapping.prefix.clone();
             let filter = self.filter.clone();
             let request = LeaseShared { queue: queue.clone(), token, count, prefix, filter };
-            let mut messages =
-                shard_client.at(mapped.id, &request, SHARED_WAIT + NODE_WAIT).await.ok()?.messages;
-            if keep(&mut memory_reservation, &mut messages) {
+            let mut messages = shard_client
+                .call_leader(mapped.id, &request, SHARED_WAIT + NODE_TIMEOUT)
+                .await
+                .ok()?
+                .messages;
+            if try_reserve_memory(&mut memory_reservation, &mut messages) {
                 break (messages, token);
             }
 
             let dispositions =
                 messages.into_iter().map(|stored| (stored.offset, token, REQUEUE)).collect();
             shard_client
-                .at(mapped.id, &Settle { queue: queue.clone(), dispositions }, SHARED_LEASE)
+                .call_leader(
+                    mapped.id,
+                    &Settle { queue: queue.clone(), dispositions },
+                    SHARED_LEASE,
+                )
                 .await
                 .ok()?;
-            memory_reservation.turn().await;
+            memory_reservation.wait_for_memory().await;
         };
 
-        while shard_client.renew(queue.partition, confirmed_epoch.load(Ordering::Acquire)).is_none()
+        while shard_client
+            .latest_valid_epoch(queue.partition, confirmed_epoch.load(Ordering::Acquire))
+            .is_none()
             && self.has_members()
         {
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
 
         let mut undeliverable = Vec::new();
@@ -493,11 +509,11 @@ impl SharedSubscription {
         shard_client: &ShardClient,
         mapped: &MappedPartition,
         leases: &Arc<OpenLeases>,
-        stored: &Stored,
+        stored: &StoredRecord,
         lease_token: i64,
     ) -> Option<String> {
         let key = LeaseKey { offset: stored.offset, token: lease_token };
-        let record = gateway::stored::parse(&stored.record);
+        let record = gateway::stored::parse_record(&stored.record);
         let name = record::mqtt_topic_of(&mapped.mapping, &record);
         let may_read =
             |member: &Member| member.may_read(shard_client, &name, &mapped.mapping.topic);
@@ -527,7 +543,7 @@ impl SharedSubscription {
 
             // Other members that have capacity would lease the message again at once.
             let disposition = if is_awaited && any_has_credit {
-                Disposition::Suspend(RETRY_PAUSE)
+                Disposition::Suspend(RETRY_BACKOFF)
             } else {
                 REQUEUE
             };

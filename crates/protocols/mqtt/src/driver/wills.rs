@@ -11,7 +11,7 @@ use broker::access::Action;
 use broker::groups::delay::DELIVER_AT;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{AppendUnless, Kind, Position, Result};
-use messages::text;
+use messages::header_text;
 
 use super::client::ShardClient;
 use super::shards::Job;
@@ -38,15 +38,16 @@ impl ShardClient {
         let config = self.node().config();
         let (_, mqtt_topic) = crate::special::split_delay(&will.message.name)?;
         let mapping = config.mqtt.rule_for(mqtt_topic);
-        let may_write = self.guard.permits_names(
+        let may_write = self.guard.permits_mqtt_topic(
             (&peer.principal, peer.address, client_id),
             Action::Write,
             (mqtt_topic, &mapping.topic),
         );
-        Kind::Denied.unless(may_write, "its user has lost the permission")?;
+        Kind::Denied.ensure(may_write, "its user has lost the permission")?;
 
-        let expires_ms =
-            will.lifetime_seconds.map(|seconds| self.stamp_ms() + 1_000 * i64::from(seconds));
+        let expires_ms = will
+            .lifetime_seconds
+            .map(|seconds| self.message_timestamp_ms() + 1_000 * i64::from(seconds));
         let message = Message { expires_ms, ..will.message.clone() };
         let packed_batches =
             self.pack(&message, client_id, (&peer.principal, peer.address)).await?;
@@ -78,7 +79,7 @@ impl ShardClient {
         let Message { name: mqtt_topic, is_retained, .. } = &due.will.message;
         let superseded_after_ms = due.orphaned_connection_start_ms.filter(|_| *is_retained);
         let can_be_superseded = superseded_after_ms.is_some();
-        let mut start_offset = self.locate(packed.partition, Position::End).await?;
+        let mut start_offset = self.resolve_offset(packed.partition, Position::End).await?;
         let mut last_publisher = None;
         if can_be_superseded {
             let page =
@@ -96,8 +97,8 @@ impl ShardClient {
                 return Ok(false);
             }
             // Checked after `start_offset` is known, so that the will of any later coordinator is at or after it.
-            let is_coordinator = self.local_shards.confirm(job).await;
-            Kind::Unavailable.unless(is_coordinator, "the session has another coordinator")?;
+            let is_coordinator = self.local_shards.confirm_leadership(job).await;
+            Kind::Unavailable.ensure(is_coordinator, "the session has another coordinator")?;
 
             let any_publisher_conflicts = can_be_superseded && conflicts < CONFLICTS_MAX;
             let request = AppendUnless {
@@ -108,12 +109,15 @@ impl ShardClient {
                 header: (!any_publisher_conflicts)
                     .then(|| (record::CLIENT.into(), due.client_id.into())),
             };
-            let Some(conflict) = self.at(packed.partition, &request, CALL_TIME_MAX).await? else {
+            let Some(conflict) =
+                self.call_leader(packed.partition, &request, CALL_TIME_MAX).await?
+            else {
                 break;
             };
             start_offset = conflict.offset + 1;
             last_publisher =
-                text(&gateway::stored::parse(&conflict.record), record::CLIENT).map(str::to_owned);
+                header_text(&gateway::stored::parse_record(&conflict.record), record::CLIENT)
+                    .map(str::to_owned);
         }
         Ok(true)
     }

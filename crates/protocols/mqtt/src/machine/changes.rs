@@ -6,7 +6,7 @@ use broker::coordinator::CoordinatorRecord;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::message::Marks;
+use super::message::PartitionOffsets;
 use super::session::SessionTask;
 
 /// The first byte of a value.
@@ -39,8 +39,7 @@ pub enum Work {
     /// The first task of this client's session.
     SessionTask(Arc<str>, SessionTask),
     /// Delete the queues of a shared subscription that has ended, given its generation and their starts.
-    #[deprecated = "RN:pub:4312650:Retire:DeleteShareQueues"]
-    Retire(u64, Marks),
+    DeleteShareQueues(u64, PartitionOffsets),
     /// Count the messages that waited for a shared subscription in a partition whose mapping was removed or changed. It has the
     /// generation, the partition, and the offsets from the subscription's start to the end of the scan.
     CountUnmapped(u64, gateway::PartitionId, std::ops::Range<i64>),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use broker::access::{Hash, Secret};
+use broker::access::{ScramHash, Secret};
 use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ struct Deletion {
 }
 
 fn digest(name: &str) -> u64 {
-    let signed = Hash::Sha256.sign(&Secret::new(""), name.as_bytes());
+    let signed = ScramHash::Sha256.sign(&Secret::new(""), name.as_bytes());
     signed.expose().first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 

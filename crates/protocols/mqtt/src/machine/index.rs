@@ -9,12 +9,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use gateway::PartitionId;
-use names::Trie;
+use names::FilterTrie;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, FILTER, SCANNED, decode_with_trailer};
 use super::kept::RetainedMessage;
-use super::message::{Epochs, Marks, mark_of};
+use super::message::{Epochs, PartitionOffsets, partition_value};
 use super::session::{Progress, Subscription};
 
 /// The most spans of a filter in a partition. Beyond it, the oldest two become one.
@@ -30,8 +30,7 @@ pub struct ScannedRecord<'a> {
     /// Its name.
     pub name: std::borrow::Cow<'a, str>,
     /// Its message, if that is to be retained.
-    #[deprecated = "RN:pub:7557606:kept:retainable"]
-    pub kept: Option<Box<Retainable>>,
+    pub retainable: Option<Box<Retainable>>,
 }
 
 /// A message with the retain flag.
@@ -40,8 +39,7 @@ pub struct Retainable {
     /// The shard of its name.
     pub shard: i32,
     /// The message.
-    #[deprecated = "RN:pub:4726796:kept:retained"]
-    pub kept: RetainedMessage,
+    pub retained: RetainedMessage,
     /// The time of this scan.
     pub now_ms: i64,
 }
@@ -61,8 +59,7 @@ pub struct Backlog {
 
 /// What waits for one subscription in one partition.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:2912181:Waiting:PendingMessages"]
-pub struct Waiting {
+pub struct PendingMessages {
     /// The partition.
     pub partition: PartitionId,
     /// No message waits below this offset.
@@ -77,7 +74,7 @@ pub struct Waiting {
 pub(super) struct FilterIndex {
     scanned: ScanState,
     /// Matching changes a filter's spans, and never the shape of the trie.
-    filters: Trie<RefCell<IndexedFilter>>,
+    filters: FilterTrie<RefCell<IndexedFilter>>,
     changed: BTreeSet<Arc<str>>,
     is_scan_dirty: bool,
     /// Where the scan of each partition ended at the last checkpoint.
@@ -247,7 +244,7 @@ impl FilterIndex {
     }
 
     /// Removes the offset ranges of a filter that lie before `cursors`, if only one subscription uses the filter.
-    pub(super) fn prune(&mut self, filter: &str, cursors: &Marks) {
+    pub(super) fn prune(&mut self, filter: &str, cursors: &PartitionOffsets) {
         self.filters.update(filter, |value| {
             let Some(indexed) = value
                 .as_mut()
@@ -257,7 +254,7 @@ impl FilterIndex {
                 return;
             };
             for (partition, matches) in &mut indexed.matches {
-                let cursor = mark_of(cursors, *partition).unwrap_or(0);
+                let cursor = partition_value(cursors, *partition).unwrap_or(0);
                 let consumed_spans =
                     matches.spans.iter().take_while(|span| span.end <= cursor).count();
                 matches.counts.drain(..consumed_spans);
@@ -274,7 +271,7 @@ impl FilterIndex {
     pub(super) fn backlog<'a>(
         &self,
         subscriptions: impl Iterator<Item = &'a Subscription>,
-        cursors: &Marks,
+        cursors: &PartitionOffsets,
     ) -> Vec<Backlog> {
         let subscriptions = Vec::from_iter(subscriptions);
         let of_partition = |(&partition, scanned): (&PartitionId, &Range<i64>)| {
@@ -292,14 +289,14 @@ impl FilterIndex {
     pub(super) fn spans(
         &self,
         subscription: &Subscription,
-        cursors: &Marks,
+        cursors: &PartitionOffsets,
         partition: PartitionId,
     ) -> Vec<Range<i64>> {
         let entry =
             self.filters.get(&subscription.filter).zip(self.scanned.offsets.get(&partition));
         let Some((tracked, scanned)) = entry else { return Vec::new() };
         let lower_bounds =
-            [cursors, &subscription.since].map(|offsets| mark_of(offsets, partition));
+            [cursors, &subscription.since].map(|offsets| partition_value(offsets, partition));
         let start = lower_bounds.into_iter().flatten().fold(scanned.start, i64::max);
 
         let tracked = tracked.borrow();
@@ -314,13 +311,13 @@ impl FilterIndex {
     pub(super) fn pending_messages(
         &self,
         subscription: &Subscription,
-        cursors: &Marks,
-    ) -> Vec<Waiting> {
+        cursors: &PartitionOffsets,
+    ) -> Vec<PendingMessages> {
         let Some(tracked) = self.filters.get(&subscription.filter) else { return Vec::new() };
         let in_partition = |(partition, matches): &(PartitionId, Matches)| {
             let scan_start = self.scanned.offsets.get(partition).map_or(0, |scanned| scanned.start);
             let lower_bounds =
-                [cursors, &subscription.since].map(|offsets| mark_of(offsets, *partition));
+                [cursors, &subscription.since].map(|offsets| partition_value(offsets, *partition));
             let start = lower_bounds.into_iter().flatten().fold(scan_start, i64::max);
             let mut spans = matches
                 .spans
@@ -329,7 +326,7 @@ impl FilterIndex {
                 .filter(|(span, _)| span.end > start)
                 .peekable();
             let (span, count) = *spans.peek()?;
-            Some(Waiting {
+            Some(PendingMessages {
                 partition: *partition,
                 first: span.start.max(start),
                 is_estimate: span.start < start && *count < (span.end - span.start).unsigned_abs(),
@@ -371,7 +368,7 @@ impl FilterIndex {
     /// A partition without a cursor gets the shard's present epoch.
     pub(super) fn epochs_of(&self, progress: &Progress) -> Epochs {
         let default_epoch = |(&partition, &(first, newest)): (&PartitionId, &(i32, i32))| {
-            (partition, mark_of(&progress.cursors, partition).map_or(newest, |_| first))
+            (partition, partition_value(&progress.cursors, partition).map_or(newest, |_| first))
         };
         let epochs =
             self.scanned.epochs.iter().map(default_epoch).chain(progress.epochs.iter().copied());
@@ -456,7 +453,7 @@ impl FilterIndex {
         end: i64,
     ) {
         for record in records.iter().take_while(|_| !self.filters.is_empty()) {
-            self.filters.select(&record.name, &mut |tracked| {
+            self.filters.for_each_match(&record.name, &mut |tracked| {
                 let mut tracked = tracked.borrow_mut();
                 tracked.matches_in(partition).add(record.offset);
                 if !tracked.is_changed {

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use broker::access::share::Holdings;
+use broker::access::share::UsageByOwner;
 use gateway::PartitionId;
 
 use super::changes::{Changes, PROGRESS, SESSION, Work, decode_with_trailer};
 use super::index::FilterIndex;
 use super::owners::SessionOwners;
 use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
-use super::session::{Holder, Progress, Session, SessionTask, Source, Subscription};
+use super::session::{Progress, Session, SessionHolder, SessionTask, Source, Subscription};
 use super::view::SessionView;
 use crate::limits::{LARGE_SESSIONS_BYTES_MAX, SMALL_SESSION_SUBSCRIPTIONS_MAX};
 
@@ -38,9 +38,9 @@ pub(super) struct SessionTable {
     pub index: FilterIndex,
     pub owners: SessionOwners,
     /// What [`excess_subscription_bytes`] counts, by user.
-    subscription_bytes: Holdings,
+    subscription_bytes: UsageByOwner,
     /// Connections whose sessions have ended with their user, until the next tick.
-    orphans: Vec<Holder>,
+    orphans: Vec<SessionHolder>,
     /// How far the clock may be behind the true time. It extends the expiry of sessions that disconnect meanwhile.
     pub clock_uncertainty_seconds: u32,
     /// After a restore from a backup, replayed sessions expire as if their clients had disconnected at this time.
@@ -170,7 +170,7 @@ impl SessionTable {
         let sessions_of_user = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
         let session = match self.sessions.get(client_id) {
             Some(existing) if !existing.tasks.is_empty() => return Reply::Later,
-            None if !broker::access::share::admits(
+            None if !broker::access::share::fits_user_limit(
                 (self.sessions.len(), sessions_max),
                 1,
                 sessions_of_user,
@@ -306,7 +306,7 @@ impl SessionTable {
         });
         let user = Some(&*session.peer.principal).filter(|principal| *principal != ANONYMOUS);
         added_bytes == 0
-            || self.subscription_bytes.admit(user, added_bytes, LARGE_SESSIONS_BYTES_MAX)
+            || self.subscription_bytes.has_capacity_for(user, added_bytes, LARGE_SESSIONS_BYTES_MAX)
     }
 
     /// Ends a session for an operator. A connected session stays, and the reply names its connection.
@@ -332,7 +332,7 @@ impl SessionTable {
         now_ms: i64,
         is_lost: impl Fn(i32, i64) -> bool,
         changes: &mut Changes,
-    ) -> Vec<Holder> {
+    ) -> Vec<SessionHolder> {
         self.end_sessions_of_deleted_users(now_ms, changes);
         let restored =
             std::iter::from_fn(|| self.restored_unsaved.pop_first()).take(CHANGES_PER_TICK_MAX);
@@ -575,7 +575,7 @@ impl SessionTable {
         self.owners.add(&session.peer.principal);
         self.subscription_bytes
             .add(Some(&session.peer.principal), excess_subscription_bytes(&session.subscriptions));
-        self.timers.change(&client_id, None, session.next_timer_ms());
+        self.timers.reschedule(&client_id, None, session.next_timer_ms());
         if let Some(holder) = session.holder {
             *self.connections_by_node.entry((holder.node, holder.epoch)).or_default() += 1;
         }
@@ -590,7 +590,7 @@ impl SessionTable {
             Some(&session.peer.principal),
             excess_subscription_bytes(&session.subscriptions),
         );
-        self.timers.change(&client_id, session.next_timer_ms(), None);
+        self.timers.reschedule(&client_id, session.next_timer_ms(), None);
         if let Some(holder) = session.holder
             && let Some(count @ 2..) = self.connections_by_node.remove(&(holder.node, holder.epoch))
         {

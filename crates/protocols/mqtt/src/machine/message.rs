@@ -5,16 +5,14 @@ use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
 /// An offset for each of some partitions, sorted by partition.
-#[deprecated = "RN:pub:637660:Marks:PartitionOffsets"]
-pub type Marks = Vec<(PartitionId, i64)>;
+pub type PartitionOffsets = Vec<(PartitionId, i64)>;
 
 /// A leader epoch for each of some partitions, sorted by partition. Offsets are right up to the end of their epoch.
 pub type Epochs = Vec<(PartitionId, i32)>;
 
 /// Looks up the offset or the epoch of one partition in a list that is sorted by partition.
 #[must_use]
-#[deprecated = "RN:pub:2102709:mark_of:partition_value"]
-pub fn mark_of<T: Copy>(entries: &[(PartitionId, T)], partition: PartitionId) -> Option<T> {
+pub fn partition_value<T: Copy>(entries: &[(PartitionId, T)], partition: PartitionId) -> Option<T> {
     let index = entries.binary_search_by_key(&partition, |(id, _)| *id).ok()?;
     entries.get(index).map(|(_, value)| *value)
 }

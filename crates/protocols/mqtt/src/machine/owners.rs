@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use broker::access::{Incarnation, Policy, UserId};
+use broker::access::{PasswordVersion, Policy, UserId};
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, OWNER, decode_with_trailer};
@@ -17,10 +17,10 @@ use super::changes::{Changes, OWNER, decode_with_trailer};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Account {
     id: UserId,
-    password: Option<Incarnation>,
+    password: Option<PasswordVersion>,
 }
 
-/// Follows the [`Incarnation`] in a record. Earlier releases stored only users with passwords.
+/// Follows the [`PasswordVersion`] in a record. Earlier releases stored only users with passwords.
 #[derive(Default, Serialize, Deserialize)]
 struct Trailer {
     id: UserId,
@@ -30,7 +30,7 @@ struct Trailer {
 impl Account {
     fn of(policy: &Policy, user: &str) -> Account {
         let id = policy.deletions().get(user).map(|deletion| deletion.successor);
-        Account { id: id.unwrap_or_default(), password: policy.incarnation(user) }
+        Account { id: id.unwrap_or_default(), password: policy.password_version(user) }
     }
 
     fn decode(value: &[u8]) -> Option<Account> {
@@ -38,7 +38,7 @@ impl Account {
         Some(Account { id, password: (!lacks_password).then_some(incarnation) })
     }
 
-    fn to_record(self) -> (Incarnation, Trailer) {
+    fn to_record(self) -> (PasswordVersion, Trailer) {
         let trailer = Trailer { id: self.id, lacks_password: self.password.is_none() };
         (self.password.unwrap_or_default(), trailer)
     }
@@ -74,7 +74,7 @@ impl SessionOwners {
     }
 
     pub(super) fn has_permissions(&self, principal: &str) -> bool {
-        self.accounts.as_ref().is_none_or(|accounts| accounts.has_rights(principal))
+        self.accounts.as_ref().is_none_or(|accounts| accounts.has_permissions(principal))
     }
 
     pub(super) fn add(&mut self, principal: &str) {

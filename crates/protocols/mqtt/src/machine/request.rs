@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::index::Backlog;
 use super::kept::RetainedMessage;
-use super::message::{Epochs, Marks};
+use super::message::{Epochs, PartitionOffsets};
 use super::retained::{Branch, Page};
-use super::session::{Holder, Membership, Peer, Progress, Subscription, Will};
+use super::session::{Membership, Peer, Progress, SessionHolder, Subscription, Will};
 use super::shares::{Generation, MemberLogin};
 
 /// One shard's part of the cluster's limits.
@@ -19,8 +19,7 @@ pub struct Limits {
     /// The most memory for retained messages.
     pub retained_bytes: usize,
     /// Whether the broker authenticates clients. If so, no `Scopes` entry may take all the memory for retained messages.
-    #[deprecated = "RN:pub:9702260:has_logins:has_authentication"]
-    pub has_logins: bool,
+    pub has_authentication: bool,
 }
 
 /// A request. Repeating one does no harm.
@@ -47,7 +46,7 @@ pub enum Request {
     },
     /// Adds a member to a shared subscription. If it is the first one, the subscription begins at these offsets.
     /// It then counts against the limit of the principal, on a broker with authentication.
-    Join(Membership, Option<MemberLogin>, Marks),
+    Join(Membership, Option<MemberLogin>, PartitionOffsets),
     /// Removes a member from a shared subscription.
     Leave(Membership),
     /// Asks where a shared subscription begins.
@@ -59,7 +58,7 @@ pub enum Request {
         /// The last name of the page before.
         after: String,
         /// The reply has the effect of all records below these offsets.
-        barrier: Marks,
+        barrier: PartitionOffsets,
     },
     /// Lists the levels that follow a prefix in the names of retained messages.
     Branches(String),
@@ -83,8 +82,7 @@ pub enum Request {
 impl Request {
     /// Wraps a claim, a save or a release in [`Request::Dated`], which carries the leader epochs that the serialized progress omits. Other requests stay as they are.
     #[must_use]
-    #[deprecated = "RN:pub:2900268:dated:with_epochs"]
-    pub fn dated(self) -> Request {
+    pub fn with_epochs(self) -> Request {
         let epochs = match &self {
             Request::Claim(..) => Epochs::new(),
             Request::Save(_, save) | Request::Release(_, save, _) => {
@@ -97,16 +95,14 @@ impl Request {
 
     /// What it asks for, without its epochs.
     #[must_use]
-    #[deprecated = "RN:pub:2311139:plain:without_epochs"]
-    pub fn plain(&self) -> &Request {
+    pub fn without_epochs(&self) -> &Request {
         if let Request::Dated(_, request) = self { request } else { self }
     }
 
     /// A request that selects nothing, and so only waits until the shard has scanned all records below `barrier`, and has committed its
     /// copies of their retained messages.
     #[must_use]
-    #[deprecated = "RN:pub:1396485:after:wait_for_scan"]
-    pub fn after(barrier: Marks) -> Request {
+    pub fn wait_for_scan(barrier: PartitionOffsets) -> Request {
         Request::Retained { filter: "".into(), after: String::new(), barrier }
     }
 }
@@ -115,7 +111,7 @@ impl Request {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Claim {
     /// The connection.
-    pub holder: Holder,
+    pub holder: SessionHolder,
     /// Its client.
     pub peer: Peer,
     /// Whether the broker authenticates clients, so that a session belongs to its principal.
@@ -127,7 +123,7 @@ pub struct Claim {
     /// Its will.
     pub will: Option<Box<Will>>,
     /// An earlier holder that was asked to leave. It loses the session now.
-    pub replaces: Option<Holder>,
+    pub replaces: Option<SessionHolder>,
 }
 
 /// The state of a session at its holder.
@@ -162,7 +158,7 @@ pub enum Reply {
     /// The session is the caller's. It is new unless this has its state.
     Claimed(Option<Box<Resumed>>),
     /// This connection has the session.
-    Held(Holder),
+    Held(SessionHolder),
     /// The session belongs to another principal.
     Foreign,
     /// A limit is reached.
@@ -187,7 +183,7 @@ pub enum Reply {
         allowance: usize,
     },
     /// For [`Request::Census`].
-    Census(Census),
+    Census(ShardStats),
     /// For a [`Request::Dated`]: a claimed session that goes on, with [`Progress::epochs`].
     Dated(Epochs, Box<Resumed>),
     /// For [`Request::Members`].
@@ -214,8 +210,7 @@ impl Reply {
 
     /// Wraps a reply with retained messages in [`Reply::Sourced`], which carries the source topics that serde skips.
     #[must_use]
-    #[deprecated = "RN:pub:4141485:sourced:with_source_topics"]
-    pub fn sourced(mut self) -> Reply {
+    pub fn with_source_topics(mut self) -> Reply {
         let topics =
             Vec::from_iter(self.retained().into_iter().map(|retained| retained.topic.take()));
         if topics.is_empty() { self } else { Reply::Sourced(topics, Box::new(self)) }
@@ -223,8 +218,7 @@ impl Reply {
 
     /// Unwraps [`Reply::Dated`] and [`Reply::Sourced`], and puts their epochs and topics back into the fields that serde skips.
     #[must_use]
-    #[deprecated = "RN:pub:3157114:plain:unwrap_envelope"]
-    pub fn plain(self) -> Reply {
+    pub fn unwrap_envelope(self) -> Reply {
         match self {
             Reply::Dated(epochs, mut resumed) => {
                 resumed.progress.epochs = epochs;
@@ -266,7 +260,7 @@ pub struct Summary {
     /// Its current or last client.
     pub peer: Peer,
     /// Its connection.
-    pub holder: Option<Holder>,
+    pub holder: Option<SessionHolder>,
     /// When that began or ended.
     pub since_ms: i64,
     /// How long it outlives a connection.
@@ -281,8 +275,7 @@ pub struct Summary {
 
 /// The numbers of sessions, shared subscriptions and retained messages in shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:818697:Census:ShardStats"]
-pub struct Census {
+pub struct ShardStats {
     /// Sessions.
     pub sessions: usize,
     /// Those with a connection.
@@ -295,9 +288,9 @@ pub struct Census {
     pub retained_bytes: usize,
 }
 
-impl std::iter::Sum for Census {
-    fn sum<I: Iterator<Item = Census>>(shard_stats: I) -> Census {
-        shard_stats.fold(Census::default(), |sum, stats| Census {
+impl std::iter::Sum for ShardStats {
+    fn sum<I: Iterator<Item = ShardStats>>(shard_stats: I) -> ShardStats {
+        shard_stats.fold(ShardStats::default(), |sum, stats| ShardStats {
             sessions: sum.sessions + stats.sessions,
             connected: sum.connected + stats.connected,
             shares: sum.shares + stats.shares,

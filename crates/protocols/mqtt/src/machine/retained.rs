@@ -91,7 +91,7 @@ impl RetainedStore {
             self.bytes -= ENTRY_BYTES + mqtt_topic.len() + old.len();
             let retained = decode::<RetainedMessage>(&old);
             if let Some((scopes, retained)) = self.scopes.as_mut().zip(retained.as_ref()) {
-                let scope = scopes.of(mqtt_topic, retained.partition);
+                let scope = scopes.scope_of(mqtt_topic, retained.partition);
                 scopes.bytes.remove(Some(&scope), ENTRY_BYTES + mqtt_topic.len() + old.len());
             }
             if let Some(expires_ms) = retained.and_then(|retained| retained.message.expires_ms) {
@@ -104,7 +104,7 @@ impl RetainedStore {
             }
             self.bytes += ENTRY_BYTES + mqtt_topic.len() + value.len();
             if let Some(scopes) = &mut self.scopes {
-                let scope = scopes.of(mqtt_topic, retained.partition);
+                let scope = scopes.scope_of(mqtt_topic, retained.partition);
                 scopes.bytes.add(Some(&scope), ENTRY_BYTES + mqtt_topic.len() + value.len());
             }
             self.by_name.insert(mqtt_topic.into(), value.into());
@@ -150,7 +150,7 @@ impl RetainedStore {
     ) -> bool {
         match accounts {
             _ if added_bytes == 0 => true,
-            Some(accounts) => share::admits((self.bytes, bytes_max), added_bytes, || {
+            Some(accounts) => share::fits_user_limit((self.bytes, bytes_max), added_bytes, || {
                 self.bytes_in_scope(mqtt_topic, partition, accounts)
             }),
             None => self.bytes + added_bytes <= bytes_max,
@@ -166,7 +166,7 @@ impl RetainedStore {
     ) -> usize {
         let policy = accounts.policy();
         if let Some(scopes) = &mut self.scopes {
-            let is_still_valid = scopes.follow(&policy);
+            let is_still_valid = scopes.update_policy(&policy);
             if !is_still_valid {
                 self.scopes = None;
             }
@@ -174,12 +174,12 @@ impl RetainedStore {
         let scopes = self.scopes.get_or_insert_with(|| {
             let mut scopes = Scopes::new(policy);
             for (mqtt_topic, value) in &self.by_name {
-                let scope = decode(value).map(|partition| scopes.of(mqtt_topic, partition));
+                let scope = decode(value).map(|partition| scopes.scope_of(mqtt_topic, partition));
                 scopes.bytes.add(scope.as_deref(), ENTRY_BYTES + mqtt_topic.len() + value.len());
             }
             scopes
         });
-        scopes.bytes.of(&scopes.of(mqtt_topic, partition))
+        scopes.bytes.usage_of(&scopes.scope_of(mqtt_topic, partition))
     }
 
     /// Retains `incoming` under its MQTT topic, or deletes that topic's message if the payload is empty. It ignores `incoming` if a later one is known.
@@ -256,7 +256,7 @@ impl RetainedStore {
 
     /// The next page of retained messages that match `filter` and whose names sort after `after`.
     pub(super) fn page(&self, filter: &str, after: &str) -> Page {
-        let literal_prefix = names::stem(filter);
+        let literal_prefix = names::literal_prefix(filter);
         let start = if after < literal_prefix {
             Bound::Included(literal_prefix)
         } else {

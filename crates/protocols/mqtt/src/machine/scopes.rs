@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use broker::access::share::Holdings;
+use broker::access::share::UsageByOwner;
 use broker::access::{Action, Policy};
 use gateway::PartitionId;
-use names::Trie;
+use names::FilterTrie;
 
 /// The bytes of each scope.
 #[derive(Debug)]
@@ -17,8 +17,8 @@ pub(super) struct Scopes {
     policy: Arc<Policy>,
     patterns: BTreeSet<String>,
     /// The patterns by their filters, which have `+` for each placeholder.
-    by_filter: Trie<Vec<String>>,
-    pub bytes: Holdings,
+    by_filter: FilterTrie<Vec<String>>,
+    pub bytes: UsageByOwner,
 }
 
 /// The MQTT topic patterns of all ACLs that allow writing.
@@ -27,8 +27,8 @@ fn write_patterns(policy: &Policy) -> BTreeSet<String> {
         acl.allows && !acl.is_prefix && matches!(acl.action, Action::Write | Action::All)
     });
     write_acls
-        .filter_map(|acl| acl.names())
-        .filter(|pattern| names::is_filter(pattern))
+        .filter_map(|acl| acl.mqtt_filter())
+        .filter(|pattern| names::is_valid_filter(pattern))
         .map(str::to_owned)
         .collect()
 }
@@ -37,7 +37,7 @@ impl Scopes {
     /// Builds the quota scopes for retained messages, one for each ACL pattern that allows writing, with no bytes counted yet. `%u` (user) and `%c` (client id) match any level.
     pub fn new(policy: Arc<Policy>) -> Scopes {
         let patterns = write_patterns(&policy);
-        let mut by_filter = Trie::<Vec<String>>::default();
+        let mut by_filter = FilterTrie::<Vec<String>>::default();
         for pattern in &patterns {
             let levels = pattern
                 .split('/')
@@ -46,19 +46,17 @@ impl Scopes {
             by_filter
                 .update(&filter, |patterns| patterns.get_or_insert_default().push(pattern.clone()));
         }
-        Scopes { policy, patterns, by_filter, bytes: Holdings::default() }
+        Scopes { policy, patterns, by_filter, bytes: UsageByOwner::default() }
     }
 
     /// Switches to a newer policy. Returns false if that one defines other scopes, so that the bytes have to be counted again.
-    #[deprecated = "RN:pub:7509575:follow:update_policy"]
-    pub fn follow(&mut self, policy: &Arc<Policy>) -> bool {
+    pub fn update_policy(&mut self, policy: &Arc<Policy>) -> bool {
         let previous = std::mem::replace(&mut self.policy, policy.clone());
         std::ptr::eq(previous.acls(), policy.acls()) || write_patterns(policy) == self.patterns
     }
 
     /// The quota scope of a retained message: the narrowest ACL pattern that matches its MQTT topic, with the user placeholder `%u` filled in, or else the id of its Kafka topic.
-    #[deprecated = "RN:pub:4823760:of:scope_of"]
-    pub fn of(&self, mqtt_topic: &str, partition: PartitionId) -> String {
+    pub fn scope_of(&self, mqtt_topic: &str, partition: PartitionId) -> String {
         // A client chooses its id, so `%c` narrows nothing.
         let narrowness = |pattern: &&String| {
             let levels = || pattern.split('/');
@@ -67,7 +65,7 @@ impl Scopes {
             (fixed_levels, non_user_levels)
         };
         let mut matching = Vec::new();
-        self.by_filter.select(mqtt_topic, &mut |patterns| matching.extend(patterns));
+        self.by_filter.for_each_match(mqtt_topic, &mut |patterns| matching.extend(patterns));
 
         let Some(pattern) = matching.into_iter().max_by_key(narrowness) else {
             // The leading `#` keeps this apart from all patterns, because no filter goes on after `#`.

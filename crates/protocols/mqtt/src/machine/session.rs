@@ -7,15 +7,14 @@ use bytes::Bytes;
 use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
-use super::message::{Epochs, Marks, Message};
+use super::message::{Epochs, Message, PartitionOffsets};
 
 /// The expiry of a session that never ends by itself.
 const NEVER_EXPIRES: u32 = u32::MAX;
 
 /// The connection that has a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:2904113:Holder:SessionHolder"]
-pub struct Holder {
+pub struct SessionHolder {
     /// Its node.
     pub node: i32,
     /// The epoch of that node's registration.
@@ -51,7 +50,7 @@ pub struct Subscription {
     /// The subscription identifier, which its messages carry.
     pub id: Option<u32>,
     /// The offsets at which it began. Earlier records are not for it.
-    pub since: Marks,
+    pub since: PartitionOffsets,
 }
 
 /// A session's membership in a shared subscription.
@@ -124,7 +123,7 @@ pub struct PendingRetained {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// The first offsets that were not sent.
-    pub cursors: Marks,
+    pub cursors: PartitionOffsets,
     /// What was sent and is not acknowledged, in order.
     pub sent: Vec<SentMessage>,
     /// The id of the last packet that was sent.
@@ -160,7 +159,7 @@ pub(super) struct Session {
     pub peer: Peer,
     /// The token of its first holder. Producer ids are derived from it.
     pub birth: u64,
-    pub holder: Option<Holder>,
+    pub holder: Option<SessionHolder>,
     /// The number of the holder's last save.
     pub saves: u64,
     /// When it last got or lost its holder.

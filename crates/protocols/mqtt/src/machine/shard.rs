@@ -16,9 +16,9 @@ use super::changes::{
 use super::index::{Prefixes, Retainable, ScanStart, ScannedRecord};
 use super::kept::RetainedMessage;
 use super::life::SessionTable;
-use super::request::{Census, Limits, Reply, Request};
+use super::request::{Limits, Reply, Request, ShardStats};
 use super::retained::RetainedStore;
-use super::session::Holder;
+use super::session::SessionHolder;
 use super::shares::{Generation, SharedSubscriptions};
 use super::view::SessionView;
 
@@ -62,7 +62,7 @@ impl SessionShard {
             OWNER => self.table.owners.replay(name, value),
             RETAINED => self.retained.replay(name, value),
             DELETED => self.retained.deletions.replay(name, value),
-            FILTER if names::is_filter(name) => self.table.index.replay_filter(name, value),
+            FILTER if names::is_valid_filter(name) => self.table.index.replay_filter(name, value),
             SCANNED => self.table.index.replay_scanned(value),
             SHARE => self.shares.replay(name, value),
             MEMBER => self.shares.replay_member(name, value),
@@ -72,16 +72,14 @@ impl SessionShard {
     }
 
     /// Ends the replay.
-    #[deprecated = "RN:pub:2488887:begin:finish_replay"]
-    pub fn begin(&mut self) {
+    pub fn finish_replay(&mut self) {
         self.replayed_work =
             self.table.finish_replay().into_iter().chain(self.shares.pending_deletions()).collect();
     }
 
     /// Records that the true time may be later than the clock by `ms`. Sessions that lose their connection meanwhile last that much
     /// longer.
-    #[deprecated = "RN:pub:47256:doubt_time:set_clock_uncertainty"]
-    pub fn doubt_time(&mut self, ms: i64) {
+    pub fn set_clock_uncertainty(&mut self, ms: i64) {
         self.table.clock_uncertainty_seconds = u32::try_from(ms / 1_000).unwrap_or(u32::MAX);
     }
 
@@ -147,7 +145,8 @@ impl SessionShard {
                 Reply::Branches(branches, has_more)
             }
             Request::Room { name, partition, bytes } => {
-                let accounts = table.owners.accounts.as_deref().filter(|_| limits.has_logins);
+                let accounts =
+                    table.owners.accounts.as_deref().filter(|_| limits.has_authentication);
                 let allowance_if_reserved = retained.reserve(
                     &name,
                     partition,
@@ -159,7 +158,7 @@ impl SessionShard {
                 allowance_if_reserved.map_or(Reply::Full, |allowance| Reply::Room { allowance })
             }
             Request::Members(share) => shares.members(&share).map_or(Reply::Gone, Reply::Members),
-            Request::Census => Reply::Census(self.census()),
+            Request::Census => Reply::Census(self.stats()),
         }
     }
 
@@ -170,7 +169,7 @@ impl SessionShard {
         now_ms: i64,
         is_lost: impl Fn(i32, i64) -> bool,
         changes: &mut Changes,
-    ) -> Vec<Holder> {
+    ) -> Vec<SessionHolder> {
         changes.work.append(&mut self.replayed_work);
         self.retained.expire(now_ms, changes);
         self.retained.reservations.expire(now_ms);
@@ -188,16 +187,17 @@ impl SessionShard {
             Work::SessionTask(client, task) => {
                 self.table.finish_task(client, task, has_failed, changes);
             }
-            Work::Retire(generation, _) => self.shares.finish_deletion(*generation, changes),
+            Work::DeleteShareQueues(generation, _) => {
+                self.shares.finish_deletion(*generation, changes)
+            }
             Work::CountUnmapped(..) => {}
         }
     }
 
     /// Counts what the shard holds.
     #[must_use]
-    #[deprecated = "RN:pub:4221663:census:stats"]
-    pub fn census(&self) -> Census {
-        Census {
+    pub fn stats(&self) -> ShardStats {
+        ShardStats {
             sessions: self.table.count(),
             connected: self.table.connections_by_node.values().sum(),
             shares: self.shares.count(),
@@ -217,8 +217,7 @@ impl SessionShard {
     }
 
     /// Calls `claim` with each offset range of a partition that retention has to keep, and its leader epoch: for the scan for retained messages, for sessions, and for shared subscriptions.
-    #[deprecated = "RN:pub:8445288:claims:retention_claims"]
-    pub fn claims(
+    pub fn retention_claims(
         &self,
         partition: PartitionId,
         mut claim: impl FnMut(Claimant, Option<i32>, Range<i64>),
@@ -234,7 +233,7 @@ impl SessionShard {
         self.is_checkpoint_requested.set(true);
 
         for session in self.sessions() {
-            for offsets in session.unfinished(partition) {
+            for offsets in session.unacknowledged_ranges(partition) {
                 claim(Claimant::Sessions, session.epoch(partition), offsets);
             }
         }
@@ -243,8 +242,8 @@ impl SessionShard {
             .into_iter()
             .flat_map(|prefix| self.shares.starts_under(prefix, partition));
         for (generation, start) in shares {
-            let name = broker::queues::anchored::name(generation, start);
-            claim(Claimant::Share(name), None, start..i64::MAX);
+            let name = broker::queues::anchored::queue_name(generation, start);
+            claim(Claimant::SharedSubscription(name), None, start..i64::MAX);
         }
     }
 
@@ -256,23 +255,20 @@ impl SessionShard {
 
     /// The next offset of a partition that the shard needs to see.
     #[must_use]
-    #[deprecated = "RN:pub:1178230:scanned:next_scan_offset"]
-    pub fn scanned(&self, partition: PartitionId) -> Option<i64> {
+    pub fn next_scan_offset(&self, partition: PartitionId) -> Option<i64> {
         self.table.index.scanned().get(&partition).map(|scanned| scanned.end)
     }
 
     /// Where the shard begins with a partition of a topic that it does not scan yet.
     #[must_use]
-    #[deprecated = "RN:pub:6252467:beginning:scan_start"]
-    pub fn beginning(&self, topic: &str) -> ScanStart {
+    pub fn scan_start(&self, topic: &str) -> ScanStart {
         self.table.index.scan_start(topic)
     }
 
     /// Sets the mapped partitions with their prefixes, and all mappings. The shard takes no claim before it knows them.
     ///
     /// Returns each partition whose mapping was removed or changed, with the number of messages that waited there for offline clients.
-    #[deprecated = "RN:pub:2922641:map:update_mappings"]
-    pub fn map(
+    pub fn update_mappings(
         &mut self,
         mapped: &BTreeMap<PartitionId, Arc<str>>,
         prefixes: &Prefixes,
@@ -292,8 +288,7 @@ impl SessionShard {
     }
 
     /// Sets the prefix of the records that the shard gets next. Returns how many waiting messages that drops.
-    #[deprecated = "RN:pub:1745312:rename:set_prefix"]
-    pub fn rename(
+    pub fn set_prefix(
         &mut self,
         partition: PartitionId,
         prefix: &Arc<str>,
@@ -331,8 +326,7 @@ impl SessionShard {
     }
 
     /// Records that the shard's offsets in a scanned partition are valid in this leader epoch. The next tick stores all such changes together.
-    #[deprecated = "RN:pub:436821:date:set_epoch"]
-    pub fn date(&mut self, partition: PartitionId, epoch: i32) {
+    pub fn set_epoch(&mut self, partition: PartitionId, epoch: i32) {
         if self.epoch(partition) != Some(epoch) {
             self.table.index.set_epoch(partition, epoch);
             self.checkpoint_ms = i64::MIN;
@@ -344,12 +338,11 @@ impl SessionShard {
         self.retained.rewind(partition, end, changes);
         self.shares.rewind(partition, end, changes);
         self.table.index.start_scan(partition, end);
-        self.date(partition, epoch);
+        self.set_epoch(partition, epoch);
     }
 
     /// Scans a partition from an offset on, unless it is further back. That is stored at once.
-    #[deprecated = "RN:pub:3268064:start:start_scan"]
-    pub fn start(&mut self, partition: PartitionId, offset: i64, changes: &mut Changes) {
+    pub fn start_scan(&mut self, partition: PartitionId, offset: i64, changes: &mut Changes) {
         self.table.index.start_scan(partition, offset);
         self.table.index.checkpoint(changes);
     }
@@ -357,8 +350,7 @@ impl SessionShard {
     /// Indexes the records in `offsets` and stores their retained messages, if those offsets continue the scan. `shard_index` is the shard's own partition.
     ///
     /// Returns how many messages it had no space to retain.
-    #[deprecated = "RN:pub:7535296:absorb:apply_records"]
-    pub fn absorb(
+    pub fn apply_records(
         &mut self,
         partition: PartitionId,
         offsets: &Range<i64>,
@@ -367,19 +359,21 @@ impl SessionShard {
         limits: Limits,
         changes: &mut Changes,
     ) -> usize {
-        let Some(next_offset) = self.scanned(partition).filter(|next| offsets.contains(next))
+        let Some(next_offset) =
+            self.next_scan_offset(partition).filter(|next| offsets.contains(next))
         else {
             return 0;
         };
 
         let records = &records[records.partition_point(|record| record.offset < next_offset)..];
         self.table.index.index_records(partition, records, offsets.end);
-        let accounts = if limits.has_logins { self.table.owners.accounts.as_deref() } else { None };
+        let accounts =
+            if limits.has_authentication { self.table.owners.accounts.as_deref() } else { None };
         let mut not_retained_count = 0;
         let mut has_future_record = false;
-        for &Retainable { kept: ref retained, now_ms, .. } in records
+        for &Retainable { ref retained, now_ms, .. } in records
             .iter()
-            .filter_map(|record| record.kept.as_deref())
+            .filter_map(|record| record.retainable.as_deref())
             .filter(|retainable| retainable.shard == shard_index)
         {
             // A record from the future must not outrank those that follow it.

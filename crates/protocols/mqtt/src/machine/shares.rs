@@ -11,7 +11,7 @@ use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, MEMBER, RETIRED, SHARE, Work, decode, decode_with_trailer};
-use super::message::{Marks, mark_of};
+use super::message::{PartitionOffsets, partition_value};
 use super::session::Membership;
 
 /// The most shared subscriptions of a shard. Each one reads its partitions whole.
@@ -27,7 +27,7 @@ pub struct Generation {
     /// The random number of its first member.
     pub id: u64,
     /// Where its queue begins in each partition. A start changes only if the log loses it, which makes another queue.
-    pub starts: Marks,
+    pub starts: PartitionOffsets,
 }
 
 /// The user of a member, on a broker with authentication.
@@ -63,7 +63,11 @@ impl SharedSubscription {
     fn can_add_member(&self, principal: Option<&str>) -> bool {
         let members_of_user =
             || principal.and_then(|principal| self.users.get(principal)).map_or(0, BTreeSet::len);
-        broker::access::share::admits((self.members.len(), MEMBERS_MAX), 1, members_of_user)
+        broker::access::share::fits_user_limit(
+            (self.members.len(), MEMBERS_MAX),
+            1,
+            members_of_user,
+        )
     }
 
     fn store(&self, name: &str, changes: &mut Changes) {
@@ -75,7 +79,7 @@ impl SharedSubscription {
 pub(super) struct SharedSubscriptions {
     by_name: BTreeMap<Arc<str>, SharedSubscription>,
     /// Generations whose queues may still exist.
-    retired: BTreeMap<u64, Marks>,
+    retired: BTreeMap<u64, PartitionOffsets>,
     /// By member. Each is a record of its own, because every change rewrites a share's record.
     connections: BTreeMap<u64, LastConnection>,
 }
@@ -111,7 +115,7 @@ impl SharedSubscriptions {
     }
 
     pub(super) fn pending_deletions(&self) -> impl Iterator<Item = Work> {
-        self.retired.iter().map(|(id, starts)| Work::Retire(*id, starts.clone()))
+        self.retired.iter().map(|(id, starts)| Work::DeleteShareQueues(*id, starts.clone()))
     }
 
     /// Adds a member to a shared subscription, and creates that at `barrier` if it is new. Returns its generation, or `None` if a limit
@@ -120,7 +124,7 @@ impl SharedSubscriptions {
         &mut self,
         membership: &Membership,
         login: Option<MemberLogin>,
-        barrier: Marks,
+        barrier: PartitionOffsets,
         scanned: &ScannedOffsets,
         changes: &mut Changes,
     ) -> Option<Generation> {
@@ -201,10 +205,10 @@ impl SharedSubscriptions {
     ) -> Option<Generation> {
         let share = self.by_name.get_mut(name)?;
         let starts = &mut share.generation.starts;
-        let missing_starts: Marks = scanned
+        let missing_starts: PartitionOffsets = scanned
             .iter()
             .map(|(id, offsets)| (*id, offsets.start))
-            .filter(|(partition, _)| mark_of(starts, *partition).is_none())
+            .filter(|(partition, _)| partition_value(starts, *partition).is_none())
             .collect();
 
         if !missing_starts.is_empty() {
@@ -223,10 +227,10 @@ impl SharedSubscriptions {
     ) -> impl Iterator<Item = (u64, i64)> {
         self.by_name.iter().filter_map(move |(name, SharedSubscription { generation, .. })| {
             let (_, filter) = name.split_once('/')?;
-            if !names::reaches(filter, prefix) {
+            if !names::overlaps_prefix(filter, prefix) {
                 return None;
             }
-            Some((generation.id, mark_of(&generation.starts, partition)?))
+            Some((generation.id, partition_value(&generation.starts, partition)?))
         })
     }
 
@@ -239,7 +243,7 @@ impl SharedSubscriptions {
                 .find(|(start_partition, offset)| *start_partition == partition && *offset > end)
             {
                 let old_start = std::mem::replace(start, (partition, end));
-                changes.work.push(Work::Retire(*id, vec![old_start]));
+                changes.work.push(Work::DeleteShareQueues(*id, vec![old_start]));
                 share.store(name, changes);
             }
         }
@@ -268,7 +272,7 @@ impl SharedSubscriptions {
             self.by_name.remove(name);
             changes.delete(SHARE, name);
             changes.put(RETIRED, &id.to_string(), &starts);
-            changes.work.push(Work::Retire(id, starts.clone()));
+            changes.work.push(Work::DeleteShareQueues(id, starts.clone()));
             self.retired.insert(id, starts);
         }
     }

@@ -23,8 +23,8 @@ struct Lab {
     limits: Limits,
 }
 
-fn holder(token: u64) -> Holder {
-    Holder { node: 1, epoch: 1, token }
+fn holder(token: u64) -> SessionHolder {
+    SessionHolder { node: 1, epoch: 1, token }
 }
 
 fn claim(token: u64, expiry_seconds: u32) -> Claim {
@@ -62,7 +62,7 @@ fn save(
 
 impl Lab {
     fn new() -> Lab {
-        let limits = Limits { sessions: 10, retained_bytes: 1 << 20, has_logins: false };
+        let limits = Limits { sessions: 10, retained_bytes: 1 << 20, has_authentication: false };
         let mut lab = Lab {
             shard: SessionShard::default(),
             log: Vec::new(),
@@ -70,7 +70,7 @@ impl Lab {
             now_ms: 0,
             limits,
         };
-        lab.step(|shard, changes| shard.start(PARTITION, 0, changes));
+        lab.step(|shard, changes| shard.start_scan(PARTITION, 0, changes));
         lab.map("");
         lab
     }
@@ -86,7 +86,7 @@ impl Lab {
     fn map(&mut self, prefix: &str) {
         let mapped = [(PARTITION, prefix.into())].into();
         let rules = [("topic".into(), prefix.into())].into();
-        self.step(|shard, changes| shard.map(&mapped, &rules, 0, changes));
+        self.step(|shard, changes| shard.update_mappings(&mapped, &rules, 0, changes));
     }
 
     fn ask(&mut self, request: Request) -> Reply {
@@ -113,7 +113,7 @@ impl Lab {
     fn fail_over(&mut self) {
         (self.shard, self.work) = Default::default();
         self.log.iter().for_each(|it| self.shard.replay(&it.key, it.value.as_deref()));
-        self.shard.begin();
+        self.shard.finish_replay();
     }
 
     /// Does all work, and names it.
@@ -130,7 +130,7 @@ impl Lab {
                     self.ask(Request::Leave(membership.clone()));
                     "leave"
                 }
-                Work::Retire(..) => "retire",
+                Work::DeleteShareQueues(..) => "retire",
                 Work::CountUnmapped(..) => "count",
             });
             self.step(|shard, changes| shard.finish(&work, is_refused, changes));
@@ -154,15 +154,17 @@ impl Lab {
                     message: message(it),
                     topic: Some("t".into()),
                 };
-                Box::new(super::Retainable { shard: 0, kept, now_ms: 1 })
+                Box::new(super::Retainable { shard: 0, retained: kept, now_ms: 1 })
             });
-            ScannedRecord { offset, name: name.into(), kept }
+            ScannedRecord { offset, name: name.into(), retainable: kept }
         });
 
         let records = Vec::from_iter(records);
         let limits = self.limits;
         let offsets = 0..i64::try_from(log.len()).unwrap();
-        self.step(|shard, changes| shard.absorb(PARTITION, &offsets, &records, 0, limits, changes))
+        self.step(|shard, changes| {
+            shard.apply_records(PARTITION, &offsets, &records, 0, limits, changes)
+        })
     }
 
     fn retained(&mut self, filter: &str) -> Vec<String> {
@@ -258,7 +260,7 @@ fn a_share_ends_with_its_last_session_and_leaves_nothing() {
 
     lab.fail_over();
     lab.pass(1, false);
-    assert_eq!((lab.shard.census(), lab.work.len()), (Census::default(), 0));
+    assert_eq!((lab.shard.stats(), lab.work.len()), (ShardStats::default(), 0));
 }
 
 proptest! {
@@ -353,7 +355,7 @@ fn a_new_prefix_hides_the_records_before_it_and_a_new_partition_hides_none() {
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
     assert_eq!(resumed.backlog[0].first, 5);
     assert_eq!(
-        [lab.shard.beginning("topic"), lab.shard.beginning("new")],
+        [lab.shard.scan_start("topic"), lab.shard.scan_start("new")],
         [ScanStart::Start, ScanStart::Since(0)]
     );
 }
@@ -396,7 +398,7 @@ fn one_user_cannot_take_all_shares() {
 #[test]
 fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch() {
     let mut lab = Lab::new();
-    lab.shard.date(PARTITION, 3);
+    lab.shard.set_epoch(PARTITION, 3);
     lab.scan(&[("a", Some("kept")), ("b", None), ("c", Some("given up"))]);
     let cursors = vec![(PARTITION, 3)];
     let epochs = vec![(PARTITION, 4)];
@@ -406,7 +408,7 @@ fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch()
         save(1, 1, None, Progress { cursors, epochs, ..Progress::default() }),
     );
     // As on the way between nodes.
-    lab.ask(postcard::from_bytes(&postcard::to_stdvec(&saving.dated()).unwrap()).unwrap());
+    lab.ask(postcard::from_bytes(&postcard::to_stdvec(&saving.with_epochs()).unwrap()).unwrap());
     lab.fail_over();
     lab.release(1, 60);
     lab.ask(Request::Join(
@@ -423,9 +425,9 @@ fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch()
     assert_eq!(share.starts, [(PARTITION, 1)]);
     lab.scan(&[("a", Some("kept")), ("c", Some("new"))]);
     assert_eq!(lab.retained("#"), ["a=kept", "c=new"]);
-    let reply = lab.ask(Request::Claim("c".into(), Box::new(claim(2, 60))).dated());
+    let reply = lab.ask(Request::Claim("c".into(), Box::new(claim(2, 60))).with_epochs());
     let reply: Reply = postcard::from_bytes(&postcard::to_stdvec(&reply).unwrap()).unwrap();
-    let Reply::Claimed(Some(resumed)) = reply.plain() else { panic!("not resumed") };
+    let Reply::Claimed(Some(resumed)) = reply.unwrap_envelope() else { panic!("not resumed") };
     assert_eq!(resumed.progress.epochs, [(PARTITION, 4)]);
 }
 
@@ -441,7 +443,7 @@ fn a_cursor_without_an_epoch_gets_the_first_that_the_shard_has_noted() {
     lab.log.iter_mut().filter_map(|it| it.value.as_mut()).for_each(|it| _ = it.pop());
     lab.fail_over();
     for epoch in [3, 8] {
-        lab.shard.date(PARTITION, epoch);
+        lab.shard.set_epoch(PARTITION, epoch);
     }
 
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
@@ -461,7 +463,8 @@ fn a_partition_that_loses_its_rule_tells_what_waited_in_it() {
     lab.scan(&log);
     lab.pass(10_000, false);
     lab.fail_over();
-    let mut unmap = || lab.step(|shard, changes| shard.map(&[].into(), &[].into(), 0, changes));
+    let mut unmap =
+        || lab.step(|shard, changes| shard.update_mappings(&[].into(), &[].into(), 0, changes));
     assert_eq!([unmap(), unmap()], [vec![(PARTITION, 3)], vec![]]);
 }
 
@@ -469,13 +472,13 @@ fn a_partition_that_loses_its_rule_tells_what_waited_in_it() {
 fn a_session_outlasts_the_end_of_a_dispute_about_the_time() {
     let mut lab = Lab::new();
     lab.claim(claim(1, 60));
-    lab.shard.doubt_time(7_200_000);
+    lab.shard.set_clock_uncertainty(7_200_000);
     lab.release(1, 60);
     lab.fail_over();
     lab.pass(7_259_000, false);
-    assert_eq!(lab.shard.census().sessions, 1);
+    assert_eq!(lab.shard.stats().sessions, 1);
     lab.pass(1_000, false);
-    assert_eq!(lab.shard.census().sessions, 0);
+    assert_eq!(lab.shard.stats().sessions, 0);
 }
 
 #[test]
@@ -486,14 +489,14 @@ fn a_restored_session_gets_its_whole_lifetime() {
     lab.shard = SessionShard::default();
     lab.shard.restore_at(lab.now_ms + 7_200_000);
     lab.log.iter().for_each(|it| lab.shard.replay(&it.key, it.value.as_deref()));
-    lab.shard.begin();
+    lab.shard.finish_replay();
     lab.pass(7_200_000, false);
     lab.fail_over();
     lab.pass(59_000, false);
-    assert_eq!(lab.shard.census().sessions, 1);
+    assert_eq!(lab.shard.stats().sessions, 1);
 
     lab.pass(1_000, false);
-    assert_eq!(lab.shard.census().sessions, 0);
+    assert_eq!(lab.shard.stats().sessions, 0);
 }
 
 #[derive(Debug)]
@@ -504,7 +507,7 @@ impl Accounts for Users {
         self.0.clone()
     }
 
-    fn has_rights(&self, _: &str) -> bool {
+    fn has_permissions(&self, _: &str) -> bool {
         true
     }
 }
@@ -513,7 +516,7 @@ impl Accounts for Users {
 fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
     let mut policy = broker::access::Policy::default();
     for filter in ["home/%u/#", "plant/%c/#"] {
-        policy.apply(&broker::access::Change::AddAcl(broker::access::Acl {
+        policy.apply(&broker::access::PolicyChange::AddAcl(broker::access::Acl {
             kind: broker::access::ResourceKind::Topic,
             name: format!("mqtt:{filter}"),
             is_prefix: false,
@@ -559,10 +562,12 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
 fn a_new_leader_ends_the_sessions_of_a_user_that_was_deleted_meanwhile() {
     let lead = |lab: &mut Lab, birth: Option<u64>| {
         let mut policy = broker::access::Policy::default();
-        birth.inspect(|it| policy.apply(&broker::access::Change::SetBirth("a".to_owned(), *it)));
+        birth.inspect(|it| {
+            policy.apply(&broker::access::PolicyChange::SetBirth("a".to_owned(), *it))
+        });
         lab.shard = SessionShard::new(Arc::new(Users(Arc::new(policy))));
         lab.log.iter().for_each(|it| lab.shard.replay(&it.key, it.value.as_deref()));
-        lab.shard.begin();
+        lab.shard.finish_replay();
         lab.map("");
     };
     // Without a birth, the user has a certificate.
@@ -576,7 +581,7 @@ fn a_new_leader_ends_the_sessions_of_a_user_that_was_deleted_meanwhile() {
         lead(&mut lab, after);
         lab.pass(1, false);
         assert_eq!(
-            (lab.tasks(false).len(), lab.shard.census().sessions),
+            (lab.tasks(false).len(), lab.shard.stats().sessions),
             (0, left),
             "{before:?} {after:?}"
         );

@@ -2,8 +2,8 @@
 
 use gateway::PartitionId;
 
-use super::index::{FilterIndex, Waiting};
-use super::message::mark_of;
+use super::index::{FilterIndex, PendingMessages};
+use super::message::partition_value;
 use super::session::{Session, Source, Subscription};
 
 /// One session of a shard.
@@ -44,16 +44,14 @@ impl<'a> SessionView<'a> {
     }
 
     /// What waits for each subscription. A message that two of them match counts twice.
-    #[deprecated = "RN:pub:5546444:waiting:pending_messages"]
-    pub fn waiting(self) -> impl Iterator<Item = Waiting> + 'a {
+    pub fn pending_messages(self) -> impl Iterator<Item = PendingMessages> + 'a {
         self.session.indexed_subscriptions().flat_map(move |subscription| {
             self.index.pending_messages(subscription, &self.session.progress.cursors)
         })
     }
 
     /// The offsets of a partition that can have a message which the client has not acknowledged, as far as the shard has scanned.
-    #[deprecated = "RN:pub:9772136:unfinished:unacknowledged_ranges"]
-    pub fn unfinished(
+    pub fn unacknowledged_ranges(
         self,
         partition: PartitionId,
     ) -> impl Iterator<Item = std::ops::Range<i64>> + 'a {
@@ -99,8 +97,7 @@ impl<'a> SessionView<'a> {
 
     /// Finds the unshared subscription with the highest QoS that matches the MQTT topic `mqtt_topic`, and the delivery state of the record at `offset` for it. Subscriptions that began before the record come first.
     #[must_use]
-    #[deprecated = "RN:pub:6478574:reached:delivery_state"]
-    pub fn reached(
+    pub fn delivery_state(
         self,
         mqtt_topic: &str,
         partition: PartitionId,
@@ -109,8 +106,9 @@ impl<'a> SessionView<'a> {
         let matching = self.session.subscriptions.iter().filter(|subscription| {
             subscription.membership.is_none() && names::matches(&subscription.filter, mqtt_topic)
         });
-        let began_before_record =
-            |subscription: &Subscription| mark_of(&subscription.since, partition) <= Some(offset);
+        let began_before_record = |subscription: &Subscription| {
+            partition_value(&subscription.since, partition) <= Some(offset)
+        };
         let subscription = matching
             .max_by_key(|subscription| (began_before_record(subscription), subscription.qos))?;
         let delivery = if self.sent().any(|position| position == (partition, offset)) {
@@ -119,7 +117,7 @@ impl<'a> SessionView<'a> {
             RecordDelivery::TooOld
         } else if !self.session.is_lasting || subscription.qos == 0 {
             RecordDelivery::Untracked
-        } else if mark_of(&self.session.progress.cursors, partition) > Some(offset) {
+        } else if partition_value(&self.session.progress.cursors, partition) > Some(offset) {
             RecordDelivery::Passed
         } else {
             RecordDelivery::Unsent

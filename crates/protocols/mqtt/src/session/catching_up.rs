@@ -9,10 +9,10 @@ use std::time::Duration;
 use broker::access::Action;
 use env::clock::sleep;
 use futures_util::FutureExt;
-use gateway::limits::RETRY_PAUSE;
-use gateway::stored::within;
+use gateway::limits::RETRY_BACKOFF;
+use gateway::stored::read_within_budget;
 use gateway::{AbortOnDrop, PartitionId, Response, Result};
-use names::Trie;
+use names::FilterTrie;
 
 use super::{
     CurrentChunk, Hit, PartitionRead, RetainedCursor, RetainedPage, Session, find_subscription,
@@ -21,7 +21,8 @@ use crate::agent::MqttAgent;
 use crate::driver::inbox::Chunk;
 use crate::driver::mapping::{self, MappedPartition};
 use crate::machine::{
-    Backlog, Marks, Message, Page, PendingRetained, RetainedMessage, Source, mark_of,
+    Backlog, Message, Page, PartitionOffsets, PendingRetained, RetainedMessage, Source,
+    partition_value,
 };
 use crate::metrics::Dropped;
 use crate::record;
@@ -32,7 +33,7 @@ const FETCH_WAIT: Duration = Duration::from_millis(100);
 async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
     if let Err(error) = &outcome {
         tracing::debug!(error = error.message, "an MQTT session cannot read; trying again");
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
     outcome
 }
@@ -42,17 +43,19 @@ async fn fetch_retained_page(
     agent: &MqttAgent,
     filter: &str,
     after: &str,
-    barrier: Marks,
+    barrier: PartitionOffsets,
 ) -> Result<Page> {
     let shard_client = &agent.fanout.shard_client;
-    let mut memory_reservation = agent.room(filter);
+    let mut memory_reservation = agent.new_delivery_reservation(filter);
     loop {
         let mut page = shard_client.fetch_retained(filter, after, barrier.clone()).await?;
-        if memory_reservation.keep(&mut page.found, |retained| &mut retained.message.payload) {
+        if memory_reservation
+            .try_attach_to(&mut page.found, |retained| &mut retained.message.payload)
+        {
             return Ok(page);
         }
         drop(page);
-        memory_reservation.turn().await;
+        memory_reservation.wait_for_memory().await;
     }
 }
 
@@ -60,7 +63,7 @@ async fn fetch_retained_page(
 fn spawn_page_read(
     agent: MqttAgent,
     pending: PendingRetained,
-    barrier: Marks,
+    barrier: PartitionOffsets,
 ) -> AbortOnDrop<Result<Page>> {
     AbortOnDrop::new(async move {
         let page = fetch_retained_page(&agent, &pending.filter, &pending.after, barrier).await;
@@ -134,7 +137,7 @@ impl Session {
 
         if response.is_early {
             Dropped::Overtaken.add(count_missing_offsets(backlog, from, response));
-            let client = &**self.agent.client();
+            let client = &**self.agent.client_id();
             let topic = &*mapped.mapping.topic;
             tracing::warn!(
                 client,
@@ -169,18 +172,20 @@ impl Session {
             Some(_) if from >= online_from && fanout.rejoin(&self.inbox, partition, from) => {}
             Some(mapped) => {
                 self.inbox.set_behind_cursor(partition, from);
-                let memory_reservation = self.agent.room(&mapped.mapping.topic);
+                let memory_reservation = self.agent.new_delivery_reservation(&mapped.mapping.topic);
                 let response = AbortOnDrop::new(async move {
                     // While the log may be truncated, the result would be dropped and the next read would begin at once. So pause first.
                     if fanout.may_be_truncated(partition) {
-                        sleep(RETRY_PAUSE).await;
+                        sleep(RETRY_BACKOFF).await;
                     }
                     let read = || async {
-                        let _read_permit = fanout.shard_client.turn(mapped.id, from).await;
+                        let _read_permit =
+                            fanout.shard_client.acquire_catch_up_permit(mapped.id, from).await;
                         fanout.shard_client.read(mapped.id, from, FETCH_WAIT).await
                     };
                     let outcome =
-                        within(memory_reservation, gateway::Response::messages, read).await;
+                        read_within_budget(memory_reservation, gateway::Response::messages, read)
+                            .await;
                     pause_after_failure(outcome).await
                 });
                 catch_up.read = Some(PartitionRead { partition, from, response });
@@ -195,7 +200,7 @@ impl Session {
 
     /// Matches the records of a catch-up read against the session's filters, and makes them the chunk to deliver next.
     fn set_current_chunk(&mut self, mapped: &MappedPartition, response: &Response) {
-        let mut filters = Trie::default();
+        let mut filters = FilterTrie::default();
         for (subscription_key, filter) in self.filters() {
             filters.update(filter, |value| *value = Some(subscription_key));
         }
@@ -259,7 +264,7 @@ impl Session {
 
             // A message beyond the barrier reaches the subscription from its partition. But that path drops messages with
             // QoS 0 from the time when the client was offline.
-            let is_beyond_barrier = mark_of(barrier, retained.partition)
+            let is_beyond_barrier = partition_value(barrier, retained.partition)
                 .is_some_and(|barrier_offset| retained.offset >= barrier_offset);
             let was_offline = catch_up.backlog.iter().any(|backlog| {
                 backlog.indexed.partition == retained.partition
@@ -308,34 +313,35 @@ impl Session {
             let Some(mapped) = mapping::find(shard_client.node(), partition) else {
                 return Ok(None);
             };
-            // `Session::mark_lost` has marked the message.
+            // `Session::invalidate_truncated` has marked the message.
             if offset < 0 {
                 return Ok(None);
             }
 
             // Another record may have taken its offset.
-            if let Some(epoch) = mark_of(&epoch_checks, partition)
-                && offset >= shard_client.cut(mapped.id, epoch).await?.end
+            if let Some(epoch) = partition_value(&epoch_checks, partition)
+                && offset >= shard_client.end_offset_for_epoch(mapped.id, epoch).await?.end_offset
             {
                 return Ok(None);
             }
 
-            let response =
-                within(agent.room(&mapped.mapping.topic), gateway::Response::messages, || {
-                    shard_client.read(mapped.id, offset, FETCH_WAIT)
-                })
-                .await?;
+            let response = read_within_budget(
+                agent.new_delivery_reservation(&mapped.mapping.topic),
+                gateway::Response::messages,
+                || shard_client.read(mapped.id, offset, FETCH_WAIT),
+            )
+            .await?;
 
             // A new leader may not serve the record yet.
             gateway::Kind::Unavailable
-                .unless(response.offset != offset, "the partition has a new leader")?;
+                .ensure(response.offset != offset, "the partition has a new leader")?;
             let Some(stored) = response.messages.first().filter(|stored| stored.offset == offset)
             else {
                 Dropped::Overtaken.count();
                 return Ok(None);
             };
 
-            let record = gateway::stored::parse(&stored.record);
+            let record = gateway::stored::parse_record(&stored.record);
             let name = record::mqtt_topic_of(&mapped.mapping, &record);
             let message = record::message_of(&name, &record, &stored.record);
             let may_read = agent.is_authorized(Action::Read, &message.name, &mapped.mapping.topic);

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::{CurrentChunk, Hit, Session};
 use crate::driver::inbox::InboxEntry;
 use crate::driver::lease::Lease;
-use crate::machine::{Message, RetainedMessage, Source, Subscription, mark_of};
+use crate::machine::{Message, RetainedMessage, Source, Subscription, partition_value};
 use crate::metrics::Dropped;
 
 /// After this many steps without a message, the connection yields to others.
@@ -41,8 +41,7 @@ pub struct CopyOptions {
 #[derive(Debug)]
 pub enum Origin {
     /// The session sends it again.
-    #[deprecated = "RN:pub:1997262:Own:Unshared"]
-    Own(Source),
+    Unshared(Source),
     /// Another member of its shared subscription gets it.
     Shared(Lease),
 }
@@ -113,7 +112,8 @@ impl Session {
                 if self.agent.gateway().guard().has_quotas() {
                     let bytes = delivery.message.name.len() + delivery.message.payload.len();
                     let copies = delivery.copies.len().min(copies_max);
-                    self.throttle = self.agent.pause_for(QuotaKind::Fetch, bytes * copies);
+                    self.throttle =
+                        self.agent.charge_quota_and_get_pause(QuotaKind::Fetch, bytes * copies);
                 }
                 return Poll::Ready(delivery);
             }
@@ -125,7 +125,7 @@ impl Session {
 
     /// Frees all messages that the session holds in memory, and keeps only its cursors until the client takes messages again.
     pub fn stall(&mut self) {
-        self.shed();
+        self.release_buffers();
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.page = None;
             catch_up.next_page = None;
@@ -134,15 +134,13 @@ impl Session {
 
     /// Whether the session waits for its quota or for retained messages.
     #[must_use]
-    #[deprecated = "RN:pub:7098119:is_waiting:is_delivery_paused"]
-    pub fn is_waiting(&self) -> bool {
+    pub fn is_delivery_paused(&self) -> bool {
         self.throttle.is_some()
             || self.catch_up.as_ref().is_some_and(|catch_up| catch_up.next_page.is_some())
     }
 
     /// Frees the messages that are buffered while delivery is paused; they are read from the log again later. The session may be waiting for that very memory.
-    #[deprecated = "RN:pub:2074789:shed:release_buffers"]
-    pub fn shed(&mut self) {
+    pub fn release_buffers(&mut self) {
         self.inbox.stall(self.current_chunk.take().as_ref().and_then(CurrentChunk::cursor));
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.read = None;
@@ -204,7 +202,7 @@ impl Session {
     /// The delivery of a `$SYS` statistic to the subscription with `subscription_key`. `None` if that is gone.
     fn sys_stat_delivery(&self, subscription_key: u64, message: Message) -> Option<Delivery> {
         let is_retained = message.is_retained;
-        let mut delivery = Delivery::new(Arc::new(message), Origin::Own(Source::Arrived));
+        let mut delivery = Delivery::new(Arc::new(message), Origin::Unshared(Source::Arrived));
         let subscription = self.subscription(subscription_key)?;
         if is_retained {
             delivery.add_retained_copy(subscription);
@@ -233,7 +231,7 @@ impl Session {
             retained.partition,
             retained.offset,
         );
-        let mut delivery = Delivery::new(Arc::new(retained.message), Origin::Own(source));
+        let mut delivery = Delivery::new(Arc::new(retained.message), Origin::Unshared(source));
         delivery.add_retained_copy(subscription);
         Some(delivery)
     }
@@ -254,7 +252,7 @@ impl Session {
 
     /// Applies the No Local option.
     fn passes_no_local(&self, subscription: &Subscription, message: &Message) -> bool {
-        !subscription.skips_own || message.publisher != self.agent.client().as_bytes()
+        !subscription.skips_own || message.publisher != self.agent.client_id().as_bytes()
     }
 
     /// Takes the next message out of the current chunk. Returns `None` if the client does not get that message.
@@ -265,12 +263,14 @@ impl Session {
         let partition = current.chunk.partition;
 
         self.held_back.retain(|held| held.partition != partition || offset < held.end);
-        let mut delivery = Delivery::new(message, Origin::Own(Source::Record(partition, offset)));
+        let mut delivery =
+            Delivery::new(message, Origin::Unshared(Source::Record(partition, offset)));
         while let Some(Hit { subscription_key, .. }) =
             current.hits.pop_if(|hit| hit.message_index == message_index)
         {
             if let Some(subscription) = self.subscription(subscription_key)
-                && mark_of(&subscription.since, partition).is_none_or(|since| offset >= since)
+                && partition_value(&subscription.since, partition)
+                    .is_none_or(|since| offset >= since)
                 && self.passes_no_local(subscription, &delivery.message)
             {
                 let mut held_back_ranges = self.held_back.iter();

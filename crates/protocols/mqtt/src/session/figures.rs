@@ -9,7 +9,7 @@ use env::clock::{Deadline, Timer};
 
 use super::{Session, SysStatistics, find_subscription};
 use crate::agent::MqttAgent;
-use crate::machine::{Census, Message, SessionShard, Subscription};
+use crate::machine::{Message, SessionShard, ShardStats, Subscription};
 use crate::metrics::{CONNECTIONS, DELIVERED, PUBLISHED, total_dropped};
 
 /// Mosquitto's `sys_interval`.
@@ -19,8 +19,8 @@ const PERIOD: Duration = Duration::from_secs(10);
 fn collect_sys_messages(agent: &MqttAgent) -> Vec<Message> {
     let shard_client = &agent.fanout.shard_client;
     let mut shards = Vec::new();
-    shard_client.drivers.look(|shard: &SessionShard| shards.push(shard.census()));
-    let stats: Census = shards.into_iter().sum();
+    shard_client.drivers.for_each_machine(|shard: &SessionShard| shards.push(shard.stats()));
+    let stats: ShardStats = shards.into_iter().sum();
     let [received, sent] = agent.gateway().connections().traffic_of("mqtt");
     let connected = CONNECTIONS.load(Relaxed) as u64;
     let [published, delivered] = [&PUBLISHED, &DELIVERED].map(|counter| counter.load(Relaxed));

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use broker::access::QuotaKind;
 use broker::config::BrokerConfig;
 use broker::groups::delay::DELIVER_AT;
-use broker::security::{Author, Destination};
+use broker::security::{Destination, RecordAuthor};
 use broker::topology::SHARED_EXCHANGE;
 use broker::{Image, TopicImage, TopicRef};
 use futures_util::future::join_all;
 use gateway::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
-use gateway::{Flow, Kind, PartitionId, RecoveryCheck, Result};
-use messages::EXCHANGE;
-use records::stamps::AUTHOR;
+use gateway::{Kind, PartitionId, RecoveryCheck, Result, WriteFlow};
+use messages::EXCHANGE_HEADER;
+use records::stamps::AUTHOR_HEADER;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
-use registry::Mark;
+use registry::SchemaId;
 
 use super::Session;
 use crate::driver::client::ShardClient;
@@ -73,12 +73,12 @@ enum Timing {
 struct PayloadForm {
     is_empty: bool,
     /// The schema that the payload names.
-    schema: Option<Mark>,
+    schema: Option<SchemaId>,
 }
 
 impl PayloadForm {
     fn of(message: &Message) -> PayloadForm {
-        let schema = Mark::split(&message.payload).map(|(schema_id, _)| schema_id);
+        let schema = SchemaId::split_prefix(&message.payload).map(|(schema_id, _)| schema_id);
         PayloadForm { is_empty: message.payload.is_empty(), schema }
     }
 }
@@ -86,8 +86,7 @@ impl PayloadForm {
 /// The indexes of the batches that have a message.
 pub struct BatchIndexes {
     /// The batch for its own topic.
-    #[deprecated = "RN:pub:9694480:own:primary"]
-    pub own: usize,
+    pub primary: usize,
     /// The batches for the queues that `amq.topic` routes it to.
     pub copies: Box<[usize]>,
 }
@@ -121,14 +120,14 @@ impl Packer<'_> {
             let user = principal
                 .strip_prefix("User:")
                 .and_then(|mqtt_topic| image.policy().user_id(mqtt_topic));
-            Author::new(
+            RecordAuthor::new(
                 *publisher,
                 user,
                 Destination::Mqtt { client: batches.client_id, name: mqtt_topic },
             )
             .encode()
         });
-        let author_bytes = author.as_ref().map_or(0, |author| AUTHOR.len() + author.len());
+        let author_bytes = author.as_ref().map_or(0, |author| AUTHOR_HEADER.len() + author.len());
         let size = record::size_of(message) + batches.client_id.len() + author_bytes;
         let topic_mapping = config.mqtt.rule_for(mqtt_topic);
         let amqp_routing_key = config.mqtt.routing_key_of(mqtt_topic);
@@ -143,12 +142,12 @@ impl Packer<'_> {
 
         // Leave out a queue on a mapped topic, which would give MQTT's subscribers the copy too.
         let is_unmapped = |topic: &&Arc<TopicImage>| {
-            config.mqtt.rules().all(|mapping| mapping.topic != topic.name)
+            config.mqtt.mapping_rules().all(|mapping| mapping.topic != topic.name)
         };
         let queues = Vec::from_iter(
             queues.filter_map(|queue| image.topic_by_id(queue.topic)).filter(is_unmapped),
         );
-        Kind::TooLarge.unless(
+        Kind::TooLarge.ensure(
             size * queues.len() <= COPIES_BYTES_MAX,
             format_args!("The copies of a message for the queues of amq.topic have at most {COPIES_BYTES_MAX} bytes together."),
         )?;
@@ -158,10 +157,10 @@ impl Packer<'_> {
 
         let topic = image
             .topic(&topic_mapping.topic)
-            .ok_or_else(|| Kind::NoTopic.because("The topic does not exist."))?;
+            .ok_or_else(|| Kind::NoTopic.error("The topic does not exist."))?;
         if delay_seconds > 0 {
             batches.shard_client.check_delay(config, mqtt_topic)?;
-            Kind::NoTopic.unless(
+            Kind::NoTopic.ensure(
                 allows_delays(batches.shard_client, topic),
                 "The topic takes no delayed messages yet.",
             )?;
@@ -179,7 +178,7 @@ impl Packer<'_> {
         });
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
         for index in &copies {
-            batches.push(*index, routing_key, message, &[(EXCHANGE, SHARED_EXCHANGE)]);
+            batches.push(*index, routing_key, message, &[(EXCHANGE_HEADER, SHARED_EXCHANGE)]);
         }
 
         if delay_seconds == 0 {
@@ -192,12 +191,12 @@ impl Packer<'_> {
             };
             let due = batches.now.plus_ms(delay_ms).0.to_string();
             let mut headers = vec![(DELIVER_AT, &*due)];
-            headers.extend(author.as_deref().map(|author| (AUTHOR, author)));
+            headers.extend(author.as_deref().map(|author| (AUTHOR_HEADER, author)));
             batches.push(primary, key, &delayed, &headers);
         }
 
         batches.open[primary].packet_ids.extend(packet_id);
-        Ok(Some(BatchIndexes { own: primary, copies }))
+        Ok(Some(BatchIndexes { primary, copies }))
     }
 
     /// Builds the record batches. Given a session and the number of its outbox (the QoS 2 messages that are saved with the session), it gives them a producer id and epoch, so that appending them again makes no duplicates.
@@ -207,7 +206,8 @@ impl Packer<'_> {
                 // A recovered session repeats numbers that the partition has seen, so it is another producer. An id drops three bits.
                 let id_offset = ((outbox_number / PRODUCER_EPOCH_COUNT) << 32)
                     .wrapping_add(u64::from(session.recovery_epoch) << 3);
-                let id = ProducerId::of_gateway(session.first_holder_token.wrapping_add(id_offset));
+                let id =
+                    ProducerId::for_gateway(session.first_holder_token.wrapping_add(id_offset));
                 batch = batch.producer(
                     id,
                     ProducerEpoch((outbox_number % PRODUCER_EPOCH_COUNT).try_into().unwrap_or(0)),
@@ -216,7 +216,7 @@ impl Packer<'_> {
             }
             Ok(PackedBatch {
                 partition,
-                batch: batch.build().map_err(|error| Kind::TooLarge.because(error))?,
+                batch: batch.build().map_err(|error| Kind::TooLarge.error(error))?,
                 ids,
             })
         };
@@ -281,7 +281,7 @@ impl Batches<'_> {
         if index >= LINEAR_SEARCH_MAX {
             self.overflow_indexes.insert(partition, index);
         }
-        broker::activity::note_write(&topic.name);
+        broker::activity::record_topic_write(&topic.name);
 
         let config = self
             .shard_client
@@ -292,7 +292,7 @@ impl Batches<'_> {
         let bytes_max = config.as_ref().map_or(0, |config| {
             config.log.max_message_bytes.min(config.log.segment_bytes) as usize
         });
-        let demands_schema = config.is_some_and(|config| config.demands_value_schema);
+        let demands_schema = config.is_some_and(|config| config.requires_value_schema);
         self.open.push(OpenBatch {
             partition,
             batch: BatchBuilder::new(Codec::None),
@@ -323,12 +323,12 @@ impl Session {
     /// An empty packer.
     #[must_use]
     pub fn packer(&self) -> Packer<'_> {
-        self.shard_client().packer(self.agent.client(), self.agent.caller().who())
+        self.shard_client()
+            .packer(self.agent.client_id(), self.agent.caller().principal_and_address())
     }
 
     /// Makes the topic of a name ready, after a packer has asked for that.
-    #[deprecated = "RN:pub:935856:prepare:prepare_topic"]
-    pub fn prepare<'a>(
+    pub fn prepare_topic<'a>(
         &self,
         mqtt_topic: &'a str,
     ) -> impl Future<Output = Result<()>> + Send + use<'a> {
@@ -351,7 +351,7 @@ impl Session {
                     packed,
                     shard_client.append(&flow, packed, is_outbox).await,
                 )?;
-                Ok(RecoveryCheck::now(
+                Ok(RecoveryCheck::capture(
                     shard_client.node(),
                     packed.partition.topic_id(),
                     packed.partition.number,
@@ -367,12 +367,15 @@ impl Session {
                 join_all(Vec::from_iter(appends)).await
             };
             agent
-                .pay(
+                .charge_quota_and_wait(
                     QuotaKind::Produce,
                     packed_batches.iter().map(|packed| packed.batch.len()).sum(),
                 )
                 .await;
-            outcomes.into_iter().map(|appended| appended?.confirm(shard_client.node())).collect()
+            outcomes
+                .into_iter()
+                .map(|appended| appended?.require_no_recovery_since(shard_client.node()))
+                .collect()
         }
     }
 }
@@ -386,7 +389,7 @@ impl ShardClient {
     ) -> Packer<'a> {
         let config = self.node().config();
         let image = self.node().image();
-        let now = Timestamp(self.stamp_ms());
+        let now = Timestamp(self.message_timestamp_ms());
         Packer {
             config,
             image,
@@ -405,7 +408,7 @@ impl ShardClient {
     /// Fails if messages with this name cannot be delayed. Delays cannot be switched off again, so Walser switches them on
     /// automatically only for MQTT's default topic.
     pub(crate) fn check_delay(&self, config: &BrokerConfig, mqtt_topic: &str) -> Result<()> {
-        Kind::Invalid.unless(
+        Kind::Invalid.ensure(
             config.mqtt.routing_key_of(mqtt_topic).is_none(),
             "A name that is shared with amq.topic cannot be delayed.",
         )?;
@@ -415,7 +418,7 @@ impl ShardClient {
             self.replicas.topic(TopicRef::Name(&mapping.topic)).ok().map(|topic| topic.config());
         let is_default_topic = mapping.prefix.is_empty()
             && topic_config.as_ref().is_none_or(|config| !config.log.cleanup.compact);
-        Kind::Invalid.unless(
+        Kind::Invalid.ensure(
             is_default_topic || topic_config.is_some_and(|config| config.delivery_delay),
             format_args!("Delayed messages need delivery.delay=true on topic {}.", mapping.topic),
         )
@@ -432,10 +435,10 @@ impl ShardClient {
         };
 
         if delay_seconds > 0 && mapping.prefix.is_empty() {
-            self.replicas.allow_delays(&topic.name).await?;
-            self.spread_metadata().await;
+            self.replicas.enable_delivery_delay(&topic.name).await?;
+            self.wait_for_metadata_propagation().await;
             Kind::Unavailable
-                .unless(allows_delays(self, &topic), "The topic takes no delayed messages yet.")?;
+                .ensure(allows_delays(self, &topic), "The topic takes no delayed messages yet.")?;
         }
         Ok(())
     }
@@ -448,23 +451,25 @@ impl ShardClient {
     ) -> Result<()> {
         let is_gone = || self.node().image().topic_by_id(packed.partition.topic_id()).is_none();
         match outcome {
-            Err(_) if is_gone() && record::has_first_header(&packed.batch, EXCHANGE) => Ok(()),
+            Err(_) if is_gone() && record::has_first_header(&packed.batch, EXCHANGE_HEADER) => {
+                Ok(())
+            }
             outcome => outcome,
         }
     }
 
     fn topic_for(&self, packed: &PackedBatch) -> Result<Arc<TopicImage>> {
         let topic = self.node().image().topic_by_id(packed.partition.topic_id()).cloned();
-        topic.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
+        topic.ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))
     }
 
     /// Appends a batch through a connection's flow. An outbox batch keeps its own producer id, and any other gets that of the node.
-    async fn append(&self, flow: &Flow, packed: &PackedBatch, is_outbox: bool) -> Result<()> {
+    async fn append(&self, flow: &WriteFlow, packed: &PackedBatch, is_outbox: bool) -> Result<()> {
         let PackedBatch { partition, batch, .. } = packed;
         let topic = self.topic_for(packed)?;
         if is_outbox {
             flow.write((&topic.name, partition.number), |deadlines| {
-                self.store(*partition, batch.clone(), deadlines)
+                self.append_with_producer_id(*partition, batch.clone(), deadlines)
             })
             .await?;
         } else {
@@ -509,7 +514,7 @@ impl ShardClient {
         let topic = self.topic_for(packed)?;
         let is_delayed = record::has_first_header(&packed.batch, DELIVER_AT);
         let topic_partition = (&*topic, packed.partition.number);
-        let deadlines = self.router.within(CALL_TIME_MAX);
+        let deadlines = self.router.deadlines_after(CALL_TIME_MAX);
         self.producer
             .append(topic_partition, packed.batch.clone(), is_delayed, deadlines)
             .await

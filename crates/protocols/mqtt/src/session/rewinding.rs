@@ -8,18 +8,18 @@ use std::task::{Context, Poll};
 
 use env::clock::{Deadline, sleep};
 use futures_util::FutureExt;
-use gateway::limits::RETRY_PAUSE;
+use gateway::limits::RETRY_BACKOFF;
 use gateway::{AbortOnDrop, Kind, PartitionId, Result};
 
 use super::{CurrentChunk, EpochCheck, KeyedSubscription, Session};
 use crate::driver::mapping::{self, MappedPartition};
-use crate::machine::{Epochs, Marks, mark_of};
+use crate::machine::{Epochs, PartitionOffsets, partition_value};
 
 /// How long a reconnecting client waits for fetchers that have not yet found a truncation.
 const FETCHERS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Lowers the offset of a partition to `end`. Returns whether the offset was beyond it.
-fn lower_offset(offsets: &mut Marks, partition: PartitionId, end: i64) -> bool {
+fn lower_offset(offsets: &mut PartitionOffsets, partition: PartitionId, end: i64) -> bool {
     for (id, offset) in offsets {
         if *id == partition && *offset > end {
             *offset = end;
@@ -36,13 +36,16 @@ impl Session {
     pub(crate) async fn await_fetchers(&mut self, stored_epochs: &Epochs) -> Result<()> {
         let fanout = self.agent.fanout.clone();
         let shard_client = &fanout.shard_client;
-        if stored_epochs.iter().any(|(partition, epoch)| shard_client.epoch(*partition) < *epoch) {
-            shard_client.node().catch_up().await;
+        if stored_epochs
+            .iter()
+            .any(|(partition, epoch)| shard_client.leader_epoch(*partition) < *epoch)
+        {
+            shard_client.node().wait_until_applied().await;
         }
 
         let is_epoch_current = |partition| {
-            mark_of(stored_epochs, partition)
-                .is_some_and(|epoch| shard_client.renew(partition, epoch).is_some())
+            partition_value(stored_epochs, partition)
+                .is_some_and(|epoch| shard_client.latest_valid_epoch(partition, epoch).is_some())
         };
         let deadline = Deadline::after(FETCHERS_TIMEOUT);
         while stored_epochs
@@ -50,8 +53,8 @@ impl Session {
             .any(|&(id, _)| is_epoch_current(id) && fanout.may_be_truncated(id))
         {
             Kind::Unavailable
-                .unless(!deadline.has_passed(), "a partition has just been recovered")?;
-            sleep(RETRY_PAUSE).await;
+                .ensure(!deadline.has_passed(), "a partition has just been recovered")?;
+            sleep(RETRY_BACKOFF).await;
         }
         self.inbox.discard_truncations(is_epoch_current);
         Ok(())
@@ -61,11 +64,12 @@ impl Session {
     pub(crate) fn check_epochs(&mut self, partitions: &[MappedPartition], stored_epochs: &Epochs) {
         for partition in partitions.iter().map(|mapped| mapped.id) {
             let may_be_truncated =
-                |epoch: &i32| self.shard_client().renew(partition, *epoch).is_none();
+                |epoch: &i32| self.shard_client().latest_valid_epoch(partition, *epoch).is_none();
             let legacy_epoch =
                 || mapping::legacy_offset_epoch(self.shard_client().node(), partition);
-            let Some(epoch) =
-                mark_of(stored_epochs, partition).or_else(legacy_epoch).filter(may_be_truncated)
+            let Some(epoch) = partition_value(stored_epochs, partition)
+                .or_else(legacy_epoch)
+                .filter(may_be_truncated)
             else {
                 continue;
             };
@@ -73,9 +77,9 @@ impl Session {
             let shard_client = self.shard_client().clone();
             let end = AbortOnDrop::new(async move {
                 while let Some(mapped) = mapping::find(shard_client.node(), partition) {
-                    match shard_client.cut(mapped.id, epoch).await {
-                        Ok(boundary) => return Ok(boundary.end),
-                        Err(_) => sleep(RETRY_PAUSE).await,
+                    match shard_client.end_offset_for_epoch(mapped.id, epoch).await {
+                        Ok(boundary) => return Ok(boundary.end_offset),
+                        Err(_) => sleep(RETRY_BACKOFF).await,
                     }
                 }
                 Ok(i64::MAX)
@@ -103,7 +107,7 @@ impl Session {
 
     /// Rewinds the session for each check of a stored epoch that has finished.
     pub(crate) fn poll_epoch_checks(&mut self, context: &mut Context<'_>) {
-        let mut ends = Marks::new();
+        let mut ends = PartitionOffsets::new();
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.epoch_checks.retain_mut(|check| {
                 let Poll::Ready(end) = check.end.poll_unpin(context) else { return true };

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::Action;
-use broker::config::{BrokerConfig, Rule};
+use broker::config::{BrokerConfig, MqttMappingRule};
 use env::clock::timeout;
-use gateway::{Kind, PartitionId, Position, Result, incomplete};
+use gateway::{Kind, PartitionId, Position, Result, incomplete_response};
 
 use super::directory::size_of;
 use super::{HeldBack, KeyedSubscription, PartitionBacklog, RetainedCursor, Session};
@@ -15,8 +15,8 @@ use crate::driver::mapping::{self, MappedPartition};
 use crate::driver::sharing::Subscriber;
 use crate::limits::{FILTERS_BYTES_MAX, SMALL_SESSION_SUBSCRIPTIONS_MAX};
 use crate::machine::{
-    Backlog, LastConnection, Marks, MemberLogin, Membership, PendingRetained, Progress, Reply,
-    Request, Resumed, Subscription, mark_of,
+    Backlog, LastConnection, MemberLogin, Membership, PartitionOffsets, PendingRetained, Progress,
+    Reply, Request, Resumed, Subscription, partition_value,
 };
 
 /// How long a reconnecting client waits for the end offsets of its partitions. It can do without them.
@@ -125,8 +125,8 @@ impl Session {
 
                 if existing.is_none() {
                     let held_back = start_offsets.iter().filter_map(|&(partition, start)| {
-                        let end =
-                            mark_of(&written_offsets, partition).filter(|end| *end > start)?;
+                        let end = partition_value(&written_offsets, partition)
+                            .filter(|end| *end > start)?;
                         Some(HeldBack { subscription_key, partition, end, sends_retained })
                     });
                     self.held_back.extend(held_back);
@@ -152,7 +152,7 @@ impl Session {
         &mut self,
         subscription: &Subscription,
         config: &BrokerConfig,
-        mapping: &Rule,
+        mapping: &MqttMappingRule,
         usage: &mut Usage,
     ) -> Result<()> {
         // Each delivery is checked too, so such a filter may be wider than the permissions.
@@ -163,7 +163,7 @@ impl Session {
             self.agent.authorize(Action::Read, &subscription.filter, &mapping.topic)?;
         }
 
-        broker::activity::note_filter(&subscription.text());
+        broker::activity::record_subscription(&subscription.text());
         if self.position_of(subscription).is_some()
             || usage.new_filters.contains(&subscription.text())
         {
@@ -179,7 +179,7 @@ impl Session {
             .map_or(1, |topic| topic.partitions.len());
         let size = size_of(subscription) + partitions * std::mem::size_of::<(PartitionId, i64)>();
         let count_max = usage.count_max;
-        Kind::Busy.unless(
+        Kind::Busy.ensure(
             usage.count < count_max && usage.bytes + size <= FILTERS_BYTES_MAX,
             format_args!("A session has at most {count_max} subscriptions (mqtt.max.subscriptions), with {FILTERS_BYTES_MAX} bytes."),
         )?;
@@ -197,7 +197,9 @@ impl Session {
     ) -> Vec<MappedPartition> {
         let unshared = subscriptions.filter(|subscription| subscription.membership.is_none());
         mapping::mapped_partitions(self.shard_client().node(), |prefix| {
-            unshared.clone().any(|subscription| names::reaches(&subscription.filter, prefix))
+            unshared
+                .clone()
+                .any(|subscription| names::overlaps_prefix(&subscription.filter, prefix))
         })
     }
 
@@ -207,10 +209,10 @@ impl Session {
         subscription_key: u64,
         filter: &str,
         partitions: &[MappedPartition],
-        end_offsets: &Marks,
-    ) -> Marks {
+        end_offsets: &PartitionOffsets,
+    ) -> PartitionOffsets {
         let mut matching_partitions = partitions.to_vec();
-        matching_partitions.retain(|mapped| names::reaches(filter, &mapped.mapping.prefix));
+        matching_partitions.retain(|mapped| names::overlaps_prefix(filter, &mapped.mapping.prefix));
 
         // In a partition that no subscription reaches, no fetcher has kept the cursor of an earlier one up to date.
         for partition in &matching_partitions {
@@ -292,10 +294,10 @@ impl Session {
             };
 
             let partitions = mapping::mapped_partitions(fanout.shard_client.node(), |prefix| {
-                names::reaches(filter, prefix)
+                names::overlaps_prefix(filter, prefix)
             });
-            let login = self.agent.sender().map(|caller| {
-                let client = Box::from(&**self.agent.client());
+            let login = self.agent.authenticated_caller().map(|caller| {
+                let client = Box::from(&**self.agent.client_id());
                 let connection = Some(LastConnection { address: caller.address(), client });
                 MemberLogin { principal: caller.principal().into(), connection }
             });
@@ -310,13 +312,13 @@ impl Session {
                         subscription_key: *subscription_key,
                         member: membership.member,
                         caller: self.agent.caller().clone(),
-                        client: self.agent.client().clone(),
+                        client: self.agent.client_id().clone(),
                         window: self.in_flight_max.into(),
                     };
                     fanout.shares.join(&membership.share, filter, generation, subscriber);
                 }
                 Reply::Full => full_shares.push(membership.share.clone()),
-                _ => return Err(incomplete()),
+                _ => return Err(incomplete_response()),
             }
         }
 
@@ -379,13 +381,16 @@ impl Session {
             *cursor = (*cursor).max(*first);
         }
 
-        let unscanned: Marks = partitions
+        let unscanned: PartitionOffsets = partitions
             .iter()
             .filter(|mapped| !cursors.contains_key(&mapped.id))
             .map(|mapped| (mapped.id, 0))
             .collect();
         if !unscanned.is_empty() {
-            fanout.shard_client.call(self.agent.client(), Request::after(unscanned)).await?;
+            fanout
+                .shard_client
+                .call(self.agent.client_id(), Request::wait_for_scan(unscanned))
+                .await?;
             return Ok(None);
         }
 
@@ -401,7 +406,8 @@ impl Session {
         let catch_up = self.catch_up.get_or_insert_default();
         catch_up.pending_retained = pending_retained;
         for indexed in backlog {
-            let online_from = mark_of(&end_offsets, indexed.partition).unwrap_or(indexed.scanned);
+            let online_from =
+                partition_value(&end_offsets, indexed.partition).unwrap_or(indexed.scanned);
             catch_up.backlog.push(PartitionBacklog { indexed, online_from });
         }
 
@@ -442,7 +448,7 @@ impl Session {
             // The partitions bring what is retained from these offsets on.
             let barrier = cursors
                 .iter()
-                .map(|(&id, &cursor)| (id, mark_of(since, id).unwrap_or(0).max(cursor)))
+                .map(|(&id, &cursor)| (id, partition_value(since, id).unwrap_or(0).max(cursor)))
                 .collect();
             Some(RetainedCursor { subscription_key, pending, barrier })
         };

@@ -3,39 +3,33 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use subjects::headers::{self, Block};
-use subjects::{NOTICES, Owned, Peer};
+use subjects::headers::{self, HeaderBlockBuilder};
+use subjects::{ACTOR_NOTICE_PREFIX, OwnedMessage, Peer};
 
 use crate::limits::ENTRY_BYTES;
 use crate::response::encode_state;
 use crate::store::{CallKey, Reminder, StoredActor};
-use crate::turn::{Call, Effect, Id, Ticket};
+use crate::turn::{ActorId, Call, Effect, Ticket};
 
 #[derive(Debug, Default)]
 pub(crate) struct Actor {
     pub activation: Option<Activation>,
     /// The worker that has last let a call time out. The actor avoids it if there is another one.
-    #[deprecated = "RN:pub:5935731:suspect:avoided_worker"]
-    pub suspect: Option<Peer>,
+    pub avoided_worker: Option<Peer>,
     pub mailbox: VecDeque<QueuedCall>,
     pub running: Option<Box<RunningWork>>,
     /// For a per-session actor, the connection that it belongs to.
     pub session: Option<Peer>,
     /// The principal whose call has created the actor, if it had nothing stored then. The actor counts against that user's limit.
-    #[deprecated = "RN:pub:6727705:founder:creator"]
-    pub founder: Option<Arc<str>>,
+    pub creator: Option<Arc<str>>,
     /// When the activation ends unless a call comes.
-    #[deprecated = "RN:pub:244389:idle_ms:idle_deadline_ms"]
-    pub idle_ms: i64,
+    pub idle_deadline_ms: i64,
     /// Whether the connection in `session` has ended.
-    #[deprecated = "RN:pub:243656:is_orphan:has_lost_session"]
-    pub is_orphan: bool,
+    pub has_lost_session: bool,
     /// Reminders that have failed, each with the time of its next attempt.
-    #[deprecated = "RN:pub:4067299:retries:reminder_retries"]
-    pub retries: Vec<(String, i64)>,
-    /// The worker and the session under which `Shard::actors_by_connection` lists the actor.
-    #[deprecated = "RN:pub:8261556:indexed:indexed_connections"]
-    pub indexed: [Option<Peer>; 2],
+    pub reminder_retries: Vec<(String, i64)>,
+    /// The worker and the session under which `ActorShard::actors_by_connection` lists the actor.
+    pub indexed_connections: [Option<Peer>; 2],
     /// The time of its entry among the shard's timers. It may be too early.
     pub timer_ms: Option<i64>,
 }
@@ -51,8 +45,7 @@ pub(crate) struct Activation {
 #[derive(Debug)]
 pub(crate) struct QueuedCall {
     pub call: Call,
-    #[deprecated = "RN:pub:7751458:since_ms:queued_at_ms"]
-    pub since_ms: i64,
+    pub queued_at_ms: i64,
     pub attempts: u8,
 }
 
@@ -67,17 +60,16 @@ pub(crate) struct RunningWork {
     pub work: Work,
     pub ticket: Ticket,
     pub worker: Peer,
-    #[deprecated = "RN:pub:4137384:since_ms:started_at_ms"]
-    pub since_ms: i64,
-    #[deprecated = "RN:pub:1325490:until_ms:deadline_ms"]
-    pub until_ms: i64,
+    pub started_at_ms: i64,
+    pub deadline_ms: i64,
 }
 
 impl Actor {
     /// Delays the next attempt of a reminder, so that other work runs first.
     pub(crate) fn postpone_reminder(&mut self, reminder: Reminder, now_ms: i64, pause_ms: i64) {
-        self.retries.retain(|(name, retry_at_ms)| *retry_at_ms > now_ms && *name != reminder.name);
-        self.retries.push((reminder.name, now_ms + pause_ms));
+        self.reminder_retries
+            .retain(|(name, retry_at_ms)| *retry_at_ms > now_ms && *name != reminder.name);
+        self.reminder_retries.push((reminder.name, now_ms + pause_ms));
     }
 }
 
@@ -110,17 +102,17 @@ impl Work {
     /// Builds the NATS message that gives a call or a reminder (a stored timer) to an actor's worker. Its headers carry the actor's id, the epoch of its activation and its stored state.
     pub(crate) fn to_worker_message(
         &self,
-        id: &Id,
+        id: &ActorId,
         activation: Activation,
         stored: Option<&StoredActor>,
-    ) -> Owned {
+    ) -> OwnedMessage {
         let state = stored.and_then(|stored| stored.state.as_deref()).map(encode_state);
-        let header_block = activation.header_block(id).with_some(headers::STATE, state);
+        let header_block = activation.header_block(id).with_optional(headers::STATE, state);
         let (header_block, payload) = match self {
             Work::Call(QueuedCall { call: Call { principal, message, .. }, .. }) => (
                 header_block
                     .with(headers::PRINCIPAL, &**principal)
-                    .with_those(&message.headers, headers::is_allowed),
+                    .with_matching(&message.headers, headers::is_allowed),
                 message.payload.clone(),
             ),
             Work::Reminder(reminder) => {
@@ -128,7 +120,7 @@ impl Work {
             }
         };
 
-        Owned {
+        OwnedMessage {
             subject: self.subject().to_owned(),
             reply: String::new(),
             headers: header_block.finish().into(),
@@ -139,14 +131,14 @@ impl Work {
 
 impl Activation {
     /// Builds the notice that tells the worker that the actor was activated or deactivated.
-    pub(crate) fn notice(self, id: &Id, event: &str) -> Effect {
-        let subject = [NOTICES, event].concat();
+    pub(crate) fn notice(self, id: &ActorId, event: &str) -> Effect {
+        let subject = [ACTOR_NOTICE_PREFIX, event].concat();
         let headers = self.header_block(id).finish().into();
-        Effect::Notice(self.worker, Owned { subject, headers, ..Owned::default() })
+        Effect::Notice(self.worker, OwnedMessage { subject, headers, ..OwnedMessage::default() })
     }
 
-    fn header_block(self, id: &Id) -> Block {
-        let block = Block::default().with(headers::SERVICE, id.service());
+    fn header_block(self, id: &ActorId) -> HeaderBlockBuilder {
+        let block = HeaderBlockBuilder::default().with(headers::SERVICE, id.service());
         block.with(headers::KEY, id.key()).with(headers::EPOCH, self.epoch.to_string())
     }
 }

@@ -1,6 +1,6 @@
 //! Actors as a state machine: mailboxes, activations, states, stored replies and reminders.
 //!
-//! A [`Shard`] owns the actors whose ids hash to one partition. Its driver passes it calls, the responses of workers, and the time. It returns [`Effects`]: records to append, and messages to send. It does no I/O, and reads no clock.
+//! A [`ActorShard`] owns the actors whose ids hash to one partition. Its driver passes it calls, the responses of workers, and the time. It returns [`Effects`]: records to append, and messages to send. It does no I/O, and reads no clock.
 //!
 //! Invariants:
 //! - an actor has at most one running call, and only the response to that one, from its worker, is accepted;
@@ -19,5 +19,5 @@ mod tests;
 mod turn;
 mod windows;
 
-pub use shard::{Figures, Shard};
-pub use turn::{Call, Effect, Effects, Id, Limits, Ticket, Turn, World};
+pub use shard::{ActorShard, ServiceStats};
+pub use turn::{ActorId, Call, Effect, Effects, Limits, ServiceRegistry, Ticket, Turn};

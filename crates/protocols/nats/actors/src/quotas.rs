@@ -1,6 +1,6 @@
 //! Memory that the services of a shard and their callers share, so that none of them can take it all.
 
-use share::Holdings;
+use share::UsageByOwner;
 
 /// The principal of a caller without a login.
 const ANONYMOUS: &str = "User:ANONYMOUS";
@@ -20,8 +20,8 @@ pub(crate) struct QuotaOwners<'a> {
 /// Bytes by service, and the same bytes by caller.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryUsage {
-    by_service: Holdings,
-    by_user: Holdings,
+    by_service: UsageByOwner,
+    by_user: UsageByOwner,
 }
 
 impl MemoryUsage {
@@ -30,7 +30,7 @@ impl MemoryUsage {
     }
 
     pub(crate) fn service_bytes(&self, service: &str) -> usize {
-        self.by_service.of(service)
+        self.by_service.usage_of(service)
     }
 
     /// Whether a call's service and user may take more of `limit`. A service may until it holds three times what is free: alone, that is
@@ -39,7 +39,7 @@ impl MemoryUsage {
         let service_max = limit.saturating_sub(self.total()).saturating_mul(3);
         let service_remaining =
             service_max.saturating_sub(self.service_bytes(owners.service)).div_ceil(4);
-        self.by_user.admit(
+        self.by_user.has_capacity_for(
             quota_user(owners.principal),
             1,
             self.total().saturating_add(service_remaining),

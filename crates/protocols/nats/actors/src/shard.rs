@@ -1,6 +1,6 @@
 //! The actors of one partition: takes calls, responses and the time.
 //!
-//! Every change takes its actor out of the table, and [`Shard::advance_actor`] puts it back. That starts its next work, and sets its timer. An actor without work, activation and reminder has no entry.
+//! Every change takes its actor out of the table, and [`ActorShard::advance_actor`] puts it back. That starts its next work, and sets its timer. An actor without work, activation and reminder has no entry.
 
 mod scheduling;
 
@@ -8,7 +8,7 @@ use deadlines::Deadlines;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
-use share::Holdings;
+use share::UsageByOwner;
 use subjects::service::{Keyed, Per};
 use subjects::{Message, Peer, headers};
 
@@ -20,33 +20,31 @@ use crate::limits::{
 use crate::quotas::{MemoryUsage, quota_user};
 use crate::response::{self, CallError, ensure};
 use crate::store::{ActorStore, Reply, StoredActor};
-use crate::turn::{Call, Dispatch, Effect, Effects, Id, Ticket, Turn};
+use crate::turn::{ActorId, Call, Dispatch, Effect, Effects, Ticket, Turn};
 use crate::windows::ReminderWindows;
 
 /// The actors of one partition.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:9505567:Shard:ActorShard"]
-pub struct Shard {
+pub struct ActorShard {
     store: ActorStore,
-    actors: HashMap<Id, Actor>,
-    actor_by_ticket: HashMap<Ticket, Id>,
-    timers: Deadlines<i64, Id>,
+    actors: HashMap<ActorId, Actor>,
+    actor_by_ticket: HashMap<Ticket, ActorId>,
+    timers: Deadlines<i64, ActorId>,
     reminder_windows: ReminderWindows,
     last_sequence: i64,
     /// The actors of each worker and of each session.
-    actors_by_connection: HashMap<Peer, HashSet<Id>>,
+    actors_by_connection: HashMap<Peer, HashSet<ActorId>>,
     mailbox_bytes: MemoryUsage,
     /// How many actors each user's calls have created.
-    actors_per_creator: Holdings,
-    stats: BTreeMap<Box<str>, Figures>,
+    actors_per_creator: UsageByOwner,
+    stats: BTreeMap<Box<str>, ServiceStats>,
     /// Whether the replayed reminders have timers.
     has_scheduled_reminders: bool,
 }
 
 /// What the actors of a service hold and have done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:9390434:Figures:ServiceStats"]
-pub struct Figures {
+pub struct ServiceStats {
     /// Actors with an activation.
     pub live: u64,
     /// Calls that wait or run.
@@ -57,11 +55,11 @@ pub struct Figures {
     pub errors: u64,
 }
 
-impl std::ops::Add for Figures {
-    type Output = Figures;
+impl std::ops::Add for ServiceStats {
+    type Output = ServiceStats;
 
-    fn add(self, other: Figures) -> Figures {
-        Figures {
+    fn add(self, other: ServiceStats) -> ServiceStats {
+        ServiceStats {
             live: self.live + other.live,
             waiting: self.waiting + other.waiting,
             calls: self.calls + other.calls,
@@ -70,26 +68,25 @@ impl std::ops::Add for Figures {
     }
 }
 
-impl Shard {
+impl ActorShard {
     /// Applies the next record of the partition.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.store.replay(key, value);
     }
 
     /// The stats of each service.
-    #[deprecated = "RN:pub:2531372:figures:stats"]
-    pub fn figures(&self) -> impl Iterator<Item = (&str, Figures)> {
+    pub fn stats(&self) -> impl Iterator<Item = (&str, ServiceStats)> {
         self.stats.iter().map(|(service, stats)| (&**service, *stats))
     }
 
     /// The state that an actor has stored.
     #[must_use]
-    pub fn state_of(&self, id: &Id) -> Option<&[u8]> {
+    pub fn state_of(&self, id: &ActorId) -> Option<&[u8]> {
         self.store.states.get(id)?.state.as_deref()
     }
 
     /// The name and the time of each of its reminders.
-    pub fn reminders_of(&self, id: &Id) -> impl Iterator<Item = (&str, i64)> {
+    pub fn reminders_of(&self, id: &ActorId) -> impl Iterator<Item = (&str, i64)> {
         let reminders = self.store.states.get(id).into_iter().flat_map(|stored| &stored.reminders);
         reminders.map(|reminder| (&*reminder.name, reminder.due_ms))
     }
@@ -113,8 +110,10 @@ impl Shard {
     }
 
     /// Lists the actors of a service that are active on a worker: each with its key, that worker, and the number of its calls that wait or run.
-    #[deprecated = "RN:pub:6088400:live:live_actors"]
-    pub fn live<'a>(&'a self, service: &'a str) -> impl Iterator<Item = (&'a str, Peer, usize)> {
+    pub fn live_actors<'a>(
+        &'a self,
+        service: &'a str,
+    ) -> impl Iterator<Item = (&'a str, Peer, usize)> {
         self.actors.iter().filter(move |(id, _)| id.service() == service).filter_map(
             |(id, actor)| {
                 Some((
@@ -126,10 +125,9 @@ impl Shard {
         )
     }
 
-    /// In how many milliseconds [`Shard::tick`] has something to do: schedule the replayed reminders, fire an actor's timer, or expire a stored reply. `None` if nothing is ahead, or if the stored states are unreadable.
+    /// In how many milliseconds [`ActorShard::tick`] has something to do: schedule the replayed reminders, fire an actor's timer, or expire a stored reply. `None` if nothing is ahead, or if the stored states are unreadable.
     #[must_use]
-    #[deprecated = "RN:pub:4599803:next_tick:next_tick_delay_ms"]
-    pub fn next_tick(&self, now_ms: i64, wall_ms: i64) -> Option<i64> {
+    pub fn next_tick_delay_ms(&self, now_ms: i64, wall_ms: i64) -> Option<i64> {
         if self.store.is_unreadable {
             return None;
         }
@@ -143,8 +141,7 @@ impl Shard {
     }
 
     /// Puts a call into its actor's mailbox, and starts it if the actor is idle. A call that exceeds a limit gets an error reply.
-    #[deprecated = "RN:pub:6576054:call:enqueue_call"]
-    pub fn call(&mut self, call: Call, turn: &mut Turn<'_>) {
+    pub fn enqueue_call(&mut self, call: Call, turn: &mut Turn<'_>) {
         let admission = self.admit_call(&call, turn);
         // A rejected call is counted too, because ending it subtracts it again.
         self.mailbox_bytes.add(call.quota_owners(), call.size());
@@ -157,19 +154,18 @@ impl Shard {
         let (id, mut actor) = self.take_actor(&call.actor);
         if is_new {
             self.actors_per_creator.add(quota_user(&call.principal), 1);
-            actor.founder = Some(call.principal.clone());
+            actor.creator = Some(call.principal.clone());
         }
 
         actor.session = (options.per == Per::Session).then_some(call.caller);
-        actor.mailbox.push_back(QueuedCall { call, since_ms: turn.now_ms, attempts: 0 });
+        actor.mailbox.push_back(QueuedCall { call, queued_at_ms: turn.now_ms, attempts: 0 });
         self.advance_actor(id, actor, turn);
     }
 
     /// Handles a worker's response to a call or a reminder (a stored timer). For a durable actor, it stores the new state, and the reply waits for that commit. Then the actor's next work starts.
     ///
     /// A response that is late, repeated or from another connection is dropped.
-    #[deprecated = "RN:pub:2794938:answer:handle_response"]
-    pub fn answer(
+    pub fn handle_response(
         &mut self,
         worker: Peer,
         ticket: Ticket,
@@ -184,7 +180,7 @@ impl Shard {
         let dispatch = if is_durable { Dispatch::AfterCommit } else { Dispatch::Immediate };
         let reply = Reply {
             at_ms: turn.wall_ms,
-            headers: headers::of_answer(response.headers).into(),
+            headers: headers::sanitize_reply(response.headers).into(),
             payload: response.payload.to_vec().into(),
         };
         let outcome = if is_durable {
@@ -204,7 +200,7 @@ impl Shard {
             }
             (Work::Call(queued), Err(CallError { code, text })) => {
                 let error_reply = Reply {
-                    headers: headers::error(code, text).into(),
+                    headers: headers::error_block(code, text).into(),
                     payload: bytes::Bytes::new(),
                     ..reply
                 };
@@ -236,23 +232,22 @@ impl Shard {
             self.deactivate(&id, &mut actor, &mut turn.effects);
         }
 
-        actor.idle_ms = turn.now_ms.saturating_add_unsigned(
-            turn.world.service(id.service()).map_or(0, |options| options.idle_ms),
+        actor.idle_deadline_ms = turn.now_ms.saturating_add_unsigned(
+            turn.registry.service_options(id.service()).map_or(0, |options| options.idle_ms),
         );
         self.advance_actor(id, actor, turn);
         self.start_waiting_reminders(worker, turn);
     }
 
     /// Handles a call or reminder that has not reached its worker: deactivates the actor there, and queues a call again for up to `ATTEMPTS_MAX` attempts. `ticket` identifies the delivery.
-    #[deprecated = "RN:pub:8719705:decline:handle_undelivered"]
-    pub fn decline(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
+    pub fn handle_undelivered(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
         let Some((id, mut actor, work)) = self.take_finished_work(worker, ticket, turn.now_ms)
         else {
             return;
         };
         self.deactivate(&id, &mut actor, &mut turn.effects);
-        actor.suspect = Some(worker);
-        actor.idle_ms = turn.now_ms + RETRY_MS;
+        actor.avoided_worker = Some(worker);
+        actor.idle_deadline_ms = turn.now_ms + RETRY_MS;
         match work {
             Work::Call(queued) if queued.attempts < ATTEMPTS_MAX => {
                 actor.mailbox.push_front(QueuedCall { attempts: queued.attempts + 1, ..queued });
@@ -268,8 +263,7 @@ impl Shard {
     }
 
     /// Handles closed connections. Actors that were active on such a worker are deactivated, and the per-session actors of such a caller end. Reminders that have waited for such a worker look for another.
-    #[deprecated = "RN:pub:2704257:leave:handle_disconnects"]
-    pub fn leave(&mut self, is_gone: impl Fn(Peer) -> bool, turn: &mut Turn<'_>) {
+    pub fn handle_disconnects(&mut self, is_gone: impl Fn(Peer) -> bool, turn: &mut Turn<'_>) {
         let has_lost_worker =
             |actor: &Actor| actor.activation.is_some_and(|activation| is_gone(activation.worker));
         let affected_ids = self
@@ -279,7 +273,7 @@ impl Shard {
             .flat_map(|(_, ids)| ids);
         for id in Vec::from_iter(affected_ids.cloned()) {
             let (id, mut actor) = self.take_actor(&id);
-            actor.is_orphan |= actor.session.is_some_and(&is_gone);
+            actor.has_lost_session |= actor.session.is_some_and(&is_gone);
             if has_lost_worker(&actor) {
                 self.abort_activation(
                     &id,
@@ -321,10 +315,10 @@ impl Shard {
             let timed_out_worker = actor
                 .running
                 .as_ref()
-                .filter(|running| running.until_ms <= turn.now_ms)
+                .filter(|running| running.deadline_ms <= turn.now_ms)
                 .map(|running| running.worker);
             if let Some(worker) = timed_out_worker {
-                turn.world.note_timeout(worker);
+                turn.registry.record_timeout(worker);
                 self.abort_activation(
                     &id,
                     &mut actor,
@@ -342,8 +336,7 @@ impl Shard {
     }
 
     /// Deletes the states, reminders and stored replies of a service's actors, by writing tombstones. Their running calls fail.
-    #[deprecated = "RN:pub:7768347:purge:purge_service"]
-    pub fn purge(&mut self, service: &str, turn: &mut Turn<'_>) {
+    pub fn purge_service(&mut self, service: &str, turn: &mut Turn<'_>) {
         for id in Vec::from_iter(self.actors.keys().filter(|id| id.service() == service).cloned()) {
             let (id, mut actor) = self.take_actor(&id);
             self.abort_activation(&id, &mut actor, "The service was deleted.", turn);
@@ -380,19 +373,19 @@ impl Shard {
             self.deactivate(&id, &mut actor, &mut effects);
         }
 
-        *self = Shard::default();
-        effects.now.into_iter().chain(effects.committed).collect()
+        *self = ActorShard::default();
+        effects.immediate.into_iter().chain(effects.after_commit).collect()
     }
 
-    fn has_actor(&self, id: &Id) -> bool {
+    fn has_actor(&self, id: &ActorId) -> bool {
         self.actors.contains_key(id) || self.store.states.contains_key(id)
     }
 
     /// Checks that a new call's service is declared, and that the limits on mailboxes, actors and message ids allow the call. Returns the options of its service.
     fn admit_call(&self, call: &Call, turn: &mut Turn<'_>) -> Result<Keyed, CallError> {
         let options = turn
-            .world
-            .service(call.actor.service())
+            .registry
+            .service_options(call.actor.service())
             .ok_or(CallError::new(503, "The service is not declared."))?;
         ensure(
             !self.store.is_unreadable,
@@ -423,7 +416,7 @@ impl Shard {
         turn.effects.ensure_within_limit(
             actor.is_some()
                 || self.store.states.contains_key(&call.actor)
-                || self.actors_per_creator.admit(
+                || self.actors_per_creator.has_capacity_for(
                     quota_user(&call.principal),
                     1,
                     turn.limits.actors,
@@ -440,8 +433,8 @@ impl Shard {
         Ok(options)
     }
 
-    /// Removes an actor from the table, or creates it. [`Shard::advance_actor`] has to put it back.
-    fn take_actor(&mut self, id: &Id) -> (Id, Actor) {
+    /// Removes an actor from the table, or creates it. [`ActorShard::advance_actor`] has to put it back.
+    fn take_actor(&mut self, id: &ActorId) -> (ActorId, Actor) {
         self.actors.remove_entry(id).unwrap_or_else(|| (id.clone(), Actor::default()))
     }
 
@@ -451,7 +444,7 @@ impl Shard {
         worker: Peer,
         ticket: Ticket,
         now_ms: i64,
-    ) -> Option<(Id, Actor, Work)> {
+    ) -> Option<(ActorId, Actor, Work)> {
         let actor = self.actors.get_mut(self.actor_by_ticket.get(&ticket)?)?;
         let is_assigned_worker =
             actor.activation.is_some_and(|activation| activation.worker == worker);
@@ -464,7 +457,7 @@ impl Shard {
     /// Stores an actor's new state and reminders from the headers of a worker's response, and the reply if the call has a message id. It writes all or nothing, and fails if a header is malformed or a memory limit is hit.
     fn persist_response(
         &mut self,
-        id: &Id,
+        id: &ActorId,
         work: &Work,
         response_headers: &[u8],
         reply: &Reply,
@@ -491,9 +484,9 @@ impl Shard {
         let bytes_max = turn.limits.stored_bytes;
 
         // The reply's memory was checked when the call began. Only very many large replies at once exceed the second limit.
-        let owner = turn.limits.has_logins.then(|| id.service());
+        let owner = turn.limits.has_authentication.then(|| id.service());
         let is_within_limits = (growth == 0
-            || self.store.state_bytes.admit(owner, growth, bytes_max))
+            || self.store.state_bytes.has_capacity_for(owner, growth, bytes_max))
             && (call_key.is_none()
                 || self.store.reply_bytes.total() <= bytes_max.saturating_add(MAILBOX_BYTES_MAX));
         turn.effects.ensure_within_limit(is_within_limits, CallError::new(507, "The states take too much memory, in all or of this service; see service.max.state.bytes."))?;

@@ -9,25 +9,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use share::Holdings;
+use share::UsageByOwner;
 
 use crate::limits::{ENTRY_BYTES, REPLY_KEPT_MS, TIMERS_PER_TICK_MAX};
 use crate::quotas::{MemoryUsage, QuotaOwners};
-use crate::turn::{Effects, Id};
+use crate::turn::{ActorId, Effects};
 
 /// The first byte of every value.
 const VERSION: u8 = 0;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 enum Key {
-    State(Id),
+    State(ActorId),
     Reply(Arc<CallKey>),
 }
 
 /// Identifies a call with a `Nats-Msg-Id`, so that a repetition gets the stored reply. The order of the fields is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CallKey {
-    pub actor: Id,
+    pub actor: ActorId,
     pub principal: Arc<str>,
     pub message_id: Vec<u8>,
 }
@@ -63,11 +63,11 @@ pub(crate) struct Reply {
 
 #[derive(Debug, Default)]
 pub(crate) struct ActorStore {
-    pub states: HashMap<Id, StoredActor>,
+    pub states: HashMap<ActorId, StoredActor>,
     pub replies: HashMap<Arc<CallKey>, Reply>,
     expiries: Deadlines<i64, Arc<CallKey>>,
     /// By service, because a state has no user.
-    pub state_bytes: Holdings,
+    pub state_bytes: UsageByOwner,
     pub reply_bytes: MemoryUsage,
     /// A record is of a later release, or damaged. Serving without it would lose a state.
     pub is_unreadable: bool,
@@ -75,7 +75,7 @@ pub(crate) struct ActorStore {
 
 impl StoredActor {
     /// The memory that an actor's state and reminders count for. An empty entry counts for none.
-    pub(crate) fn size(&self, id: &Id) -> usize {
+    pub(crate) fn size(&self, id: &ActorId) -> usize {
         let reminders = self
             .reminders
             .iter()
@@ -123,7 +123,7 @@ impl ActorStore {
     }
 
     /// Sets an actor's state and reminders, and queues the record if they have changed. An empty entry becomes a tombstone.
-    pub(crate) fn write_state(&mut self, id: &Id, stored: StoredActor, effects: &mut Effects) {
+    pub(crate) fn write_state(&mut self, id: &ActorId, stored: StoredActor, effects: &mut Effects) {
         let stored = Some(stored).filter(|stored| *stored != StoredActor::default());
         if self.states.get(id) != stored.as_ref() {
             effects.records.push(encode_record(&Key::State(id.clone()), stored.as_ref()));
@@ -154,7 +154,7 @@ impl ActorStore {
         }
     }
 
-    fn set_state(&mut self, id: Id, stored: Option<StoredActor>) {
+    fn set_state(&mut self, id: ActorId, stored: Option<StoredActor>) {
         let service = Some(id.service());
         self.state_bytes.remove(service, self.states.remove(&id).map_or(0, |old| old.size(&id)));
         if let Some(stored) = stored {

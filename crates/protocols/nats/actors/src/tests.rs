@@ -8,9 +8,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::{Keyed, Per};
-use subjects::{Message, Owned, Peer};
+use subjects::{Message, OwnedMessage, Peer};
 
 use crate::limits::REPLY_KEPT_MS;
 use crate::*;
@@ -24,20 +24,20 @@ struct Around {
     workers: Vec<Peer>,
 }
 
-impl World for Around {
-    fn service(&self, _: &str) -> Option<Keyed> {
+impl ServiceRegistry for Around {
+    fn service_options(&self, _: &str) -> Option<Keyed> {
         Some(self.options)
     }
 
-    fn worker(&self, _: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
+    fn choose_worker(&self, _: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
         self.workers.iter().copied().min_by_key(|it| (Some(*it) != current, Some(*it) == suspect))
     }
 }
 
-type Given = (Peer, Ticket, Owned);
+type Given = (Peer, Ticket, OwnedMessage);
 
 struct Stage {
-    shard: Shard,
+    shard: ActorShard,
     around: Around,
     limits: Limits,
     now_ms: i64,
@@ -53,9 +53,9 @@ struct Stage {
 impl Stage {
     fn new(options: Keyed) -> Stage {
         let around = Around { options, workers: vec![peer(1), peer(2)] };
-        let limits = Limits { actors: 3, stored_bytes: 100_000, has_logins: false };
+        let limits = Limits { actors: 3, stored_bytes: 100_000, has_authentication: false };
         Stage {
-            shard: Shard::default(),
+            shard: ActorShard::default(),
             around,
             limits,
             now_ms: 0,
@@ -71,21 +71,26 @@ impl Stage {
         Stage::new(Keyed { is_durable: true, mailbox: 2, ..Keyed::default() })
     }
 
-    fn turn(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) {
+    fn turn(&mut self, change: impl FnOnce(&mut ActorShard, &mut Turn<'_>)) {
         let now_ms = self.now_ms;
         let limits = self.limits;
         let effects = Effects::default();
         let mut turn = Turn {
             now_ms,
             wall_ms: now_ms + 7_000_000,
-            term: 1,
+            leader_epoch: 1,
             limits,
-            world: &self.around,
+            registry: &self.around,
             effects,
         };
 
         change(&mut self.shard, &mut turn);
-        let Effects { records, now, committed, limits_met } = turn.effects;
+        let Effects {
+            records,
+            immediate: now,
+            after_commit: committed,
+            limit_violations: limits_met,
+        } = turn.effects;
         self.limits_met += limits_met.len();
         for effect in now.iter().filter(|_| self.around.options.is_durable) {
             let is_failure = matches!(effect, Effect::Reply(it) if headers::get(&it.headers, headers::ERROR_CODE).is_some());
@@ -103,7 +108,7 @@ impl Stage {
                     let text = headers::get(&it.headers, headers::ERROR_CODE)
                         .unwrap_or(str::from_utf8(&it.payload).unwrap());
                     assert!(
-                        !headers::all(&it.headers).any(|it| headers::is_reserved(it.0)),
+                        !headers::entries(&it.headers).any(|it| headers::is_reserved(it.0)),
                         "{it:?}"
                     );
                     self.heard.push(format!("{} {text}", it.subject));
@@ -114,21 +119,24 @@ impl Stage {
 
     /// The inbox is the call's id too.
     fn call(&mut self, subject: &str, inbox: &str) {
-        let block = Block::default()
+        let block = HeaderBlockBuilder::default()
             .with(headers::ERRORS, "typed")
             .with(headers::MESSAGE_ID, inbox)
             .with(headers::SET_STATE, "-");
-        let message = Owned {
+        let message = OwnedMessage {
             subject: subject.into(),
             reply: inbox.into(),
             headers: block.finish().into(),
-            ..Owned::default()
+            ..OwnedMessage::default()
         };
 
         let (principal, service) = self.caller;
-        let actor = Id::of(service, self.around.options.per, subject, peer(9)).unwrap();
+        let actor = ActorId::for_call(service, self.around.options.per, subject, peer(9)).unwrap();
         self.turn(|it, turn| {
-            it.call(Call { actor, caller: peer(9), principal: principal.into(), message }, turn);
+            it.enqueue_call(
+                Call { actor, caller: peer(9), principal: principal.into(), message },
+                turn,
+            );
         });
     }
 
@@ -138,12 +146,12 @@ impl Stage {
             .map(|it| String::from_utf8(STANDARD.decode(it).unwrap()).unwrap());
         let next = (state.map_or(0, |it| it.parse::<u32>().unwrap()) + 1).to_string();
         let state = self.around.options.is_durable.then(|| STANDARD.encode(&next));
-        let block = Block::default()
-            .with_some(headers::SET_STATE, state)
-            .with_those(&call.headers, |_| true);
+        let block = HeaderBlockBuilder::default()
+            .with_optional(headers::SET_STATE, state)
+            .with_matching(&call.headers, |_| true);
         let block = more.iter().fold(block, |block, it| block.with(it.0, it.1)).finish();
         let answer = Message { headers: &block, payload: next.as_bytes(), ..Message::default() };
-        self.turn(|it, turn| it.answer(*worker, *ticket, &answer, turn));
+        self.turn(|it, turn| it.handle_response(*worker, *ticket, &answer, turn));
     }
 
     fn work(&mut self, more: &[(&str, &str)]) {
@@ -154,13 +162,17 @@ impl Stage {
 
     fn pass(&mut self, ms: i64) {
         self.now_ms += ms;
-        while self.shard.next_tick(self.now_ms, self.now_ms + 7_000_000).is_some_and(|it| it <= 0) {
-            self.turn(Shard::tick);
+        while self
+            .shard
+            .next_tick_delay_ms(self.now_ms, self.now_ms + 7_000_000)
+            .is_some_and(|it| it <= 0)
+        {
+            self.turn(ActorShard::tick);
         }
     }
 
     fn restart(&mut self) {
-        self.shard = Shard::default();
+        self.shard = ActorShard::default();
         self.log.iter().for_each(|(key, value)| self.shard.replay(key, value.as_deref()));
         self.now_ms += 1;
     }
@@ -179,8 +191,8 @@ fn calls_run_one_at_a_time_and_the_mailbox_is_bounded() {
     stage.pass(900_000);
     stage.expect("activated 1, s 503, p 1, q 2, r 3, deactivated 1");
     assert_eq!(
-        Vec::from_iter(stage.shard.figures()),
-        [("a.*", Figures { live: 0, waiting: 0, calls: 4, errors: 1 })]
+        Vec::from_iter(stage.shard.stats()),
+        [("a.*", ServiceStats { live: 0, waiting: 0, calls: 4, errors: 1 })]
     );
 }
 
@@ -297,7 +309,7 @@ fn a_reminder_that_is_answered_with_an_error_comes_again_unless_it_is_cancelled(
     }
 
     assert_eq!(runs, [0, 1, 2, 4, 8]);
-    assert_eq!(stage.shard.figures().next().unwrap().1.errors, 5);
+    assert_eq!(stage.shard.stats().next().unwrap().1.errors, 5);
 }
 
 #[test]
@@ -355,7 +367,7 @@ fn a_session_ends_after_its_last_call() {
     let mut stage = Stage::new(Keyed { per: Per::Session, ..Keyed::default() });
     stage.call("a.k", "p");
     stage.call("a.other", "q");
-    stage.turn(|it, turn| it.leave(|it| it == peer(9), turn));
+    stage.turn(|it, turn| it.handle_disconnects(|it| it == peer(9), turn));
     (0..2).for_each(|_| stage.work(&[]));
     stage.expect("activated 1, p 1, q 1, deactivated 1");
 }
@@ -365,7 +377,7 @@ fn a_purge_leaves_nothing_and_an_unknown_record_stops_the_shard() {
     let mut stage = Stage::durable();
     stage.call("a.k", "p");
     stage.work(&[(headers::REMIND, "wake 1")]);
-    stage.turn(|it, turn| it.purge("a.*", turn));
+    stage.turn(|it, turn| it.purge_service("a.*", turn));
     stage.restart();
     assert_eq!(stage.shard.stored_bytes(), 0);
 
@@ -388,8 +400,8 @@ proptest! {
             match (kind, given) {
                 (0..3, _) => stage.call("a.k", &format!("c{number}")),
                 (3..5, Some(given)) => stage.count(&given, &[]),
-                (5, Some(given)) => stage.turn(|it, turn| it.decline(given.0, given.1, turn)),
-                (6, _) => stage.turn(|it, turn| it.leave(|it| it == peer(1), turn)),
+                (5, Some(given)) => stage.turn(|it, turn| it.handle_undelivered(given.0, given.1, turn)),
+                (6, _) => stage.turn(|it, turn| it.handle_disconnects(|it| it == peer(1), turn)),
                 (7, _) => stage.restart(),
                 _ => stage.pass(i64::try_from(number).unwrap() * 5_000),
             }

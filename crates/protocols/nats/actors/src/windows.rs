@@ -8,7 +8,7 @@ use subjects::Peer;
 
 use crate::limits::{WINDOW_FIRST, WINDOW_MAX};
 use crate::store::Reminder;
-use crate::turn::Id;
+use crate::turn::ActorId;
 
 /// The window of each worker that has got a reminder.
 #[derive(Debug, Default)]
@@ -21,13 +21,13 @@ struct Window {
     /// The quickest response.
     fastest_ms: u64,
     /// The actor and the name of each reminder that has found no free slot, in the order of their arrival. It may be gone by now.
-    queue: VecDeque<(Id, String)>,
-    queued: HashSet<(Id, String)>,
+    queue: VecDeque<(ActorId, String)>,
+    queued: HashSet<(ActorId, String)>,
 }
 
 impl ReminderWindows {
     /// Counts an actor's reminder (a stored timer) as running and returns true if the worker's concurrency window has a free slot. Otherwise it queues the reminder once, and returns false.
-    pub(crate) fn try_start(&mut self, worker: Peer, id: &Id, reminder: &Reminder) -> bool {
+    pub(crate) fn try_start(&mut self, worker: Peer, id: &ActorId, reminder: &Reminder) -> bool {
         let new_window = || Window {
             size: WINDOW_FIRST,
             running: 0,
@@ -68,13 +68,16 @@ impl ReminderWindows {
     }
 
     /// Takes the reminder that has waited longest, if the worker has a free slot for it.
-    pub(crate) fn pop_waiting(&mut self, worker: Peer) -> Option<(Id, String)> {
+    pub(crate) fn pop_waiting(&mut self, worker: Peer) -> Option<(ActorId, String)> {
         let window = self.0.get_mut(&worker).filter(|window| window.running < window.size)?;
         window.queue.pop_front().inspect(|reminder| _ = window.queued.remove(reminder))
     }
 
     /// Forgets workers, and returns the reminders that have waited for them.
-    pub(crate) fn remove_workers(&mut self, is_gone: impl Fn(Peer) -> bool) -> Vec<(Id, String)> {
+    pub(crate) fn remove_workers(
+        &mut self,
+        is_gone: impl Fn(Peer) -> bool,
+    ) -> Vec<(ActorId, String)> {
         let gone = self.0.extract_if(|worker, _| is_gone(*worker));
         gone.flat_map(|(_, window)| window.queue).collect()
     }
@@ -91,7 +94,7 @@ mod tests {
         let mut windows = ReminderWindows::default();
         let worker = Peer { node: 1, id: 1 };
         let mut widest = 0;
-        let id = Id::of("s", Per::Service, "s", worker).unwrap();
+        let id = ActorId::for_call("s", Per::Service, "s", worker).unwrap();
         for _ in 0..6 {
             let reminder = |index: u64| Reminder {
                 name: index.to_string(),

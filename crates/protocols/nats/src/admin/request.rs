@@ -5,9 +5,9 @@ use gateway::Agent;
 use gateway::admin::AdminRequest;
 use std::time::Duration;
 
-use gateway::admin::json;
+use gateway::admin::encode_response;
 use serde::{Deserialize, Serialize};
-use subjects::headers::Block;
+use subjects::headers::HeaderBlockBuilder;
 use subjects::service::Mode;
 
 use super::StoredData;
@@ -44,29 +44,33 @@ impl AdminRequest for NatsRequest {
         let agent = NatsAgent::new(agent);
         match self {
             NatsRequest::Declare(pattern, mode) => {
-                json(&agent.declare_service(&pattern, mode).await)
+                encode_response(&agent.declare_service(&pattern, mode).await)
             }
             NatsRequest::Delete(pattern, purges) => {
                 let stored_data = if purges { StoredData::Purge } else { StoredData::Keep };
-                json(&agent.delete_service(&pattern, stored_data).await)
+                encode_response(&agent.delete_service(&pattern, stored_data).await)
             }
-            NatsRequest::List => json(&agent.services().await),
-            NatsRequest::Instances => json(&agent.service_instances().await),
-            NatsRequest::Actors(pattern, count) => json(&agent.live_actors(&pattern, count).await),
-            NatsRequest::State(subject) => json(&agent.actor_state(&subject).await),
-            NatsRequest::Request(subject, headers, payload, timeout) => {
-                json(&agent.request(&subject, to_header_block(&headers), &payload, timeout).await)
+            NatsRequest::List => encode_response(&agent.services().await),
+            NatsRequest::Instances => encode_response(&agent.service_instances().await),
+            NatsRequest::Actors(pattern, count) => {
+                encode_response(&agent.live_actors(&pattern, count).await)
             }
+            NatsRequest::State(subject) => encode_response(&agent.actor_state(&subject).await),
+            NatsRequest::Request(subject, headers, payload, timeout) => encode_response(
+                &agent.request(&subject, to_header_block(&headers), &payload, timeout).await,
+            ),
             NatsRequest::Publish(subject, headers, payload) => {
-                json(&agent.publish(&subject, to_header_block(&headers), &payload).await)
+                encode_response(&agent.publish(&subject, to_header_block(&headers), &payload).await)
             }
-            NatsRequest::Subscribe(filter) => {
-                json(&insight::subscriptions::open(&agent, agent.subscribe(&filter)).await)
-            }
+            NatsRequest::Subscribe(filter) => encode_response(
+                &insight::subscriptions::open(&agent, agent.subscribe(&filter)).await,
+            ),
         }
     }
 }
 
-fn to_header_block(headers: &[(String, String)]) -> Block {
-    headers.iter().fold(Block::default(), |block, (name, value)| block.with(name, value))
+fn to_header_block(headers: &[(String, String)]) -> HeaderBlockBuilder {
+    headers
+        .iter()
+        .fold(HeaderBlockBuilder::default(), |block, (name, value)| block.with(name, value))
 }

@@ -2,8 +2,8 @@
 
 use crate::agent::NatsAgent;
 use broker::access::Action;
-use http::api::follow::EVENTS;
-use http::routes::{Need, Route, route};
+use http::api::follow::EVENT_STREAM_TYPE;
+use http::routes::{RequiredAccess, Route, route};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -15,19 +15,19 @@ use bytes::Bytes;
 use env::clock::timeout;
 use futures_util::{StreamExt, stream};
 use gateway::Kind;
-use http::api::follow::{event_stream, stream_place};
+use http::api::follow::{acquire_stream_permit, event_stream_response};
 use http::api::page::All;
-use http::api::page::limit;
+use http::api::page::page_limit;
 use http::call::Call;
 use http::error::{Code, Error, Result, invalid};
-use http::exchange::{Input, Json, Query, query};
+use http::exchange::{Input, Json, Query, parse_query};
 use http::operation::Operation;
-use http::response::{BINARY, JSON, header, json_text, set, typed};
+use http::response::{BINARY, JSON, header_text, json_text, response_with_type, set_header};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use subjects::Owned;
-use subjects::headers::{self, Block};
+use subjects::OwnedMessage;
+use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::{Keyed, Mode, Per};
 
 use super::instances::Instance;
@@ -39,15 +39,15 @@ use crate::session::connectionless::Reply;
 #[rustfmt::skip]
 pub fn routes() -> Vec<Route> {
     use Action::{Alter, Describe};
-    use Need::{Cluster, Login};
+    use RequiredAccess::{Cluster, Authenticated};
     vec![
         route("GET services", Cluster(Describe), list, "Lists the declared services"),
         route("PUT services/{pattern}", Cluster(Alter), declare, "Declares a service, or changes its options"),
         route("DELETE services/{pattern}", Cluster(Alter), delete, "Deletes the declaration of a service"),
         route("GET services/{pattern}/actors", Cluster(Describe), actors, "Lists the busiest live actors"),
         route("GET service-instances", Cluster(Describe), instances, "Lists the service instances that respond to the NATS services API"),
-        route("POST call/{subject}", Login, call, "Sends a request, if the caller may write its subject; 503 if it did not run, 504 if the outcome is unknown").calls(),
-        route("GET subscribe/{filter}", Login, subscribe, "Streams messages as Server-Sent Events, if the caller may read the filter").gives(EVENTS),
+        route("POST call/{subject}", Authenticated, call, "Sends a request, if the caller may write its subject; 503 if it did not run, 504 if the outcome is unknown").calls_service(),
+        route("GET subscribe/{filter}", Authenticated, subscribe, "Streams messages as Server-Sent Events, if the caller may read the filter").produces(EVENT_STREAM_TYPE),
     ]
 }
 
@@ -133,7 +133,7 @@ struct Request(CallQuery, Bytes);
 
 impl Input for Request {
     fn read(head: &Parts, body: Bytes) -> Result<Request> {
-        Ok(Request(query(head)?, body))
+        Ok(Request(parse_query(head)?, body))
     }
 
     fn describe(operation: &mut Operation<'_>) {
@@ -220,18 +220,18 @@ async fn list(call: Call, (): ()) -> Result<Json<All<DeclaredService>>> {
 }
 
 async fn declare(call: Call, Json(declaration): Json<Declaration>) -> Result<()> {
-    Ok(nats_agent(&call).declare_service(call.name("pattern"), declaration.into()).await?)
+    Ok(nats_agent(&call).declare_service(call.path_param("pattern"), declaration.into()).await?)
 }
 
 async fn delete(call: Call, Query(Deletion { purge }): Query<Deletion>) -> Result<()> {
     let stored_data = if purge { StoredData::Purge } else { StoredData::Keep };
-    Ok(nats_agent(&call).delete_service(call.name("pattern"), stored_data).await?)
+    Ok(nats_agent(&call).delete_service(call.path_param("pattern"), stored_data).await?)
 }
 
 async fn actors(call: Call, Query(query): Query<Busiest>) -> Result<Json<All<LiveActor>>> {
     Ok(Json(All {
         items: nats_agent(&call)
-            .live_actors(call.name("pattern"), limit(query.limit, 100)?)
+            .live_actors(call.path_param("pattern"), page_limit(query.limit, 100)?)
             .await?,
     }))
 }
@@ -248,24 +248,24 @@ async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Resu
     );
     let key = ["idempotency-key", "nats-msg-id"]
         .into_iter()
-        .find_map(|name| header(&call.head.headers, name));
+        .find_map(|name| header_text(&call.head.headers, name));
     if key.is_some_and(|key| !(1..=256).contains(&key.len())) {
         return Err(invalid("An Idempotency-Key or a Nats-Msg-Id has 1 to 256 ASCII characters."));
     }
 
-    let header_block =
-        Block::default().with_some("Content-Type", header(&call.head.headers, "content-type"));
+    let header_block = HeaderBlockBuilder::default()
+        .with_optional("Content-Type", header_text(&call.head.headers, "content-type"));
     match nats_agent(&call)
         .request(
-            call.name("subject"),
-            header_block.with_some(headers::MESSAGE_ID, key),
+            call.path_param("subject"),
+            header_block.with_optional(headers::MESSAGE_ID, key),
             &body,
             reply_timeout,
         )
         .await
     {
         Ok(reply) => Ok(to_http_response(reply)),
-        Err(error) if error.is(Kind::TimedOut) => Err(Code::TimedOut.says(error.message)),
+        Err(error) if error.is(Kind::TimedOut) => Err(Code::TimedOut.with_message(error.message)),
         Err(error) => Err(error.into()),
     }
 }
@@ -283,7 +283,7 @@ fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Respons
 
     let mut response = match status {
         Some(_) if payload.is_empty() => Code::ServiceFailed
-            .says(headers::get(&reply_headers, headers::ERROR).unwrap_or_default())
+            .with_message(headers::get(&reply_headers, headers::ERROR).unwrap_or_default())
             .respond(),
         _ => {
             let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&payload).is_ok();
@@ -295,7 +295,7 @@ fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Respons
                 BINARY
             };
 
-            let mut response = typed(guessed_type, payload.into());
+            let mut response = response_with_type(guessed_type, payload.into());
             // A worker must not serve a page under the console's origin.
             let is_media = |content_type: &&str| {
                 ["image/", "audio/", "video/"].iter().any(|kind| content_type.starts_with(kind))
@@ -303,13 +303,13 @@ fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Respons
             };
             headers::get(&reply_headers, "Content-Type")
                 .filter(is_media)
-                .inspect(|content_type| set(&mut response, "content-type", content_type));
+                .inspect(|content_type| set_header(&mut response, "content-type", content_type));
             response
         }
     };
 
     headers::get(&reply_headers, headers::ERROR)
-        .inspect(|text| set(&mut response, "nats-service-error", text));
+        .inspect(|text| set_header(&mut response, "nats-service-error", text));
     *response.status_mut() =
         status.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::OK);
     response
@@ -317,7 +317,10 @@ fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Respons
 
 /// Streams the messages that match a filter as server-sent events. The stream ends with the first failure.
 async fn subscribe(call: Call, (): ()) -> Result<Response> {
-    let state = (stream_place(&call)?, nats_agent(&call).subscribe(call.name("filter")).await?);
+    let state = (
+        acquire_stream_permit(&call)?,
+        nats_agent(&call).subscribe(call.path_param("filter")).await?,
+    );
     let events = stream::unfold(Some(state), |state| async move {
         let (stream_permit, mut subscription) = state?;
         let text = match timeout(IDLE_PERIOD, subscription.next()).await {
@@ -336,13 +339,13 @@ async fn subscribe(call: Call, (): ()) -> Result<Response> {
         Some((text, Some((stream_permit, subscription))))
     });
     let ready = stream::iter(["event: ready\ndata: {}\n\n".to_owned()]);
-    Ok(event_stream(Body::from_stream(ready.chain(events).map(Ok::<_, Infallible>))))
+    Ok(event_stream_response(Body::from_stream(ready.chain(events).map(Ok::<_, Infallible>))))
 }
 
 /// Converts a NATS message to the JSON of a server-sent event. A payload that is not UTF-8 is in `payload_base64`.
-fn to_event_json(message: &Owned) -> Value {
+fn to_event_json(message: &OwnedMessage) -> Value {
     let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    let header_map: Map<String, Value> = headers::all(&message.headers)
+    let header_map: Map<String, Value> = headers::entries(&message.headers)
         .map(|(name, value)| (lossy(name), lossy(value).into()))
         .collect();
     let mut event = json!({"subject": message.subject, "headers": header_map});

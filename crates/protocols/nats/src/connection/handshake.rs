@@ -12,8 +12,11 @@ use broker::security::{Caller, Entrance, random_text};
 use env::clock::timeout;
 use env::net::{Listener, Stream};
 use gateway::{Agent, Gateway};
-use listeners::{BEARER, Counts, Input, Limits, Output, Service, Serving, Tls, linger, websocket};
-use subjects::codec::{self, Op, ParseOutcome};
+use listeners::{
+    BEARER_USER, Counts, InputBuffer, Limits, OutputBuffer, Service, Serving, Tls, linger,
+    websocket,
+};
+use subjects::codec::{self, NatsOp, ParseOutcome};
 use tokio::io::AsyncWriteExt;
 
 use super::ClientConnection;
@@ -54,7 +57,7 @@ impl Server {
         let limits_gateway = gateway.clone();
         let limits = move |_| {
             let config = limits_gateway.config();
-            Limits::of_many(
+            Limits::capped_by_open_files(
                 &config,
                 (config.nats.connections_max, "nats.max.connections"),
                 open_files_max,
@@ -74,7 +77,7 @@ impl Server {
 
     /// Tells the cluster where clients reach this node.
     pub fn advertise(&self, address: String) {
-        self.gateway.part::<SubjectRouter>().advertise(address);
+        self.gateway.extension::<SubjectRouter>().advertise(address);
     }
 
     /// Serves the connections of a listener until the server stops.
@@ -105,8 +108,8 @@ impl Server {
     /// Tells the server's clients to move to other nodes, and stops serving.
     pub async fn stop(self) {
         self.service.close();
-        let router = self.gateway.part::<SubjectRouter>();
-        let health = match self.gateway.obstacle() {
+        let router = self.gateway.extension::<SubjectRouter>();
+        let health = match self.gateway.unavailable_reason() {
             None => NodeHealth::Serving,
             Some(_) => NodeHealth::Unavailable,
         };
@@ -125,7 +128,7 @@ async fn handshake(
     let gateway = &listener_info.gateway;
     let address = peer.ip().to_canonical();
     // A node that cannot serve just closes the socket, because an `-ERR` would make clients give the whole cluster up.
-    if let Some(unavailable_reason) = gateway.obstacle() {
+    if let Some(unavailable_reason) = gateway.unavailable_reason() {
         return Err(io::Error::other(unavailable_reason));
     }
 
@@ -137,7 +140,7 @@ async fn handshake(
         timeout(HANDSHAKE_TIME, set_up_transport(&listener_info, stream, tls, peer, &info)).await;
     let (mut stream, transport_auth) = greeted.ok_or(io::ErrorKind::TimedOut)??;
 
-    let mut input = Input::default();
+    let mut input = InputBuffer::default();
     let authentication = async {
         io::Result::Ok(match read_connect(&mut stream, &mut input).await? {
             Ok(connect) => authenticate(&listener_info, transport_auth, connect).await,
@@ -150,7 +153,7 @@ async fn handshake(
         Ok(admitted) => admitted,
         Err(text) => {
             tracing::debug!(%peer, reason = text, "NATS client refused");
-            let mut output = Output::default();
+            let mut output = OutputBuffer::default();
             put_error(&mut output, text);
             return Ok((Box::pin(linger(stream, output)), None));
         }
@@ -222,14 +225,14 @@ async fn set_up_transport(
 /// gets the defaults. The inner error is the text for `-ERR`.
 async fn read_connect(
     stream: &mut Stream,
-    input: &mut Input,
+    input: &mut InputBuffer,
 ) -> io::Result<Result<Connect, &'static str>> {
     loop {
         match codec::parse(input.bytes(), 0) {
-            Ok(ParseOutcome::Part(_)) => {
+            Ok(ParseOutcome::Incomplete(_)) => {
                 poll_fn(|context| input.poll_fill(context, stream)).await?;
             }
-            Ok(ParseOutcome::Whole(Op::Connect(json), _)) => {
+            Ok(ParseOutcome::Complete(NatsOp::Connect(json), _)) => {
                 return Ok(serde_json::from_slice(json).map_err(|_| "Parser Error"));
             }
             Ok(_) | Err(_) => return Ok(Ok(Connect::default())),
@@ -245,7 +248,7 @@ async fn authenticate(
 ) -> Result<(NatsAgent, Connect), &'static str> {
     let gateway = &listener_info.gateway;
     let (user, secret) = match &connect.auth_token {
-        Some(token) if connect.user.is_none() => (Some(BEARER), token.as_str()),
+        Some(token) if connect.user.is_none() => (Some(BEARER_USER), token.as_str()),
         _ => (connect.user.as_deref(), connect.pass.as_deref().unwrap_or_default()),
     };
     let caller = listeners::log_in(gateway.guard(), transport_auth, user, secret.as_bytes()).await;
@@ -257,7 +260,7 @@ async fn authenticate(
     let name = connect.name.as_deref().filter(|name| !name.is_empty()).unwrap_or("nats");
     let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
     let agent = NatsAgent::new(Agent::new(gateway.clone(), caller, name.into()));
-    if listener_info.connection_counts.refusal_of(agent.caller()).is_some() {
+    if listener_info.connection_counts.user_limit_error(agent.caller()).is_some() {
         return Err("Maximum Account Active Connections Exceeded");
     }
     Ok((agent, connect))

@@ -56,7 +56,7 @@ impl ListenerInfo {
         admission: Admission,
     ) -> Vec<u8> {
         let (mut addresses, is_shutting_down) =
-            self.gateway.part::<SubjectRouter>().advertised_addresses();
+            self.gateway.extension::<SubjectRouter>().advertised_addresses();
         // A remote client cannot reach a loopback address.
         if !client_ip.is_loopback() {
             addresses.retain(|address| {
@@ -67,7 +67,7 @@ impl ListenerInfo {
         // `ldm` is NATS's lame duck mode: the server is about to stop.
         let mut info = json!({
             "server_id": self.server_id,
-            "server_name": format!("walser-{}", self.gateway.node()),
+            "server_name": format!("walser-{}", self.gateway.node_id()),
             "version": env!("CARGO_PKG_VERSION"),
             "proto": 1,
             "go": "none",

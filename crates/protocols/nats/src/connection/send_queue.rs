@@ -4,7 +4,7 @@
 
 use std::task::Waker;
 
-use listeners::Output;
+use listeners::OutputBuffer;
 use parking_lot::Mutex;
 use subjects::{Message, codec, headers};
 
@@ -21,7 +21,7 @@ pub(crate) struct SendQueue {
 
 #[derive(Default)]
 pub(crate) struct SendQueueState {
-    pub output: Output,
+    pub output: OutputBuffer,
     /// The number of messages in `output`.
     pub messages: u64,
     /// The bytes that the task has taken and not sent yet.
@@ -43,15 +43,19 @@ impl SendQueue {
     }
 
     /// Adds the connection's own protocol lines, such as `PONG` and `-ERR`.
-    pub(crate) fn write(&self, write: impl FnOnce(&mut Output)) {
+    pub(crate) fn write(&self, write: impl FnOnce(&mut OutputBuffer)) {
         self.append(&mut self.state.lock(), write);
     }
 
     /// Appends to a connection's unsent bytes with `write`, and returns how full the queue is. If the queue is over its limit, it discards everything instead, and the connection will be closed as a slow consumer.
-    fn append(&self, queued: &mut SendQueueState, write: impl FnOnce(&mut Output)) -> BufferLevel {
+    fn append(
+        &self,
+        queued: &mut SendQueueState,
+        write: impl FnOnce(&mut OutputBuffer),
+    ) -> BufferLevel {
         let bytes = queued.dequeued_bytes + queued.output.len();
         if queued.has_overflowed || bytes > self.bytes_max {
-            queued.output = Output::default();
+            queued.output = OutputBuffer::default();
             queued.has_overflowed = true;
             return BufferLevel::Lagging;
         }
@@ -107,6 +111,6 @@ impl MessageSink for SendQueue {
     }
 }
 
-pub(crate) fn put_error(output: &mut Output, text: &str) {
+pub(crate) fn put_error(output: &mut OutputBuffer, text: &str) {
     output.tail().extend(["-ERR '", text, "'\r\n"].concat().as_bytes());
 }

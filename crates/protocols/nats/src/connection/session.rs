@@ -8,7 +8,7 @@ use std::task::Context;
 
 use broker::refusals;
 use subjects::Message;
-use subjects::codec::{self, Fault, Op, ParseOutcome};
+use subjects::codec::{self, NatsOp, NatsProtocolError, ParseOutcome};
 
 use super::send_queue::{SendQueue, put_error};
 use crate::driver::clients::OperationError;
@@ -102,26 +102,28 @@ impl Session {
                 break Ok(ReadStep::Yield);
             }
             match codec::parse(rest, self.options.payload_max) {
-                Ok(ParseOutcome::Whole(op, len)) if self.pause.is_none() => {
+                Ok(ParseOutcome::Complete(op, len)) if self.pause.is_none() => {
                     match self.execute(op) {
                         Ok(()) => rest = &rest[len..],
                         Err(reason) => break Err(reason),
                     }
                 }
-                Ok(ParseOutcome::Whole(_, len) | ParseOutcome::Part(len)) => {
+                Ok(ParseOutcome::Complete(_, len) | ParseOutcome::Incomplete(len)) => {
                     break Ok(ReadStep::Operation { len_max: len });
                 }
                 // The error is reported in order, after the pause.
                 Err(_) if self.pause.is_some() => break Ok(ReadStep::Operation { len_max: 0 }),
                 Err(error) => {
                     match error {
-                        Fault::LargePayload => {
-                            refusals::note(
+                        NatsProtocolError::PayloadTooLarge => {
+                            refusals::record_limit_hit(
                                 "nats",
                                 &"a message is larger than nats.max.payload.bytes",
                             );
                         }
-                        Fault::LongLine => refusals::note("nats", &error.text()),
+                        NatsProtocolError::LineTooLong => {
+                            refusals::record_limit_hit("nats", &error.text())
+                        }
                         _ => {}
                     }
                     break Err(CloseReason::Error(error.text()));
@@ -132,17 +134,17 @@ impl Session {
     }
 
     /// Executes one NATS operation of the client. An error closes the connection.
-    fn execute(&mut self, op: Op<'_>) -> Result<(), CloseReason> {
-        if matches!(op, Op::Connect(_) | Op::Publish(_) | Op::Unsubscribe(..)) {
+    fn execute(&mut self, op: NatsOp<'_>) -> Result<(), CloseReason> {
+        if matches!(op, NatsOp::Connect(_) | NatsOp::Publish(_) | NatsOp::Unsubscribe(..)) {
             self.send_ok();
         }
 
         match op {
-            Op::Publish(message) => self.publish(message),
-            Op::Subscribe { filter, queue, sid } => self.subscribe(sid, filter, queue),
-            Op::Unsubscribe(sid, messages_max) => self.client.unsubscribe(sid, messages_max),
+            NatsOp::Publish(message) => self.publish(message),
+            NatsOp::Subscribe { filter, queue, sid } => self.subscribe(sid, filter, queue),
+            NatsOp::Unsubscribe(sid, messages_max) => self.client.unsubscribe(sid, messages_max),
             // A `PONG` promises that the earlier subscriptions and publishes have taken effect.
-            Op::Ping => match self.client.flush() {
+            NatsOp::Ping => match self.client.flush() {
                 None => self.pong(),
                 Some(flush) => {
                     self.pause = Some(flush);
@@ -150,9 +152,11 @@ impl Session {
                 }
             },
             // The handshake has read the options.
-            Op::Connect(_) | Op::Pong | Op::Ok | Op::Info(_) => {}
-            Op::Error(_) => return Err(CloseReason::Closed),
-            Op::Deliver(..) => return Err(CloseReason::Error(Fault::Unknown.text())),
+            NatsOp::Connect(_) | NatsOp::Pong | NatsOp::Ok | NatsOp::Info(_) => {}
+            NatsOp::Error(_) => return Err(CloseReason::Closed),
+            NatsOp::Deliver(..) => {
+                return Err(CloseReason::Error(NatsProtocolError::UnknownOperation.text()));
+            }
         }
         Ok(())
     }
@@ -184,7 +188,7 @@ impl Session {
             }
             Err(OperationError::Invalid) => self.send_error("Invalid Subject"),
             Err(OperationError::TooMany) => {
-                refusals::note(
+                refusals::record_limit_hit(
                     "nats",
                     &"a connection has nats.max.subscriptions, or its user has too many subscriptions or timers",
                 );

@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use broker::TopicImage;
-use broker::budget::Tally;
+use broker::budget::ResponseAccount;
 use futures_util::future::join_all;
 use gateway::limits::PACKED_BYTES_MAX;
-use gateway::{Flow, Kind, Result};
+use gateway::{Kind, Result, WriteFlow};
 use parking_lot::Mutex;
 use records::{BatchBuilder, Codec, Timestamp};
 use serde_json::json;
-use subjects::{Message, Owned, headers};
+use subjects::{Message, OwnedMessage, headers};
 use tokio::sync::Notify;
 
 use super::router::SubjectRouter;
@@ -39,16 +39,16 @@ struct State {
     waiting: VecDeque<PendingEvent>,
     /// The size of the waiting events and of those in flight. A task runs while this is not zero.
     bytes: usize,
-    memory: Tally,
+    memory: ResponseAccount,
     /// Set once the cluster has fenced this node during a flow, an ordered sequence of writes. All later events use that flow too, and so fail.
-    fenced_flow: Option<Flow>,
+    fenced_flow: Option<WriteFlow>,
 }
 
 /// A published message that a service stores in a topic.
 pub(crate) struct PendingEvent {
     pub pattern: Arc<str>,
     pub topic: Arc<str>,
-    pub message: Owned,
+    pub message: OwnedMessage,
 }
 
 impl PendingEvent {
@@ -62,8 +62,8 @@ impl PendingEvent {
             name.get(..14).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"Nats-Expected-"))
         };
         let mut conditions =
-            headers::all(&self.message.headers).filter(|(name, _)| is_condition(name));
-        Kind::Invalid.unless(
+            headers::entries(&self.message.headers).filter(|(name, _)| is_condition(name));
+        Kind::Invalid.ensure(
             conditions.all(|(name, value)| {
                 name.eq_ignore_ascii_case(b"Nats-Expected-Stream") && value == self.topic.as_bytes()
             }),
@@ -87,7 +87,7 @@ impl AppendQueue {
         let state = State {
             waiting: VecDeque::new(),
             bytes: 0,
-            memory: agent.gateway().budget().tally(),
+            memory: agent.gateway().budget().response_account(),
             fenced_flow: None,
         };
         AppendQueue { agent, sink, state: Mutex::new(state), drained: Notify::new() }
@@ -97,7 +97,7 @@ impl AppendQueue {
     pub(crate) fn push(self: &Arc<AppendQueue>, event: PendingEvent) {
         let mut state = self.state.lock();
         if state.bytes == 0 {
-            let flow = state.fenced_flow.clone().unwrap_or_else(|| self.agent.flow());
+            let flow = state.fenced_flow.clone().unwrap_or_else(|| self.agent.new_write_flow());
             self.router().internal_client().spawn(self.clone().run(flow));
         }
         state.bytes += event.size();
@@ -121,11 +121,11 @@ impl AppendQueue {
     }
 
     /// Appends a connection's queued messages batch by batch, until none is left. `flow` keeps the writes in order, and fails them once the cluster has fenced this node. Then the connection is closed.
-    async fn run(self: Arc<AppendQueue>, flow: Flow) {
+    async fn run(self: Arc<AppendQueue>, flow: WriteFlow) {
         loop {
             let events = self.take_next_batch();
             self.store_batch(&flow, &events).await;
-            if flow.require_epoch().is_err() {
+            if flow.require_not_fenced().is_err() {
                 self.state.lock().fenced_flow = Some(flow.clone());
                 if let Some(sink) = self.sink.upgrade() {
                     sink.notify(NodeEvent::Close);
@@ -135,7 +135,7 @@ impl AppendQueue {
             let mut state = self.state.lock();
             let bytes = state.bytes - events.iter().map(PendingEvent::size).sum::<usize>();
             state.bytes = bytes;
-            state.memory.count(bytes);
+            state.memory.set_bytes(bytes);
             self.drained.notify_one();
             if bytes == 0 {
                 return state.waiting.shrink_to_fit();
@@ -151,7 +151,7 @@ impl AppendQueue {
         let mut events = Vec::<PendingEvent>::new();
         let mut bytes = 0;
         let total_bytes = state.bytes;
-        state.memory.count(total_bytes);
+        state.memory.set_bytes(total_bytes);
 
         while let Some(next) = state.waiting.pop_front_if(|next| {
             let fits = bytes + next.size() <= PACKED_BYTES_MAX && next.message_id().is_none();
@@ -166,7 +166,7 @@ impl AppendQueue {
     }
 
     /// Appends messages of one topic to the partitions that their subjects hash to, and replies to each. `flow` keeps the connection's writes in order.
-    async fn store_batch(&self, flow: &Flow, batch: &[PendingEvent]) {
+    async fn store_batch(&self, flow: &WriteFlow, batch: &[PendingEvent]) {
         let Some(first) = batch.first() else { return };
         let topic = match self.agent.gateway().topic(&first.topic) {
             Ok(topic) => topic,
@@ -193,7 +193,7 @@ impl AppendQueue {
     /// Appends messages to one partition, and replies to each. If the batch is rejected as invalid or too large, it tries them one by one. `flow` keeps the connection's writes in order.
     async fn store_in_partition(
         &self,
-        flow: &Flow,
+        flow: &WriteFlow,
         partition: (&TopicImage, i32),
         events: Vec<&PendingEvent>,
     ) {
@@ -217,7 +217,7 @@ impl AppendQueue {
     /// Appends messages to a partition as one batch, and returns the first offset. A message with a `Nats-Msg-Id` is written idempotently. `flow` keeps the connection's writes in order.
     async fn append(
         &self,
-        flow: &Flow,
+        flow: &WriteFlow,
         partition: (&TopicImage, i32),
         events: &[&PendingEvent],
     ) -> Result<i64> {
@@ -228,13 +228,14 @@ impl AppendQueue {
             record::append_message(&mut batch, now, &event.message.view());
         }
 
-        let batch = batch.build().map_err(|error| Kind::TooLarge.because(error))?;
+        let batch = batch.build().map_err(|error| Kind::TooLarge.error(error))?;
         let appended = match events.first().and_then(|event| event.message_id()) {
             // The prefix keeps these ids apart from the idempotency keys of HTTP, whose records have another content.
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
-                let write =
-                    |deadlines| self.agent.append_keyed(partition, batch, &key, 0, deadlines);
+                let write = |deadlines| {
+                    self.agent.append_with_idempotency_key(partition, batch, &key, 0, deadlines)
+                };
                 flow.write((&partition.0.name, partition.1), write).await
             }
             None => {
@@ -278,7 +279,7 @@ impl AppendQueue {
                     ),
                 ),
                 Err(error) => {
-                    error.note_limit("nats");
+                    error.record_if_limit_exceeded("nats");
                     let code = match error.kind {
                         Kind::TooLarge => 413,
                         Kind::NoTopic => 503,
@@ -286,7 +287,7 @@ impl AppendQueue {
                         _ => 504,
                     };
                     let body = json!({"error": {"code": code, "err_code": 10077, "description": error.message}});
-                    (headers::error(code, &error.message), body.to_string())
+                    (headers::error_block(code, &error.message), body.to_string())
                 }
             };
 

@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use actors::{Call, Effect, Shard, Ticket, Turn, World};
+use actors::{ActorShard, Call, Effect, ServiceRegistry, Ticket, Turn};
 use broker::NodeId;
 use broker::internal::ACTORS_TOPIC;
 use subjects::service::{Keyed, Mode};
-use subjects::{Message, Peer, RESULTS};
+use subjects::{CALL_RESULT_PREFIX, Message, Peer};
 
 use super::router::SubjectRouter;
 use super::routing::DeliveryKind;
@@ -23,8 +23,8 @@ use crate::metrics::DropReason;
 /// Stands for the shard in the reply subject of a tick.
 pub(crate) const TICK: &str = "tick";
 
-impl World for SubjectRouter {
-    fn service(&self, pattern: &str) -> Option<Keyed> {
+impl ServiceRegistry for SubjectRouter {
+    fn service_options(&self, pattern: &str) -> Option<Keyed> {
         if let Mode::Keyed(options) = self.table.read().services.get(pattern)? {
             Some(*options)
         } else {
@@ -33,7 +33,12 @@ impl World for SubjectRouter {
     }
 
     /// Chooses the worker, a member of a queue group, for an actor's call: `current` if it can still serve the subject, and otherwise any other. It takes `avoided`, or a worker that keeps timing out, only if there is no other.
-    fn worker(&self, subject: &str, current: Option<Peer>, avoided: Option<Peer>) -> Option<Peer> {
+    fn choose_worker(
+        &self,
+        subject: &str,
+        current: Option<Peer>,
+        avoided: Option<Peer>,
+    ) -> Option<Peer> {
         let table = self.table.read();
         let selection = table.subject_tree.select(subject);
         let can_work =
@@ -59,7 +64,7 @@ impl World for SubjectRouter {
         unchanged.or_else(replacement).map(|member| member.connection(self.node_id))
     }
 
-    fn note_timeout(&self, worker: Peer) {
+    fn record_timeout(&self, worker: Peer) {
         self.worker_timeouts.record_timeout(worker, self.internal_client().router.now());
     }
 }
@@ -73,7 +78,7 @@ impl SubjectRouter {
     pub(crate) async fn serve_actors(self: Arc<SubjectRouter>) {
         let run_job = |shard_index, job| match job {
             ShardJob::Tick => {
-                _ = self.update_shard(shard_index, Shard::tick, &mut DeliveryBatch::default());
+                _ = self.update_shard(shard_index, ActorShard::tick, &mut DeliveryBatch::default());
             }
             ShardJob::Send(effects) => {
                 self.send_effects(shard_index, effects, &mut DeliveryBatch::default());
@@ -91,7 +96,7 @@ impl SubjectRouter {
     pub(crate) fn route_call(&self, call: Call, batch: &mut DeliveryBatch) {
         // A node that wakes from a freeze must not forward calls, because their caller may have made newer ones elsewhere.
         let is_in_cluster =
-            !self.node().is_cut_off() && self.node().image().is_alive(self.node().id);
+            !self.node().is_cut_off_from_quorum() && self.node().image().is_alive(self.node().id);
         let shard_index =
             if is_in_cluster { self.actors().partition_of(&call.actor) } else { None };
         match shard_index.and_then(|index| Some((index, self.shard_leader(index)?))) {
@@ -118,7 +123,7 @@ impl SubjectRouter {
             shard_index,
             |shard, turn| {
                 if let Some(call) = call.take() {
-                    shard.call(call, turn);
+                    shard.enqueue_call(call, turn);
                 }
             },
             batch,
@@ -132,7 +137,7 @@ impl SubjectRouter {
     pub(crate) fn reject_call(&self, call: &Call, batch: &mut DeliveryBatch) {
         DropReason::NoLeader.record();
         if let Some(reply) =
-            call.failure(503, "The actor's partition has no leader that can take calls.")
+            call.error_reply(503, "The actor's partition has no leader that can take calls.")
         {
             self.send_broker_reply(reply.view(), batch);
         }
@@ -179,9 +184,9 @@ impl SubjectRouter {
         };
         // A worker that responds is no longer considered unresponsive.
         self.worker_timeouts.forget(|peer| peer == worker && response.is_some());
-        let change = |shard: &mut Shard, turn: &mut Turn<'_>| match response {
-            Some(response) => shard.answer(worker, ticket, &response, turn),
-            None => shard.decline(worker, ticket, turn),
+        let change = |shard: &mut ActorShard, turn: &mut Turn<'_>| match response {
+            Some(response) => shard.handle_response(worker, ticket, &response, turn),
+            None => shard.handle_undelivered(worker, ticket, turn),
         };
         self.update_shard(shard_index, change, batch);
     }
@@ -193,7 +198,7 @@ impl SubjectRouter {
         for shard_index in self.actors().leader_partitions() {
             self.update_shard(
                 shard_index,
-                |shard, turn| shard.leave(&is_gone, turn),
+                |shard, turn| shard.handle_disconnects(&is_gone, turn),
                 &mut DeliveryBatch::default(),
             );
         }
@@ -203,7 +208,7 @@ impl SubjectRouter {
     pub(crate) fn update_shard(
         &self,
         shard_index: i32,
-        change: impl FnOnce(&mut Shard, &mut Turn<'_>),
+        change: impl FnOnce(&mut ActorShard, &mut Turn<'_>),
         batch: &mut DeliveryBatch,
     ) -> bool {
         self.actors()
@@ -225,7 +230,8 @@ impl SubjectRouter {
                     _ = self.send_data(node, &Signal::Notice(id, message.view()), batch);
                 }
                 Effect::Call(worker, ticket, message) => {
-                    let reply = format!("{RESULTS}{}.{shard_index}.{ticket}", self.node_id);
+                    let reply =
+                        format!("{CALL_RESULT_PREFIX}{}.{shard_index}.{ticket}", self.node_id);
                     if !self.send_to_worker(
                         worker,
                         Message { reply: &reply, ..message.view() },
@@ -233,7 +239,7 @@ impl SubjectRouter {
                     ) {
                         let further_effects =
                             self.actors().update(shard_index, self, |shard, turn| {
-                                shard.decline(worker, ticket, turn);
+                                shard.handle_undelivered(worker, ticket, turn);
                             });
                         effects.extend(further_effects.into_iter().flatten());
                     }
@@ -289,7 +295,7 @@ impl SubjectRouter {
         let selection = table.subject_tree.select(message.subject);
         let subscriptions = selection
             .members(None, Some(self.node_id), 0)
-            .chain(selection.plain())
+            .chain(selection.ungrouped())
             .filter_map(Subscriber::as_local);
         subscriptions
             .filter(|subscription| subscription.client.id == connection_id)
@@ -299,6 +305,6 @@ impl SubjectRouter {
 
 /// Splits the subject of a worker's response into the node, the shard and the ticket that identifies the call.
 fn parse_response_subject(subject: &str) -> Option<(i32, &str, &str)> {
-    let mut tokens = subject.strip_prefix(RESULTS)?.splitn(3, '.');
+    let mut tokens = subject.strip_prefix(CALL_RESULT_PREFIX)?.splitn(3, '.');
     Some((tokens.next()?.parse().ok()?, tokens.next()?, tokens.next()?))
 }

@@ -54,7 +54,7 @@ pub(crate) struct Subscription {
     /// The subscription ends once it has delivered this many messages.
     pub max_messages: AtomicU64,
     /// Counts the subscription's size against the node's limit for as long as it exists.
-    pub _memory: broker::security::Portion,
+    pub _memory: broker::security::PoolReservation,
 }
 
 /// The inboxes that a connection may reply to, as hashes in two generations.

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::clock::{sleep, timeout};
-use gateway::following::{EpochBoundary, FollowOutcome};
-use gateway::limits::{RETRY_PAUSE, SPREAD_WAIT};
+use gateway::following::{EpochBoundary, ReadOutcome};
+use gateway::limits::{RETRY_BACKOFF, SPREAD_WAIT};
 use gateway::stored;
-use gateway::{Position, Result, Stored};
+use gateway::{Position, Result, StoredRecord};
 use subjects::Message;
 use subjects::service::Mode;
 
@@ -88,7 +88,7 @@ impl SubjectRouter {
                 }) {
                     let progress = FeedProgress {
                         position: table.followed_topics.contains(&pattern_and_topic).then_some(0),
-                        epoch: self.internal_client.epoch(id),
+                        epoch: self.internal_client.leader_epoch(id),
                         ..FeedProgress::default()
                     };
                     let feed = Arc::new(PartitionFeed {
@@ -139,7 +139,7 @@ impl SubjectRouter {
                     error = error.message,
                     "cannot follow a partition for subscribers of subjects; trying again"
                 );
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
             }
             // The connections send this chunk before the next one comes.
             tokio::task::yield_now().await;
@@ -155,20 +155,23 @@ impl SubjectRouter {
             (progress.position, progress.epoch)
         };
         let Some(fetch_offset) = fetch_offset else {
-            let end = self.internal_client().locate(feed.partition, Position::End).await?;
+            let end = self.internal_client().resolve_offset(feed.partition, Position::End).await?;
             let mut progress = feed.progress.lock();
             progress.position = Some(end);
-            progress.epoch = self.internal_client.epoch(feed.partition);
+            progress.epoch = self.internal_client.leader_epoch(feed.partition);
             return Ok(());
         };
 
-        let fetch =
-            self.internal_client().feed(feed.partition, (fetch_offset, last_epoch), FETCH_WAIT);
+        let fetch = self.internal_client().read_for_subscribers(
+            feed.partition,
+            (fetch_offset, last_epoch),
+            FETCH_WAIT,
+        );
         let (fetched, epoch) = match timeout(2 * FETCH_WAIT, fetch).await.transpose()? {
             // The response may have been lost with a link, so fetch again.
             None => return Ok(()),
-            Some(FollowOutcome::Records(fetched, epoch)) => (fetched, epoch),
-            Some(FollowOutcome::Cut(EpochBoundary { end, epoch })) => {
+            Some(ReadOutcome::Records(fetched, epoch)) => (fetched, epoch),
+            Some(ReadOutcome::Truncated(EpochBoundary { end_offset: end, epoch })) => {
                 let mut progress = feed.progress.lock();
                 progress.position = Some(fetch_offset.min(end));
                 progress.epoch = epoch;
@@ -206,13 +209,14 @@ impl SubjectRouter {
     fn with_delivery<T>(
         &self,
         feed: &PartitionFeed,
-        stored: &Stored,
+        stored: &StoredRecord,
         deliver: impl FnOnce(&Delivery<'_>) -> T,
     ) -> T {
-        let record = stored::parse(&stored.record);
+        let record = stored::parse_record(&stored.record);
         let subject = record::subject_of(&feed.pattern, &record);
         let topic_partition = (&*feed.topic, stored.partition);
-        let id = messages::full_id_of(&record, topic_partition, stored.offset, stored.timestamp);
+        let id =
+            messages::full_message_id(&record, topic_partition, stored.offset, stored.timestamp);
         let headers = record::headers_of(&record, &id, stored.partition, stored.offset);
         let message = Message {
             subject: &subject,
@@ -237,11 +241,11 @@ impl SubjectRouter {
         let topic = &*feed.topic;
         let selection = table.subject_tree.select(subject);
         let ungrouped = selection
-            .plain()
+            .ungrouped()
             .filter_map(Subscriber::as_local)
             .filter(|subscription| self.may_read(&subscription.client.identity, subject, topic));
         let members = selection
-            .groups()
+            .queue_groups()
             .into_iter()
             .filter_map(|group| self.choose_local_member(table, group, subject, topic));
 
@@ -320,20 +324,23 @@ impl SubjectRouter {
             };
 
             let fetch = || async {
-                let _permit = self.internal_client.turn(feed.partition, cursor).await;
-                self.internal_client().follow(feed.partition, (cursor, epoch), Duration::ZERO).await
+                let _permit =
+                    self.internal_client.acquire_catch_up_permit(feed.partition, cursor).await;
+                self.internal_client()
+                    .read_at_position(feed.partition, (cursor, epoch), Duration::ZERO)
+                    .await
             };
             // The fetch counts against the node's memory for deliveries.
-            match stored::within(
+            match stored::read_within_budget(
                 self.budget
                     .deliveries()
-                    .room_for(&subscription.client.identity.principal, &feed.topic),
-                FollowOutcome::messages,
+                    .new_reservation_for(&subscription.client.identity.principal, &feed.topic),
+                ReadOutcome::messages,
                 fetch,
             )
             .await
             {
-                Ok(FollowOutcome::Records(read, _)) if read.offset != cursor => {
+                Ok(ReadOutcome::Records(read, _)) if read.offset != cursor => {
                     if read.is_early {
                         DropReason::DeletedByRetention.record();
                     }
@@ -343,7 +350,7 @@ impl SubjectRouter {
                         .deliver_missed(&feed, &subscription, missed)
                         .unwrap_or(read.offset.min(end));
                 }
-                _ => sleep(RETRY_PAUSE).await,
+                _ => sleep(RETRY_BACKOFF).await,
             }
             tokio::task::yield_now().await;
         }
@@ -354,7 +361,7 @@ impl SubjectRouter {
         &self,
         feed: &PartitionFeed,
         subscription: &Arc<Subscription>,
-        records: impl Iterator<Item = &'a Stored>,
+        records: impl Iterator<Item = &'a StoredRecord>,
     ) -> Option<i64> {
         let mut batch = DeliveryBatch::default();
         let table = self.table.read();

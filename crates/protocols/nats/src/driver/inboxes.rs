@@ -72,7 +72,7 @@ impl InboxOwners {
     /// The inboxes of single requests are many, so they leave half of the limit to those with a wildcard.
     fn release(&mut self, inbox: &str, last_interest: &Interest) {
         let Some((inbox, (principal, _))) = self.subscribed.remove_entry(inbox) else { return };
-        let reserved_max = if subjects::is_subject(&last_interest.filter) {
+        let reserved_max = if subjects::is_valid_subject(&last_interest.filter) {
             RESERVED_PER_USER_MAX / 2
         } else {
             RESERVED_PER_USER_MAX

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use broker::access::{Action, Resource};
 use futures_util::future::BoxFuture;
 use gateway::{Agent, Gateway, Kind, Result};
-use insight::permission::{PermissionQuery, Verdict};
-use insight::{Inspect, Inspector, Need, Question, Reader, RoutePlan, Step};
+use insight::permission::{PermissionDecision, PermissionQuery};
+use insight::{
+    Inspect, Inspector, Question, ReaderBacklog, RequiredPermission, RoutePlan, RouteStep,
+};
 use subjects::service::Mode;
 
 use crate::driver::router::SubjectRouter;
@@ -23,26 +25,33 @@ pub(crate) struct SubjectInspector(pub Arc<SubjectRouter>);
 
 impl Inspect for SubjectInspector {
     /// Reports the reminders (stored timers) of this node's actors as one consumer for each service, whose backlog counts them as running, due or delayed. Reports nothing unless `includes_all` is set.
-    fn readers<'a>(
+    fn reader_backlogs<'a>(
         &'a self,
         inspector: &'a Inspector,
         includes_all: bool,
-    ) -> BoxFuture<'a, Vec<Reader>> {
+    ) -> BoxFuture<'a, Vec<ReaderBacklog>> {
         Box::pin(async move {
-            let now_ms = inspector.remote.now_ms();
-            let mut services = BTreeMap::<String, Reader>::new();
-            inspector.remote.drivers.look(|HostedActors { shard, .. }| {
+            let now_ms = inspector.internal_client.now_ms();
+            let mut services = BTreeMap::<String, ReaderBacklog>::new();
+            inspector.internal_client.drivers.for_each_machine(|HostedActors { shard, .. }| {
                 for (service, due_ms, is_running) in
                     includes_all.then(|| shard.reminders()).into_iter().flatten()
                 {
                     if !services.contains_key(service) {
                         services.insert(
                             service.to_owned(),
-                            Reader::new("reminders", service, None, Need::Cluster),
+                            ReaderBacklog::new(
+                                "reminders",
+                                service,
+                                None,
+                                RequiredPermission::Cluster,
+                            ),
                         );
                     }
 
-                    let Some(Reader { backlog, .. }) = services.get_mut(service) else { continue };
+                    let Some(ReaderBacklog { backlog, .. }) = services.get_mut(service) else {
+                        continue;
+                    };
                     let is_due = due_ms <= now_ms;
                     *backlog.in_flight.get_or_insert(0) += i64::from(is_running);
                     *backlog.waiting.get_or_insert(0) += i64::from(is_due && !is_running);
@@ -56,21 +65,26 @@ impl Inspect for SubjectInspector {
     }
 
     /// Explains whether the ACLs allow an action on NATS subjects. `None` if the query is about another kind of resource.
-    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
-        let subject = query.resource().subjects()?;
+    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<PermissionDecision> {
+        let subject = query.resource().nats_filter()?;
         if query.action == Action::Read && needs_no_read_permission(subject) {
             let reason = "inboxes and notices need no ACL, and reach only their own user".into();
-            return Some(Verdict { allowed: true, reason });
+            return Some(PermissionDecision { allowed: true, reason });
         }
 
         let image = gateway.image();
         // A worker's permission is about the service, and not about the topic of its events.
         let is_worker_permission = query.action == Action::Alter;
         let topic = if is_worker_permission { "" } else { image.services().topic_of(subject) };
-        Some(gateway.guard().explain_subjects(query.who(), query.action, (subject, topic)).into())
+        Some(
+            gateway
+                .guard()
+                .explain_nats_subject(query.principal_and_address(), query.action, (subject, topic))
+                .into(),
+        )
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
+    fn plan_route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
         (question.protocol == "nats").then(|| self.explain_route(agent, question))
     }
 }
@@ -79,18 +93,19 @@ impl SubjectInspector {
     /// Explains where a message on a subject would go: its service, its subscribers, and the filters that nearly match.
     fn explain_route(&self, agent: &Agent, query: &Question) -> Result<RoutePlan> {
         let is_subject = |text: &&str| {
-            subjects::is_filter(text) && !text.split('.').any(|token| token == "*" || token == ">")
+            subjects::is_valid_filter(text)
+                && !text.split('.').any(|token| token == "*" || token == ">")
         };
         let subject = query.to.as_deref().or(query.key.as_deref()).filter(is_subject);
         let subject =
-            subject.ok_or_else(|| Kind::Invalid.because("Give a subject without * and >."))?;
+            subject.ok_or_else(|| Kind::Invalid.error("Give a subject without * and >."))?;
         agent.require(Action::Describe, Resource::CLUSTER)?;
 
         let table = self.0.table.read();
         let mut plan = RoutePlan::default();
         let selection = table.subject_tree.select(subject);
-        let service = table.services.of(subject);
-        let has_workers = !selection.groups().is_empty();
+        let service = table.services.find_covering(subject);
+        let has_workers = !selection.queue_groups().is_empty();
         if let Some((pattern, mode)) = service {
             let (gets_message, reason) = match mode {
                 Mode::Bound(topic) => {
@@ -100,11 +115,13 @@ impl SubjectInspector {
                 _ if has_workers => (true, "one of its workers gets the call"),
                 _ => (false, "no worker subscribes to it in a queue group"),
             };
-            plan.steps.push(Step::new("service", pattern, gets_message, reason));
+            plan.steps.push(RouteStep::new("service", pattern, gets_message, reason));
         }
 
-        let subscribers =
-            selection.plain().chain(selection.members(None, None, 0)).take(LISTED_SUBSCRIBERS_MAX);
+        let subscribers = selection
+            .ungrouped()
+            .chain(selection.members(None, None, 0))
+            .take(LISTED_SUBSCRIBERS_MAX);
         plan.steps.extend(subscribers.map(|member| {
             let (filter, queue) = match member {
                 Subscriber::Local(subscription) => (&subscription.filter, &subscription.queue),
@@ -124,7 +141,7 @@ impl SubjectInspector {
                 ),
                 None => format!("its filter '{filter}' matches"),
             };
-            Step::new(
+            RouteStep::new(
                 "subscriber",
                 &format!("{} at {}", identity.principal, identity.address),
                 may_read,
@@ -134,7 +151,7 @@ impl SubjectInspector {
 
         if plan.steps.is_empty() {
             let gets_message = false;
-            plan.steps.push(Step::new(
+            plan.steps.push(RouteStep::new(
                 "subject",
                 subject,
                 gets_message,
@@ -145,7 +162,7 @@ impl SubjectInspector {
         let remote_interests = table.remote_nodes.values().flat_map(|node| node.interests.values());
         let near_misses =
             table.local_interests.values().chain(remote_interests).filter(|interest| {
-                insight::route::is_near(&interest.filter, subject, '.')
+                insight::route::is_near_miss(&interest.filter, subject, '.')
                     && subjects::inbox_of(&interest.filter).is_none()
                     && !subjects::covers(&interest.filter, subject)
             });
@@ -153,7 +170,7 @@ impl SubjectInspector {
             let identity =
                 format!("{} at {}", interest.identity.principal, interest.identity.address);
             let gets_message = false;
-            Step::new(
+            RouteStep::new(
                 "subscriber",
                 &identity,
                 gets_message,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::{Figures, Shard, Turn};
+use actors::{ActorShard, ServiceStats, Turn};
 use env::clock::{sleep, timeout};
 use gateway::limits::SPREAD_WAIT;
 
@@ -41,7 +41,7 @@ impl SubjectRouter {
             NodeRequest::LiveActors(pattern, count) => {
                 let mut busiest = Vec::new();
                 self.actors().for_each_shard(|shard| {
-                    let mut of_shard = Vec::from_iter(shard.live(&pattern));
+                    let mut of_shard = Vec::from_iter(shard.live_actors(&pattern));
                     keep_busiest(&mut of_shard, count);
                     busiest.extend(
                         of_shard
@@ -54,8 +54,8 @@ impl SubjectRouter {
             }
             NodeRequest::Purge(pattern, shard_index) => {
                 let mut had_records = false;
-                let purge = |shard: &mut Shard, turn: &mut Turn<'_>| {
-                    shard.purge(&pattern, turn);
+                let purge = |shard: &mut ActorShard, turn: &mut Turn<'_>| {
+                    shard.purge_service(&pattern, turn);
                     had_records = !turn.effects.records.is_empty();
                 };
                 let is_done = self.update_shard(shard_index, purge, &mut DeliveryBatch::default())
@@ -71,7 +71,8 @@ impl SubjectRouter {
 
     /// Returns once this node routes by this version of the cluster metadata, follows the topics that its subscribers need, and has loaded the actor shards that it leads.
     async fn wait_for_metadata_version(self: &Arc<SubjectRouter>, version: u64) {
-        let _ = self.node().applied.subscribe().wait_for(|applied| *applied >= version).await;
+        let _ =
+            self.node().applied_version.subscribe().wait_for(|applied| *applied >= version).await;
         self.apply_metadata();
         self.wait_for_feed_positions(">").await;
         // An empty change succeeds exactly if the shard is ready.
@@ -83,21 +84,21 @@ impl SubjectRouter {
     }
 
     /// The stats of each service on this node, summed over its actor shards, its push timers and its services without actors.
-    fn service_stats(&self) -> BTreeMap<Arc<str>, Figures> {
+    fn service_stats(&self) -> BTreeMap<Arc<str>, ServiceStats> {
         let mut totals = self.service_counters.lock().stats.clone();
         let mut add = |pattern: &str, stats| {
-            let sum: &mut Figures = totals.entry(pattern.into()).or_default();
+            let sum: &mut ServiceStats = totals.entry(pattern.into()).or_default();
             *sum = *sum + stats;
         };
         self.actors().for_each_shard(|shard| {
-            shard.figures().for_each(|(pattern, stats)| add(pattern, stats));
+            shard.stats().for_each(|(pattern, stats)| add(pattern, stats));
         });
 
         let table = self.table.read();
         for timer in
             table.timers.values().filter(|timer| self.owns_timer(&table, &timer.state.subject))
         {
-            add(&timer.state.pattern, Figures { live: 1, ..Figures::default() });
+            add(&timer.state.pattern, ServiceStats { live: 1, ..ServiceStats::default() });
         }
         totals
     }
@@ -109,7 +110,7 @@ impl SubjectRouter {
         let moving_average = |rate: f64, current: u64, previous: u64| {
             (rate + current.saturating_sub(previous) as f64 / BEAT_PERIOD.as_secs_f64()) / 2.0
         };
-        let measure = |(pattern, current): (Arc<str>, Figures)| {
+        let measure = |(pattern, current): (Arc<str>, ServiceStats)| {
             let (previous, [calls, errors]) =
                 counters.rates.get(&pattern).copied().unwrap_or_default();
             (

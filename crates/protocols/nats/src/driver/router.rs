@@ -9,15 +9,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use actors::Figures;
+use actors::ServiceStats;
 use broker::budget::Budget;
-use broker::security::Guard;
+use broker::security::SecurityGuard;
 use broker::{Node, NodeId};
 use env::clock::{sleep, timeout};
-use gateway::Remote;
-use gateway::limits::OBSTACLE_TIME_MAX;
+use gateway::InternalClient;
+use gateway::limits::UNAVAILABLE_TIME_MAX;
 use parking_lot::{Mutex, RwLock};
-use subjects::{Owned, Peer};
+use subjects::{OwnedMessage, Peer};
 use tokio::sync::{Notify, oneshot};
 
 use super::clients::Subscription;
@@ -28,7 +28,7 @@ use crate::limits::{BEAT_PERIOD, CROWDED_LINK_BYTES};
 use crate::metrics::DropReason;
 
 pub(crate) struct SubjectRouter {
-    pub(crate) internal_client: Arc<Remote>,
+    pub(crate) internal_client: Arc<InternalClient>,
     /// The shards of actors that this node leads.
     pub(crate) actor_shards: ActorShards,
     pub(crate) budget: Budget,
@@ -49,19 +49,19 @@ pub(crate) struct SubjectRouter {
 }
 
 /// The worker of a tick that runs, and where its response goes. `None` says that the worker has not received it.
-type Tick = (Peer, oneshot::Sender<Option<Owned>>);
+type Tick = (Peer, oneshot::Sender<Option<OwnedMessage>>);
 
 #[derive(Default)]
 pub(crate) struct ServiceCounters {
     /// The stats of the services without actors.
-    pub stats: BTreeMap<Arc<str>, Figures>,
+    pub stats: BTreeMap<Arc<str>, ServiceStats>,
     /// For each service: its stats at the last heartbeat, and its calls and errors per second.
-    pub rates: BTreeMap<Arc<str>, (Figures, [f64; 2])>,
+    pub rates: BTreeMap<Arc<str>, (ServiceStats, [f64; 2])>,
 }
 
 impl SubjectRouter {
     /// Creates the NATS router of a node. Its ids and versions start at a random number, so that a restarted node does not reuse those of its predecessor.
-    pub(crate) fn new(internal_client: Arc<Remote>, budget: Budget) -> SubjectRouter {
+    pub(crate) fn new(internal_client: Arc<InternalClient>, budget: Budget) -> SubjectRouter {
         let node = internal_client.node();
         let node_id = node.id.0;
         let first_id = node.env.random.next_u64() >> 16;
@@ -83,7 +83,7 @@ impl SubjectRouter {
         }
     }
 
-    pub(crate) fn internal_client(&self) -> &Arc<Remote> {
+    pub(crate) fn internal_client(&self) -> &Arc<InternalClient> {
         &self.internal_client
     }
 
@@ -91,7 +91,7 @@ impl SubjectRouter {
         self.internal_client.node()
     }
 
-    pub(crate) fn auth(&self) -> &Guard {
+    pub(crate) fn auth(&self) -> &SecurityGuard {
         &self.internal_client.guard
     }
 
@@ -105,7 +105,7 @@ impl SubjectRouter {
 
     /// Sends a control signal to a node, also if the link is overloaded.
     pub(crate) fn send_control(&self, node: i32, signal: &Signal<'_>) {
-        let _ = self.internal_client().router.signal(NodeId(node), signal, false);
+        let _ = self.internal_client().router.send_signal(NodeId(node), signal, false);
     }
 
     /// Sends a signal that carries a client's message to another node, unless the link is overloaded. Returns whether it was sent. A long queue on the link marks the batch as congested, which slows the publisher down.
@@ -115,7 +115,7 @@ impl SubjectRouter {
         signal: &Signal<'_>,
         batch: &mut DeliveryBatch,
     ) -> bool {
-        let queued_bytes = self.internal_client().router.signal(NodeId(node), signal, true);
+        let queued_bytes = self.internal_client().router.send_signal(NodeId(node), signal, true);
         batch.is_congested |= queued_bytes.is_none_or(|bytes| bytes > CROWDED_LINK_BYTES);
         if queued_bytes.is_none() {
             DropReason::Overloaded.record();
@@ -128,13 +128,13 @@ impl SubjectRouter {
     pub(crate) fn record_calls(&self, pattern: &Arc<str>, calls: u64, errors: u64) {
         let mut counters = self.service_counters.lock();
         let stats = counters.stats.entry(pattern.clone()).or_default();
-        *stats = *stats + Figures { calls, errors, ..Figures::default() };
+        *stats = *stats + ServiceStats { calls, errors, ..ServiceStats::default() };
     }
 
     /// The router's background task. Applies changes of the cluster metadata and the ACLs, and once per `BEAT_PERIOD` sends heartbeats and cleans up. It sleeps until a client or another node uses subjects.
     pub(crate) async fn run_maintenance(self: Arc<SubjectRouter>) {
         self.first_use.notified().await;
-        let mut applied = self.node().applied.subscribe();
+        let mut applied = self.node().applied_version.subscribe();
         let mut isolated_for = Duration::ZERO;
         let mut last_policy = None;
         loop {
@@ -155,7 +155,7 @@ impl SubjectRouter {
             let period_start = self.node().env.clock.monotonic();
             timeout(BEAT_PERIOD, watch_metadata).await;
             // After a freeze or a lost network, the responses to running timer ticks may be lost. End those ticks, because the other nodes rely on these timers again.
-            if self.node().is_cut_off()
+            if self.node().is_cut_off_from_quorum()
                 || self.node().env.clock.monotonic() > period_start + 3 * BEAT_PERIOD
             {
                 self.pending_ticks.lock().clear();
@@ -167,9 +167,12 @@ impl SubjectRouter {
             self.update_rates();
 
             // A node that stays cut off from the quorum closes its connections. Its subscribers would wait for ever, because it still responds to their pings.
-            isolated_for =
-                if self.node().is_cut_off() { isolated_for + BEAT_PERIOD } else { Duration::ZERO };
-            if isolated_for >= OBSTACLE_TIME_MAX {
+            isolated_for = if self.node().is_cut_off_from_quorum() {
+                isolated_for + BEAT_PERIOD
+            } else {
+                Duration::ZERO
+            };
+            if isolated_for >= UNAVAILABLE_TIME_MAX {
                 self.table
                     .read()
                     .clients

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::access::{Action, Resource};
-use subjects::{Message, NOTICES, Selection, headers};
+use subjects::{ACTOR_NOTICE_PREFIX, MatchedSubscriptions, Message, headers};
 
 use super::clients::{ClientState, Subscription};
 use super::router::SubjectRouter;
@@ -65,7 +65,7 @@ struct Eligibility {
 
 /// Inboxes and notices need no ACL, because they are checked in other ways.
 pub(crate) fn needs_no_read_permission(subject: &str) -> bool {
-    subjects::inbox_of(subject).is_some() || subject.starts_with(NOTICES)
+    subjects::inbox_of(subject).is_some() || subject.starts_with(ACTOR_NOTICE_PREFIX)
 }
 
 impl SubjectRouter {
@@ -73,7 +73,7 @@ impl SubjectRouter {
     pub(crate) fn may_read(&self, identity: &Identity, subject: &str, topic: &str) -> bool {
         self.auth().is_open()
             || needs_no_read_permission(subject)
-            || self.auth().permits_subjects(
+            || self.auth().permits_nats_subject(
                 (&identity.principal, identity.address),
                 Action::Read,
                 (subject, topic),
@@ -83,7 +83,7 @@ impl SubjectRouter {
     /// Whether a user may be a worker for `subject`. A worker decides what callers and subscribers are told, and changes states, so the
     /// permission to read or write is not enough.
     pub(crate) fn may_be_worker(&self, identity: &Identity, subject: &str) -> bool {
-        self.auth().permits_subjects(
+        self.auth().permits_nats_subject(
             (&identity.principal, identity.address),
             Action::Alter,
             (subject, ""),
@@ -116,7 +116,7 @@ impl SubjectRouter {
         let group = Resource::group(queue.as_deref().unwrap_or_default());
         auth.is_open()
             || (self.may_read(identity, subject, topic)
-                && auth.permits_to((principal, *address), Action::Read, group))
+                && auth.permits_principal((principal, *address), Action::Read, group))
     }
 
     /// Delivers a message to a subscription whose permission is checked already, and lets its connection publish to the message's reply inboxes.
@@ -158,13 +158,13 @@ impl SubjectRouter {
     /// Delivers a message to the local subscribers outside of queue groups, except the connection `excluded`. Returns whether there was one.
     pub(crate) fn deliver_to_ungrouped(
         &self,
-        selection: &Selection<'_, Subscriber>,
+        selection: &MatchedSubscriptions<'_, Subscriber>,
         delivery: &Delivery<'_>,
         excluded: Option<u64>,
         batch: &mut DeliveryBatch,
     ) -> bool {
         let mut is_received = false;
-        for subscription in selection.plain().filter_map(Subscriber::as_local) {
+        for subscription in selection.ungrouped().filter_map(Subscriber::as_local) {
             if Some(subscription.client.id) != excluded
                 && self.may_read(&subscription.client.identity, delivery.message.subject, "")
             {
@@ -192,7 +192,7 @@ impl SubjectRouter {
                 publisher.filter(|publisher| !publisher.has_echo).map(|publisher| publisher.id);
             is_received = self.deliver_to_ungrouped(&selection, &delivery, excluded, batch);
             if !table.remote_nodes.is_empty() {
-                for node in selection.plain().filter_map(Subscriber::remote_node) {
+                for node in selection.ungrouped().filter_map(Subscriber::remote_node) {
                     target_for_node(&mut targets, node).includes_ungrouped = true;
                 }
             }
@@ -203,7 +203,7 @@ impl SubjectRouter {
             Audience::Workers => DeliveryKind::Call,
         };
         let eligibility = Eligibility { excluded, kind };
-        for group in selection.groups() {
+        for group in selection.queue_groups() {
             is_received |= self.deliver_to_group(
                 &selection,
                 group,
@@ -228,7 +228,7 @@ impl SubjectRouter {
         let selection = table.subject_tree.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
         let mut targets = ForwardTargets::new();
-        let kind = match table.services.of(message.subject) {
+        let kind = match table.services.find_covering(message.subject) {
             Some(_) => DeliveryKind::Call,
             None => DeliveryKind::Message,
         };
@@ -250,7 +250,9 @@ impl SubjectRouter {
     /// Sends a reply of the broker. A client chooses the subject, so it must not be that of a service.
     pub(crate) fn send_broker_reply(&self, message: Message<'_>, batch: &mut DeliveryBatch) {
         let table = self.table.read();
-        if subjects::is_subject(message.subject) && table.services.of(message.subject).is_none() {
+        if subjects::is_valid_subject(message.subject)
+            && table.services.find_covering(message.subject).is_none()
+        {
             self.route(&table, message, Audience::All(None), batch);
         }
     }
@@ -266,7 +268,8 @@ impl SubjectRouter {
     ) -> bool {
         let selection = table.subject_tree.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
-        let subscribers = selection.members(None, Some(self.node_id), 0).chain(selection.plain());
+        let subscribers =
+            selection.members(None, Some(self.node_id), 0).chain(selection.ungrouped());
         let of_connection = subscribers.filter(|member| {
             member.connection(self.node_id) == self.local_peer(connection_id) && accepts(member)
         });
@@ -278,7 +281,7 @@ impl SubjectRouter {
     /// Delivers a message to one eligible local member of a queue group, and returns true. Without one, adds a node with such a member to the forwarding `targets`, and returns false.
     fn deliver_to_group<'a>(
         &self,
-        selection: &Selection<'_, Subscriber>,
+        selection: &MatchedSubscriptions<'_, Subscriber>,
         group: &'a str,
         delivery: &Delivery<'_>,
         eligibility: Eligibility,

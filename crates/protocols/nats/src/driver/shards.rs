@@ -1,23 +1,23 @@
 //! Runs a shard of actors over each partition of `__actors` that this node leads.
 //!
 //! The shards need the workers of the whole cluster, and send messages to other nodes. So the router calls them with its
-//! [`World`], and takes their effects: some from the call, and the others from [`ActorShards::run`] once they are due.
+//! [`ServiceRegistry`], and takes their effects: some from the call, and the others from [`ActorShards::run`] once they are due.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::{Effect, Effects, Limits, Shard, Turn, World};
+use actors::{ActorShard, Effect, Effects, Limits, ServiceRegistry, Turn};
 use broker::Node;
-use broker::append::acknowledged;
-use broker::coordinator::{CoordinatorRecord, Token};
+use broker::append::wait_for_acks;
+use broker::coordinator::{CoordinatorRecord, RequestToken};
 use broker::internal::ACTORS_TOPIC;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use records::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use tokio::sync::{Mutex, mpsc};
 
-use broker::coordinator::{self, Coordinator, DueTask, Machine, Step, Unavailable};
+use broker::coordinator::{self, Coordinator, DueTask, Machine, ShardError, Step};
 
 /// How long a purge waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ type Queues = (mpsc::UnboundedReceiver<DueTask<ShardJob>>, mpsc::UnboundedReceiv
 /// What a shard wants done.
 #[derive(Debug)]
 pub enum ShardJob {
-    /// A call of [`Shard::tick`].
+    /// A call of [`ActorShard::tick`].
     Tick,
     /// These messages, in order.
     Send(Vec<Effect>),
@@ -47,7 +47,7 @@ pub enum ShardJob {
 /// A shard as the coordinator runs it, with the time of its next tick, and the channel for its last effects when it ends.
 #[derive(Debug)]
 pub(crate) struct HostedActors {
-    pub shard: Shard,
+    pub shard: ActorShard,
     next_tick_at: Option<Duration>,
     last_effects: mpsc::UnboundedSender<Vec<Effect>>,
 }
@@ -78,9 +78,9 @@ impl ActorShards {
     }
 
     /// Calls `visit` with each shard that is loaded.
-    pub fn for_each_shard(&self, mut visit: impl FnMut(&Shard)) {
+    pub fn for_each_shard(&self, mut visit: impl FnMut(&ActorShard)) {
         for shard in &self.coordinator.shards() {
-            shard.look(|hosted| visit(&hosted.shard));
+            shard.with_machine(|hosted| visit(&hosted.shard));
         }
     }
 
@@ -90,40 +90,46 @@ impl ActorShards {
     pub fn update(
         &self,
         shard_index: i32,
-        registry: &dyn World,
-        change: impl FnOnce(&mut Shard, &mut Turn<'_>),
+        registry: &dyn ServiceRegistry,
+        change: impl FnOnce(&mut ActorShard, &mut Turn<'_>),
     ) -> Option<Vec<Effect>> {
         // Check first that an append can succeed: after a failed one, the whole shard would have to be replayed.
-        let shard = self
-            .coordinator
-            .shard(shard_index)
-            .filter(|shard| !shard.partition().lacks_replicas() && !self.node.is_cut_off())?;
+        let shard = self.coordinator.shard(shard_index).filter(|shard| {
+            !shard.partition().is_under_min_isr() && !self.node.is_cut_off_from_quorum()
+        })?;
         let limits = self.shard_limits();
         let leader_epoch = shard.epoch().0;
-        let is_leadership_confirmed = self.coordinator.is_current(&shard);
+        let is_leadership_confirmed = self.coordinator.is_confirmed_leader(&shard);
         let mut immediate_effects = None;
-        self.coordinator.change(&shard, |hosted, now, Timestamp(wall_ms)| {
+        self.coordinator.update_machine(&shard, |hosted, now, Timestamp(wall_ms)| {
             let now_ms = now.as_millis().try_into().unwrap_or(i64::MAX);
             let mut turn = Turn {
                 now_ms,
                 wall_ms,
-                term: leader_epoch,
+                leader_epoch,
                 limits,
-                world: registry,
+                registry,
                 effects: Effects::default(),
             };
             change(&mut hosted.shard, &mut turn);
 
-            let due_ms =
-                hosted.shard.next_tick(now_ms, wall_ms).map(|ms| now_ms.saturating_add(ms.max(0)));
+            let due_ms = hosted
+                .shard
+                .next_tick_delay_ms(now_ms, wall_ms)
+                .map(|ms| now_ms.saturating_add(ms.max(0)));
             hosted.next_tick_at = due_ms.map(|ms| Duration::from_millis(ms.unsigned_abs()));
-            let Effects { records, mut now, mut committed, limits_met } = turn.effects;
+            let Effects {
+                records,
+                immediate: mut now,
+                after_commit: mut committed,
+                limit_violations: limits_met,
+            } = turn.effects;
             if !is_leadership_confirmed {
                 // Another node may run these actors by now. So a reply waits, like a durable one, until that is ruled out.
                 committed.extend(now.extract_if(.., |effect| matches!(effect, Effect::Reply(_))));
             }
             for limit in &limits_met {
-                broker::refusals::note("nats", limit);
+                broker::refusals::record_limit_hit("nats", limit);
             }
             immediate_effects = Some(now);
             let records =
@@ -139,7 +145,7 @@ impl ActorShards {
     /// Waits until a shard is loaded here and all its records are committed. Returns false if that is not so.
     pub async fn wait_for_commit(&self, shard_index: i32) -> bool {
         match self.coordinator.shard(shard_index) {
-            Some(shard) => self.coordinator.ask(&shard, (), None).await,
+            Some(shard) => self.coordinator.submit(&shard, (), None).await,
             None => false,
         }
     }
@@ -160,7 +166,7 @@ impl ActorShards {
 
             // The effects of one shard that arrive together wait for one commit.
             let mut by_shard = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
-            for DueTask { shard, epoch, after: commit_offset, task } in due_tasks.drain(..) {
+            for DueTask { shard, epoch, after_offset: commit_offset, task } in due_tasks.drain(..) {
                 match task {
                     ShardJob::Tick => run_job(shard, ShardJob::Tick),
                     ShardJob::Send(effects) => {
@@ -193,9 +199,9 @@ impl ActorShards {
         while let Some(shard) = self.shard_in_epoch(shard_index, epoch) {
             // A call that changes nothing writes no record, so only `confirm` notices that another node has taken over.
             // The records stay in the log while too few replicas have them.
-            if self.coordinator.confirm(&shard).await
-                && acknowledged(shard.partition(), commit_offset, epoch).await.is_ok()
-                && !self.node.is_cut_off()
+            if self.coordinator.confirm_leadership(&shard).await
+                && wait_for_acks(shard.partition(), commit_offset, epoch).await.is_ok()
+                && !self.node.is_cut_off_from_quorum()
             {
                 if self.shard_in_epoch(shard_index, epoch).is_none() {
                     effects.retain(|effect| matches!(effect, Effect::Reply(_)));
@@ -223,13 +229,13 @@ impl ActorShards {
         Limits {
             actors: config.nats.actors_max.div_ceil(shards),
             stored_bytes: config.nats.state_bytes_max / shards,
-            has_logins: config.security.is_enforced,
+            has_authentication: config.security.enforces_acls,
         }
     }
 
     /// The partition of an actor. `None` before the first service with actors is declared.
     #[must_use]
-    pub fn partition_of(&self, actor: &actors::Id) -> Option<i32> {
+    pub fn partition_of(&self, actor: &actors::ActorId) -> Option<i32> {
         self.coordinator.partition_of(actor.text())
     }
 }
@@ -240,7 +246,7 @@ fn barrier_step(job: Option<ShardJob>) -> Step<HostedActors> {
         records: Vec::new(),
         transaction: None,
         replies: Vec::new(),
-        barrier: true,
+        awaits_earlier_appends: true,
         tasks: Vec::from_iter(job),
     }
 }
@@ -254,18 +260,24 @@ impl Machine for HostedActors {
     type Task = ShardJob;
 
     fn create(last_effects: Self::Config) -> HostedActors {
-        HostedActors { shard: Shard::default(), next_tick_at: None, last_effects }
+        HostedActors { shard: ActorShard::default(), next_tick_at: None, last_effects }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
         self.shard.replay(key, value);
     }
 
-    fn begin(&mut self, now: Duration) {
+    fn finish_replay(&mut self, now: Duration) {
         self.next_tick_at = Some(now);
     }
 
-    fn take(&mut self, _: Duration, _: Timestamp, token: Token, (): ()) -> Step<Self> {
+    fn handle_request(
+        &mut self,
+        _: Duration,
+        _: Timestamp,
+        token: RequestToken,
+        (): (),
+    ) -> Step<Self> {
         Step { replies: vec![(token, true)], ..barrier_step(None) }
     }
 
@@ -279,7 +291,7 @@ impl Machine for HostedActors {
         barrier_step(Some(ShardJob::Tick))
     }
 
-    fn end(&mut self, _: Unavailable) -> Vec<(Token, bool)> {
+    fn shut_down(&mut self, _: ShardError) -> Vec<(RequestToken, bool)> {
         let _ = self.last_effects.send(self.shard.close());
         Vec::new()
     }
@@ -288,11 +300,11 @@ impl Machine for HostedActors {
         true
     }
 
-    fn refuse((): &(), _: Unavailable) -> bool {
+    fn reject_request((): &(), _: ShardError) -> bool {
         false
     }
 
-    fn replace(_: bool, _: Unavailable) -> bool {
+    fn fail_reply(_: bool, _: ShardError) -> bool {
         false
     }
 }

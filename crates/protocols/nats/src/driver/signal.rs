@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use actors::{Call, Figures};
+use actors::{Call, ServiceStats};
 use serde::{Deserialize, Serialize};
 use subjects::Message;
 
@@ -99,7 +99,7 @@ pub(crate) enum NodeResponse {
     /// A purge is committed. Whether it has found anything.
     Purged(bool),
     /// By pattern, with the calls and errors in a second.
-    ServiceStats(Vec<(Arc<str>, Figures, [f64; 2])>),
+    ServiceStats(Vec<(Arc<str>, ServiceStats, [f64; 2])>),
     /// The key, the worker, and the calls that wait or run.
     LiveActors(Vec<(String, subjects::Peer, usize)>),
 }

@@ -38,7 +38,11 @@ impl SubjectRouter {
         }
 
         let member_count = |group| {
-            table.subject_tree.exactly(filter).members(Some(group), Some(self.node_id), 0).count()
+            table
+                .subject_tree
+                .with_exact_filter(filter)
+                .members(Some(group), Some(self.node_id), 0)
+                .count()
         };
         if queue.as_deref().is_some_and(|group| member_count(group) >= MEMBERS_MAX)
             || count >= self.node().config().nats.subscriptions_max

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use gateway::PartitionId;
 use parking_lot::Mutex;
 use subjects::service::{Mode, Services};
-use subjects::{Owned, Peer, Router};
+use subjects::{OwnedMessage, Peer, Router};
 use tokio::task::AbortHandle;
 use uuid::Uuid;
 
@@ -24,7 +24,7 @@ pub(crate) struct RoutingTable {
     pub subject_tree: Router<Subscriber>,
     pub clients: HashMap<u64, Arc<ClientState>>,
     /// The size of all local subscriptions.
-    pub subscription_memory: broker::security::Pool,
+    pub subscription_memory: broker::security::ResourcePool,
     /// For each filter of local subscriptions outside of groups: the id of its interest, and their number.
     pub ungrouped_filters: HashMap<Arc<str>, (u64, usize)>,
     pub local_interests: HashMap<u64, Arc<Interest>>,
@@ -87,7 +87,7 @@ pub(crate) struct PushTimer {
     pub pattern: Arc<str>,
     pub mode: Mode,
     pub principal: Arc<str>,
-    pub last_value: Mutex<Option<Owned>>,
+    pub last_value: Mutex<Option<OwnedMessage>>,
 }
 
 /// Follows one partition of stored events.

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use env::clock::{sleep, timeout};
 use gateway::limits::CALL_TIME_MAX;
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::Mode;
-use subjects::{Message, Owned, Peer, RESULTS};
+use subjects::{CALL_RESULT_PREFIX, Message, OwnedMessage, Peer};
 use tokio::sync::oneshot;
 
 use super::calls::TICK;
@@ -46,10 +46,11 @@ impl SubjectRouter {
         filter: &Arc<str>,
         principal: &Arc<str>,
     ) -> bool {
-        let Some((pattern, mode @ Mode::Timed { .. })) = table.services.of(filter) else {
+        let Some((pattern, mode @ Mode::Timed { .. })) = table.services.find_covering(filter)
+        else {
             return true;
         };
-        if !subjects::is_subject(filter) || table.timers.contains_key(filter) {
+        if !subjects::is_valid_subject(filter) || table.timers.contains_key(filter) {
             return true;
         }
 
@@ -74,8 +75,8 @@ impl SubjectRouter {
         // The first node with subscribers ticks at once. Any other gets the last value from a node that has it.
         let is_first = table
             .subject_tree
-            .exactly(filter)
-            .plain()
+            .with_exact_filter(filter)
+            .ungrouped()
             .all(|subscriber| subscriber.remote_node().is_none());
         let first_tick = if is_first { FirstTick::Immediately } else { FirstTick::AfterPeriod };
         let task = self.internal_client().spawn(self.clone().run_timer(timer.clone(), first_tick));
@@ -110,16 +111,17 @@ impl SubjectRouter {
         filter: &Arc<str>,
     ) {
         let Some(&(id, count)) = table.ungrouped_filters.get(filter) else { return };
-        let is_timed = matches!(table.services.of(filter), Some((_, Mode::Timed { .. })));
+        let is_timed =
+            matches!(table.services.find_covering(filter), Some((_, Mode::Timed { .. })));
         let is_permitted = |client: &&Arc<ClientState>| {
             !is_timed
                 || (self.may_read(&client.identity, filter, "")
                     && !self.auth().is_revoked(&client.caller))
         };
         let permitted_client = {
-            let subscribers = table.subject_tree.exactly(filter);
+            let subscribers = table.subject_tree.with_exact_filter(filter);
             subscribers
-                .plain()
+                .ungrouped()
                 .filter_map(Subscriber::as_local)
                 .map(|subscription| &subscription.client)
                 .find(is_permitted)
@@ -200,7 +202,8 @@ impl SubjectRouter {
         let mut last_value =
             table.timers.get(message.subject).map(|timer| timer.state.last_value.lock());
         if let Some(last_value) = &mut last_value {
-            **last_value = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
+            **last_value =
+                (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.to_owned_message());
         }
 
         let selection = table.subject_tree.select(message.subject);
@@ -219,9 +222,9 @@ impl SubjectRouter {
         if last_value.is_some() {
             return;
         }
-        *last_value = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
+        *last_value = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.to_owned_message());
 
-        let selection = table.subject_tree.exactly(message.subject);
+        let selection = table.subject_tree.with_exact_filter(message.subject);
         self.deliver_to_ungrouped(&selection, &Delivery::new(message, &self.budget), None, batch);
     }
 
@@ -233,7 +236,7 @@ impl SubjectRouter {
             .ok()
             .filter(|id| ticks.get(id).is_some_and(|(assigned, _)| *assigned == worker));
         if let Some((_, sender)) = id.and_then(|id| ticks.remove(&id)) {
-            let _ = sender.send(response.map(|response| response.owned()));
+            let _ = sender.send(response.map(|response| response.to_owned_message()));
         }
     }
 
@@ -248,7 +251,9 @@ impl SubjectRouter {
         };
         loop {
             sleep(due.saturating_sub(now())).await;
-            if !self.node().is_cut_off() && self.owns_timer(&self.table.read(), &timer.subject) {
+            if !self.node().is_cut_off_from_quorum()
+                && self.owns_timer(&self.table.read(), &timer.subject)
+            {
                 let result = self.call_worker(&timer).await;
                 let has_failed = headers::get(&result.headers, headers::ERROR_CODE).is_some();
                 self.record_calls(&timer.pattern, 1, has_failed.into());
@@ -271,16 +276,18 @@ impl SubjectRouter {
         let rank = |node: i32| BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, node));
         table
             .subject_tree
-            .exactly(subject)
-            .plain()
+            .with_exact_filter(subject)
+            .ungrouped()
             .filter_map(Subscriber::remote_node)
             .all(|node| rank(node) > rank(self.node_id))
     }
 
     /// Calls a worker for one tick of a timed service. Returns its response, or a message with an error header.
-    async fn call_worker(&self, timer: &PushTimer) -> Owned {
-        let failure =
-            |code, text| Owned { headers: headers::error(code, text).into(), ..Owned::default() };
+    async fn call_worker(&self, timer: &PushTimer) -> OwnedMessage {
+        let failure = |code, text| OwnedMessage {
+            headers: headers::error_block(code, text).into(),
+            ..OwnedMessage::default()
+        };
         let subject = &*timer.subject;
         let tick_id = self.next_id();
         let _pending = PendingTick(self, tick_id);
@@ -293,8 +300,9 @@ impl SubjectRouter {
                 .find(|member| self.is_eligible_member(member, subject, "", DeliveryKind::Call))
                 .map(|member| member.connection(self.node_id))
         };
-        let reply = format!("{RESULTS}{}.{TICK}.{}", self.node_id, tick_id);
-        let headers = Block::default().with(headers::SERVICE, &*timer.pattern).finish();
+        let reply = format!("{CALL_RESULT_PREFIX}{}.{TICK}.{}", self.node_id, tick_id);
+        let headers =
+            HeaderBlockBuilder::default().with(headers::SERVICE, &*timer.pattern).finish();
         let is_sent = worker.is_some_and(|worker| {
             self.pending_ticks.lock().insert(tick_id, (worker, sender));
             self.send_to_worker(
@@ -307,9 +315,10 @@ impl SubjectRouter {
         // `Ok(None)` means that no worker has received the call.
         let outcome = if is_sent { timeout(CALL_TIME_MAX, response).await } else { Some(Ok(None)) };
         match outcome {
-            Some(Ok(Some(response))) => {
-                Owned { headers: headers::of_answer(&response.headers).into(), ..response }
-            }
+            Some(Ok(Some(response))) => OwnedMessage {
+                headers: headers::sanitize_reply(&response.headers).into(),
+                ..response
+            },
             Some(Ok(None)) => failure(503, "The service has no worker."),
             Some(Err(_)) => failure(504, "The worker or its node was lost during the call."),
             None => failure(504, "The worker has not answered in time."),
@@ -322,7 +331,11 @@ impl SubjectRouter {
         let table = self.table.read();
         self.deliver_tick_result(&table, message, &mut batch);
         let mut nodes = Vec::from_iter(
-            table.subject_tree.select(message.subject).plain().filter_map(Subscriber::remote_node),
+            table
+                .subject_tree
+                .select(message.subject)
+                .ungrouped()
+                .filter_map(Subscriber::remote_node),
         );
         nodes.sort_unstable();
         nodes.dedup();
@@ -332,6 +345,6 @@ impl SubjectRouter {
     }
 }
 
-fn last_value_of(table: &RoutingTable, filter: &str) -> Option<Owned> {
+fn last_value_of(table: &RoutingTable, filter: &str) -> Option<OwnedMessage> {
     table.timers.get(filter)?.state.last_value.lock().clone()
 }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use broker::budget::DeliveryReservation;
-use broker::security::{Logout, random_text};
+use broker::security::{LogoutWatcher, random_text};
 use bytes::Bytes;
 use env::clock::timeout;
 use futures_util::future::{BoxFuture, OptionFuture};
@@ -17,9 +17,9 @@ use gateway::{Error, Kind, Result};
 use insight::subscriptions::{RECEIVED_BYTES_MAX, ReceivedMessage, Subscriber};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use subjects::headers::{self, Block};
+use subjects::headers::{self, HeaderBlockBuilder};
 use subjects::service::Mode;
-use subjects::{INBOX, Message, Owned};
+use subjects::{INBOX_PREFIX, Message, OwnedMessage};
 
 use super::{Client, Echo};
 use crate::agent::NatsAgent;
@@ -44,9 +44,9 @@ pub struct Reply {
 pub struct BufferedSubscription {
     pub(crate) client: Client,
     buffer: Arc<SubscriptionBuffer>,
-    revocation: Logout,
+    revocation: LogoutWatcher,
     /// Runs while the caller is above its quota.
-    throttle: Option<broker::security::Pause>,
+    throttle: Option<broker::security::ClientThrottle>,
 }
 
 /// Collects the messages of a [`BufferedSubscription`] until its reader takes them.
@@ -59,7 +59,7 @@ struct SubscriptionBuffer {
 #[derive(Default)]
 struct Buffered {
     /// The messages, each with its part of `bytes`.
-    messages: VecDeque<(Owned, usize)>,
+    messages: VecDeque<(OwnedMessage, usize)>,
     bytes: usize,
     error: Option<Error>,
     waker: Option<Waker>,
@@ -73,7 +73,7 @@ impl MessageSink for SubscriptionBuffer {
         if buffered.error.is_none() && buffered.bytes > WATCH_BYTES_MAX {
             SLOW_CONSUMERS.fetch_add(1, Relaxed);
             *buffered = Buffered {
-                error: Some(Kind::Busy.because("The subscriber has read too slowly.")),
+                error: Some(Kind::Busy.error("The subscriber has read too slowly.")),
                 ..Buffered::default()
             };
         }
@@ -81,10 +81,10 @@ impl MessageSink for SubscriptionBuffer {
         if buffered.error.is_none() {
             let size = MESSAGE_OVERHEAD_BYTES + delivery.message.size();
             buffered.bytes += size;
-            buffered.messages.push_back((delivery.message.owned(), size));
+            buffered.messages.push_back((delivery.message.to_owned_message(), size));
         }
 
-        self.reservation.lock().count(buffered.bytes);
+        self.reservation.lock().force_resize(buffered.bytes);
         // An HTTP client that has stopped reading is disconnected late, so it must not slow publishers down.
         BufferLevel::from_bytes(buffered.bytes, WATCH_BYTES_MAX).min(BufferLevel::Lagging)
     }
@@ -97,7 +97,7 @@ impl MessageSink for SubscriptionBuffer {
         if notice == NodeEvent::Close {
             let mut buffered = self.buffered.lock();
             buffered.error =
-                Some(Kind::Unavailable.because("The node stops, or has lost its cluster."));
+                Some(Kind::Unavailable.error("The node stops, or has lost its cluster."));
             if let Some(waker) = buffered.waker.take() {
                 waker.wake();
             }
@@ -107,12 +107,12 @@ impl MessageSink for SubscriptionBuffer {
 
 impl BufferedSubscription {
     /// The next messages, at least one. An error ends the subscription. Cancelling the wait loses nothing.
-    pub async fn next(&mut self) -> Result<Vec<Owned>> {
+    pub async fn next(&mut self) -> Result<Vec<OwnedMessage>> {
         self.take(usize::MAX).await
     }
 
     /// The next messages, at least one. Takes no further message once it has `bytes_max` bytes.
-    async fn take(&mut self, bytes_max: usize) -> Result<Vec<Owned>> {
+    async fn take(&mut self, bytes_max: usize) -> Result<Vec<OwnedMessage>> {
         let (messages, bytes) = poll_fn(|context| self.poll_take(context, bytes_max)).await?;
         DELIVERED.fetch_add(messages.len() as u64, Relaxed);
         self.throttle = self.client.charge_sent(bytes);
@@ -124,9 +124,9 @@ impl BufferedSubscription {
         &mut self,
         context: &mut Context<'_>,
         bytes_max: usize,
-    ) -> Poll<Result<(Vec<Owned>, usize)>> {
+    ) -> Poll<Result<(Vec<OwnedMessage>, usize)>> {
         if self.revocation.poll(context).is_ready() {
-            return Poll::Ready(Err(Kind::Denied.because("The authentication has ended.")));
+            return Poll::Ready(Err(Kind::Denied.error("The authentication has ended.")));
         }
         if let Some(throttle) = &mut self.throttle {
             ready!(throttle.poll(context));
@@ -155,18 +155,18 @@ impl BufferedSubscription {
         }
 
         buffered.bytes -= bytes;
-        self.buffer.reservation.lock().count(buffered.bytes);
+        self.buffer.reservation.lock().force_resize(buffered.bytes);
         Poll::Ready(Ok((messages, bytes)))
     }
 }
 
 impl Subscriber for BufferedSubscription {
     /// Waits for the next messages, and converts them for the command line's subscriptions.
-    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
+    fn next_messages(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let convert = move |message: Owned| ReceivedMessage {
+        let convert = move |message: OwnedMessage| ReceivedMessage {
             name: message.subject.to_string(),
-            headers: headers::all(&message.headers)
+            headers: headers::entries(&message.headers)
                 .map(|(name, value)| (lossy(name), lossy(value)))
                 .collect(),
             payload: message.payload.into(),
@@ -189,16 +189,17 @@ impl NatsAgent {
     pub async fn request(
         &self,
         subject: &str,
-        headers: Block,
+        headers: HeaderBlockBuilder,
         payload: &[u8],
         time_limit: Duration,
     ) -> Result<Reply> {
-        let time_limit = self.throttle(broker::access::QuotaKind::Produce, time_limit).await?;
+        let time_limit =
+            self.wait_for_quota(broker::access::QuotaKind::Produce, time_limit).await?;
         let image = self.gateway().image();
-        let mode = image.services().of(subject).map(|(_, mode)| mode);
+        let mode = image.services().find_covering(subject).map(|(_, mode)| mode);
         // Ask for an actor's failures as error headers.
         let headers = headers
-            .with_some(headers::ERRORS, matches!(mode, Some(Mode::Keyed(_))).then_some("typed"))
+            .with_optional(headers::ERRORS, matches!(mode, Some(Mode::Keyed(_))).then_some("typed"))
             .finish();
         self.check_message_size(headers.len() + payload.len())?;
 
@@ -215,10 +216,9 @@ impl NatsAgent {
         let response = timeout(time_limit, inbox.next())
             .await
             .and_then(|messages| messages.ok()?.into_iter().next());
-        let Owned { headers, payload, .. } = response.ok_or_else(|| {
-            Kind::TimedOut.because("No reply came in time. The call may have run.")
-        })?;
-        Kind::Unavailable.unless(
+        let OwnedMessage { headers, payload, .. } = response
+            .ok_or_else(|| Kind::TimedOut.error("No reply came in time. The call may have run."))?;
+        Kind::Unavailable.ensure(
             !headers::is_no_responders(&headers),
             format_args!("No service answers on {subject}."),
         )?;
@@ -227,23 +227,31 @@ impl NatsAgent {
         let is_from_broker = matches!(mode, Some(Mode::Keyed(_) | Mode::Bound(_)));
         let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
         match headers::get(&headers, headers::ERROR_CODE) {
-            Some("503") if is_from_broker => Err(Kind::Unavailable.because(reason)),
-            Some("504") if is_from_broker => Err(Kind::TimedOut.because(reason)),
+            Some("503") if is_from_broker => Err(Kind::Unavailable.error(reason)),
+            Some("504") if is_from_broker => Err(Kind::TimedOut.error(reason)),
             _ => Ok(Reply { headers, payload }),
         }
     }
 
     /// Publishes a message that expects no reply. If a service stores its subject in a topic, it is on disk when this returns.
-    pub async fn publish(&self, subject: &str, headers: Block, payload: &[u8]) -> Result<()> {
-        if matches!(self.gateway().image().services().of(subject), Some((_, Mode::Bound(_)))) {
+    pub async fn publish(
+        &self,
+        subject: &str,
+        headers: HeaderBlockBuilder,
+        payload: &[u8],
+    ) -> Result<()> {
+        if matches!(
+            self.gateway().image().services().find_covering(subject),
+            Some((_, Mode::Bound(_)))
+        ) {
             let Reply { headers, .. } =
                 self.request(subject, headers, payload, CALL_TIME_MAX).await?;
             let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
             return Kind::Failed
-                .unless(headers::get(&headers, headers::ERROR_CODE).is_none(), reason);
+                .ensure(headers::get(&headers, headers::ERROR_CODE).is_none(), reason);
         }
 
-        self.throttle(broker::access::QuotaKind::Produce, CALL_TIME_MAX).await?;
+        self.wait_for_quota(broker::access::QuotaKind::Produce, CALL_TIME_MAX).await?;
         let headers = headers.finish();
         self.check_message_size(headers.len() + payload.len())?;
         let (mut inbox, _) = self.new_inbox().await?;
@@ -260,7 +268,7 @@ impl NatsAgent {
 
     fn check_message_size(&self, bytes: usize) -> Result<()> {
         let bytes_max = self.gateway().config().nats.payload_bytes_max;
-        Kind::TooLarge.unless(
+        Kind::TooLarge.ensure(
             bytes <= bytes_max,
             format_args!("A message has at most {bytes_max} bytes; see nats.max.payload.bytes."),
         )
@@ -268,7 +276,7 @@ impl NatsAgent {
 
     /// A subscription to a new inbox, and its subject.
     pub(crate) async fn new_inbox(&self) -> Result<(BufferedSubscription, String)> {
-        let subject = [INBOX, &random_text(self.gateway().env())].concat();
+        let subject = [INBOX_PREFIX, &random_text(self.gateway().env())].concat();
         Ok((self.subscribe_locally(&subject).await?, subject))
     }
 
@@ -276,7 +284,7 @@ impl NatsAgent {
     async fn subscribe_locally(&self, filter: &str) -> Result<BufferedSubscription> {
         let buffer = Arc::new(SubscriptionBuffer {
             buffered: Mutex::default(),
-            reservation: Mutex::new(self.room(filter)),
+            reservation: Mutex::new(self.new_delivery_reservation(filter)),
         });
         let mut client = self.connect(buffer.clone(), Echo::On).await?;
         let pause = client
@@ -284,18 +292,18 @@ impl NatsAgent {
             .map_err(|error| self.to_gateway_error(error, "read", filter))?;
         drop(client.end_batch());
         OptionFuture::from(pause).await;
-        Ok(BufferedSubscription { client, buffer, revocation: self.logout(), throttle: None })
+        Ok(BufferedSubscription { client, buffer, revocation: self.watch_logout(), throttle: None })
     }
 
     fn to_gateway_error(&self, error: OperationError, action: &str, subject: &str) -> Error {
         match error {
-            OperationError::Invalid => Kind::Invalid.because(
+            OperationError::Invalid => Kind::Invalid.error(
                 "A subject has at most 200 tokens between dots and 4,095 bytes, without spaces. Only a subscription can have the wildcards * and a final >.",
             ),
             OperationError::Denied | OperationError::DeniedReply => {
-                Kind::Denied.because(format_args!("{} lacks the permission '{action}' on the subject {subject}.", self.caller().principal()))
+                Kind::Denied.error(format_args!("{} lacks the permission '{action}' on the subject {subject}.", self.caller().principal()))
             }
-            OperationError::TooMany => Kind::Busy.because("There are too many subscriptions or timers."),
+            OperationError::TooMany => Kind::Busy.error("There are too many subscriptions or timers."),
         }
     }
 }

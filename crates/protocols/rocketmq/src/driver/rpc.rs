@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use broker::groups::member_list;
 use bytes::Bytes;
-use gateway::{Stored, TopicAndPartition};
+use gateway::{StoredRecord, TopicAndPartition};
 use serde::{Deserialize, Serialize};
 
 /// Passes a half message to a producer that is connected to the node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckRequest {
     pub topic: Arc<str>,
-    pub half_message: Stored,
+    pub half_message: StoredRecord,
     pub requires_checker: bool,
 }
 
@@ -38,7 +38,7 @@ link::request!(CheckRequest, "rocketmq.check", Conditional, Data => gateway::Res
 /// A request on behalf of consumers that pull.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
-    MemberList(Arc<str>, member_list::Call),
+    MemberList(Arc<str>, member_list::MemberListRequest),
     Pull(Pull),
     Bounds(TopicAndPartition),
     Notify(Notification),
@@ -46,7 +46,7 @@ pub(crate) enum NodeRequest {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NodeReply {
-    MemberList(member_list::Answer),
+    MemberList(member_list::MemberListResponse),
     Pulled(PullResult),
     Bounds(PartitionBounds),
     /// Whether a client got the notification.
@@ -70,7 +70,7 @@ impl link::Request for NodeRequest {
 
 impl NodeReply {
     /// The messages of a pull response, which count against the memory for deliveries.
-    pub(crate) fn messages(&mut self) -> &mut [Stored] {
+    pub(crate) fn messages(&mut self) -> &mut [StoredRecord] {
         match self {
             NodeReply::Pulled(pulled) => &mut pulled.messages,
             _ => &mut [],
@@ -112,7 +112,7 @@ pub trait TransactionChecker: Send + Sync {
     fn send_check<'a>(
         &'a self,
         topic: &'a str,
-        half: &'a Stored,
+        half: &'a StoredRecord,
         filter: ProducerFilter,
     ) -> BoxFuture<'a, bool>;
 }

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use broker::groups::member_list::Call;
+use broker::groups::member_list::MemberListRequest;
 use broker::groups::{GroupError, GroupReply, GroupRequest};
-use gateway::{Kind, Remote, Response, Result, TopicAndPartition, unavailable};
+use gateway::{InternalClient, Kind, Response, Result, TopicAndPartition, unavailable};
 use parking_lot::Mutex;
 
 use super::rpc::{
@@ -15,7 +15,7 @@ use super::trace::Trace;
 
 /// What a node keeps for RocketMQ.
 pub(crate) struct Driver {
-    pub internal_client: Arc<Remote>,
+    pub internal_client: Arc<InternalClient>,
     pub trace: Trace,
     /// The servers whose producers are asked about open transactions.
     pub transaction_checkers: Mutex<Vec<Weak<dyn TransactionChecker>>>,
@@ -36,12 +36,14 @@ impl Driver {
             }
             NodeRequest::Pull(pull) => {
                 let read = async || {
-                    Ok(NodeReply::Pulled(self.internal_client.read_led(pull.clone()).await?))
+                    Ok(NodeReply::Pulled(
+                        self.internal_client.read_leader_partition(pull.clone()).await?,
+                    ))
                 };
                 // The messages count against the memory for reads that are relayed to the sending node.
                 self.internal_client
                     .router
-                    .relays()
+                    .response_pools()
                     .read(validity.sender, NodeReply::messages, read)
                     .await?
             }
@@ -75,7 +77,11 @@ impl Driver {
     }
 
     /// Passes a membership, lock or commit request of a classic RocketMQ consumer group to this node's group coordinator. Rewords its errors for RocketMQ's clients.
-    async fn call_member_list(&self, group: Arc<str>, call: Call) -> Result<NodeReply> {
+    async fn call_member_list(
+        &self,
+        group: Arc<str>,
+        call: MemberListRequest,
+    ) -> Result<NodeReply> {
         let request =
             GroupRequest::MemberList { group_id: group.to_string(), call: Box::new(call) };
         let GroupReply::MemberList(outcome) =
@@ -84,22 +90,27 @@ impl Driver {
             unreachable!("a call to a member list got the reply of another request");
         };
         outcome.map(NodeReply::MemberList).map_err(|error| match error {
-            GroupError::InconsistentGroupProtocol => Kind::BadGroup.because(format_args!(
+            GroupError::InconsistentGroupProtocol => Kind::BadGroup.error(format_args!(
                 "Kafka consumers or RocketMQ 5 clients use the group {group}; take another name"
             )),
             GroupError::GroupMaxSizeReached => Kind::TooLarge
-                .because(format_args!("the group {group} has too many members or subscriptions")),
+                .error(format_args!("the group {group} has too many members or subscriptions")),
             other => other.into(),
         })
     }
 
     /// The log start offset, the last stable offset and the size of a partition that this node leads.
     async fn partition_bounds(&self, topic_partition: TopicAndPartition) -> Result<NodeReply> {
-        let partition = self.internal_client.led(&topic_partition)?;
+        let partition = self.internal_client.leader_partition(&topic_partition)?;
         Kind::Unavailable
-            .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
-        let end =
-            self.internal_client.replicas.stable_end(&partition).await.map_err(unavailable)?.0;
+            .ensure(partition.is_high_watermark_current(), "the new leader is not ready")?;
+        let end = self
+            .internal_client
+            .replicas
+            .last_stable_offset(&partition)
+            .await
+            .map_err(unavailable)?
+            .0;
         let start = partition.log_start().0.min(end);
         let bytes =
             self.internal_client.replicas.cold_reads.run(move || partition.size_bytes()).await;

@@ -2,7 +2,7 @@
 //!
 //! No call waits for its event. Events are lost in a crash, and when the topic cannot keep up.
 
-use gateway::Remote;
+use gateway::InternalClient;
 use std::sync::Arc;
 
 use broker::{CreateTopic, Node};
@@ -87,7 +87,7 @@ impl Trace {
 
 /// Appends the queued events to the trace topic in batches. Warns once for each run of failures.
 pub(crate) async fn write_trace_events(
-    internal_client: Arc<Remote>,
+    internal_client: Arc<InternalClient>,
     mut events: mpsc::Receiver<EncodedEvent>,
 ) {
     let mut pending_events = Vec::new();
@@ -109,13 +109,13 @@ pub(crate) async fn write_trace_events(
 }
 
 /// Appends a batch to the trace topic, in the partition that this node's id maps to. Creates the topic, with three days of retention, if necessary.
-async fn append_trace_batch(internal_client: &Remote, batch: &BatchBuilder) -> Result<()> {
+async fn append_trace_batch(internal_client: &InternalClient, batch: &BatchBuilder) -> Result<()> {
     let node = internal_client.node();
     if internal_client.topic(TRACE_TOPIC).is_err() {
         let configs = [("retention.ms".to_owned(), (3 * 24 * 3_600_000).to_string())].into();
         let topic = CreateTopic { name: TRACE_TOPIC.to_owned(), configs, ..CreateTopic::default() };
         // If the creation fails, the lookup below reports the missing topic.
-        internal_client.replicas.create_topics(vec![topic], &broker::Intent::Apply).await;
+        internal_client.replicas.create_topics(vec![topic], &broker::SubmitMode::Apply).await;
     }
     let topic = internal_client.topic(TRACE_TOPIC)?;
     let partition = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));
@@ -123,7 +123,7 @@ async fn append_trace_batch(internal_client: &Remote, batch: &BatchBuilder) -> R
     let is_delayed = false;
     internal_client
         .producer
-        .append(partition, batch, is_delayed, internal_client.router.within(CALL_TIME_MAX))
+        .append(partition, batch, is_delayed, internal_client.router.deadlines_after(CALL_TIME_MAX))
         .await
         .map(drop)
 }

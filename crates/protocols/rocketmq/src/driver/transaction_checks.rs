@@ -5,20 +5,20 @@
 
 use super::rpc::{CheckRequest, ProducerFilter};
 use super::serving::Driver;
-use messages::UNRESOLVED;
+use messages::UNRESOLVED_GROUP_PREFIX;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::entries::Entry;
-use broker::groups::delay::Key;
-use broker::{Delays, Node, Partition, PendingRefusal};
+use broker::groups::delay::FiringKey;
+use broker::{Delays, Node, Partition, PendingMessageError};
 use env::JoinSet;
 use env::clock::{sleep, timeout};
 use futures_util::future::join_all;
 use gateway::limits::CALL_TIME_MAX;
-use gateway::{Result, Stored};
-use messages::{ID_HEADER, text};
+use gateway::{Result, StoredRecord};
+use messages::{ID_HEADER, header_text};
 use records::Timestamp;
 use tokio::task::AbortHandle;
 
@@ -73,7 +73,7 @@ impl TransactionChecks {
         loop {
             let next_check_at = Timestamp(self.node.env.clock.wall_ms())
                 .plus_ms(self.node.config().rocketmq.check_interval_ms);
-            let due_messages = self.delays.halves_to_check(&partition, next_check_at).await?;
+            let due_messages = self.delays.take_due_half_records(&partition, next_check_at).await?;
             if due_messages.is_empty() {
                 return Ok(());
             }
@@ -86,12 +86,12 @@ impl TransactionChecks {
                 .iter()
                 .zip(outcomes)
                 .filter(|(_, counts_as_check)| *counts_as_check)
-                .map(|((half_message, _), _)| Key {
-                    due: next_check_at,
-                    origin: half_message.offset,
+                .map(|((half_message, _), _)| FiringKey {
+                    due_time: next_check_at,
+                    original_offset: half_message.offset,
                 })
                 .collect();
-            self.delays.count_checks(&partition, keys).await?;
+            self.delays.record_checks(&partition, keys).await?;
         }
     }
 
@@ -106,16 +106,18 @@ impl TransactionChecks {
     ) -> bool {
         let topic = &partition.id().topic;
         let partition_index = partition.id().index;
-        let id = text(&half_message.record(), ID_HEADER).unwrap_or_default();
+        let id = header_text(&half_message.record(), ID_HEADER).unwrap_or_default();
         let event = |event_name| {
             TraceEvent::new(event_name, id, topic, partition_index, half_message.offset.0)
         };
         if check_count >= CHECKS_MAX {
-            let dead_letter_topic =
-                self.node.config().dead_letter_topic_of(&format!("{UNRESOLVED}{topic}"));
+            let dead_letter_topic = self
+                .node
+                .config()
+                .dead_letter_topic_of(&format!("{UNRESOLVED_GROUP_PREFIX}{topic}"));
             match self
                 .delays
-                .set_half_aside(partition, half_message, check_count, &dead_letter_topic)
+                .dead_letter_half_record(partition, half_message, check_count, &dead_letter_topic)
                 .await
             {
                 Ok(()) => {
@@ -123,7 +125,7 @@ impl TransactionChecks {
                     self.driver.trace.record(&event("set aside"));
                 }
                 // The producer has ended the transaction meanwhile.
-                Err(PendingRefusal::Ended(_)) => {}
+                Err(PendingMessageError::AlreadyEnded(_)) => {}
                 Err(error) => {
                     tracing::warn!(%topic, id, %error, "cannot set a transaction aside; trying again");
                 }
@@ -148,14 +150,14 @@ impl TransactionChecks {
             for &node in &nodes {
                 let request = CheckRequest {
                     topic: topic.clone(),
-                    half_message: Stored::new(partition_index, 1, half_message.clone()),
+                    half_message: StoredRecord::new(partition_index, 1, half_message.clone()),
                     requires_checker: filter == ProducerFilter::WithChecker,
                 };
                 if self
                     .driver
                     .internal_client
                     .router
-                    .at_node(node, &request, CHECK_TIMEOUT)
+                    .call_node(node, &request, CHECK_TIMEOUT)
                     .await
                     .is_ok()
                 {

@@ -14,7 +14,7 @@ use crate::limits::{LITE_TAIL_MAX, LITE_TOPICS_MAX};
 use crate::message::check_lite_topic;
 use crate::proto::{LiteRequest, LiteStart};
 use crate::status::{Code, Result};
-use gateway::{LiteTopics, Position, Start};
+use gateway::{KeySeekTarget, LiteTopics, Position};
 
 /// The values of `action`.
 const ADD: i32 = 0;
@@ -100,10 +100,10 @@ fn check_lite_topic_count(count: usize) -> Result<()> {
 }
 
 /// Parses where a new subscription to a lite topic (the records of one key) begins. `None` if the group continues from its stored position.
-fn parse_start(requested: &LiteStart) -> Result<Option<Start>> {
+fn parse_start(requested: &LiteStart) -> Result<Option<KeySeekTarget>> {
     Ok(Some(match *requested {
-        LiteStart { offset: Some(offset), .. } => Start::Offset(offset),
-        LiteStart { time: Some(ms), .. } => Start::At(Position::Time(ms)),
+        LiteStart { offset: Some(offset), .. } => KeySeekTarget::Offset(offset),
+        LiteStart { time: Some(ms), .. } => KeySeekTarget::At(Position::Time(ms)),
         LiteStart { tail: Some(count), .. } => {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             Code::BadOffset.ensure(
@@ -112,10 +112,10 @@ fn parse_start(requested: &LiteStart) -> Result<Option<Start>> {
                     "a subscription can start with the last 0 to {LITE_TAIL_MAX} messages"
                 ),
             )?;
-            Start::Tail(count)
+            KeySeekTarget::Tail(count)
         }
-        LiteStart { policy: POLICY_FIRST, .. } => Start::At(Position::Start),
-        LiteStart { policy: POLICY_END, .. } => Start::At(Position::End),
+        LiteStart { policy: POLICY_FIRST, .. } => KeySeekTarget::At(Position::Start),
+        LiteStart { policy: POLICY_END, .. } => KeySeekTarget::At(Position::End),
         LiteStart { .. } => return Ok(None),
     }))
 }

@@ -35,7 +35,7 @@ pub(crate) async fn query_offset(
         _ => return Err(Code::BadRequest.with_message("the offset policy is unknown")),
     };
     Ok(OffsetResponse {
-        offset: call.agent.locate(topic_partition, position, call.time_left()).await?,
+        offset: call.agent.resolve_offset(topic_partition, position, call.time_left()).await?,
     })
 }
 

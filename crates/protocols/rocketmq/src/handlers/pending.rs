@@ -28,7 +28,9 @@ pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest)
     };
 
     let topic_partition = (topic.clone(), partition);
-    call.agent.end_hidden(topic_partition, offset, message_id, decision, call.time_left()).await?;
+    call.agent
+        .resolve_pending_message(topic_partition, offset, message_id, decision, call.time_left())
+        .await?;
     call.agent.record_trace(&TraceEvent::new(event, message_id, &topic, partition, offset));
     Ok(())
 }
@@ -41,7 +43,7 @@ pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<Recall
         handle.ok_or_else(|| Code::BadRequest.with_message("the recall handle is malformed"))?;
     let topic_partition = (topic.clone(), partition);
     call.agent
-        .end_hidden(
+        .resolve_pending_message(
             topic_partition,
             offset,
             message_id,

@@ -14,7 +14,7 @@ use env::clock::{sleep, timeout};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
-use gateway::{Expression, Kind, LeaseOptions, LiteTopics, Response, Source, Stored};
+use gateway::{Expression, Kind, LeaseOptions, LeaseSource, LiteTopics, Response, StoredRecord};
 use tokio::sync::watch;
 
 use super::lite;
@@ -46,12 +46,12 @@ struct ValidatedReceive<'a> {
     invisible_for: Duration,
 }
 
-type LeasedMessages = Option<(ReceiveAttempt, Vec<Stored>)>;
+type LeasedMessages = Option<(ReceiveAttempt, Vec<StoredRecord>)>;
 
 /// Handles ReceiveMessage. A retried request gets the messages of its earlier attempt again. Otherwise this leases new messages, which hides them from the group's other consumers for a time.
 pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
     let receive = ValidatedReceive::new(call, &request).await?;
-    call.agent.throttle(QuotaKind::Fetch, call.time_left()).await?;
+    call.agent.wait_for_quota(QuotaKind::Fetch, call.time_left()).await?;
     let mut leased = receive.replay_earlier_attempt().await?;
     if leased.is_none() {
         leased = receive.long_poll().await?;
@@ -105,7 +105,7 @@ impl<'a> ValidatedReceive<'a> {
     async fn replay_earlier_attempt(&self) -> Result<LeasedMessages> {
         let replays = self.earlier_attempts()?.into_iter().map(async |attempt| {
             let request =
-                self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token);
+                self.call.agent.reread_leased(attempt.node, attempt.source.clone(), attempt.token);
             let response = timeout(LEADER_TIMEOUT, request).await;
             (attempt, response.and_then(gateway::Result::ok).unwrap_or_default().messages)
         });
@@ -119,8 +119,11 @@ impl<'a> ValidatedReceive<'a> {
         let bits = match self.request.attempt_id.as_str() {
             "" => self.call.server.gateway.env().random.next_u64(),
             id => {
-                let key = agent.idempotency_key(format!("{}\0{id}", agent.client()).as_bytes(), 0);
-                u64::from_be_bytes(key.seed().first_chunk().copied().unwrap_or_default())
+                let key =
+                    agent.idempotency_key(format!("{}\0{id}", agent.client_id()).as_bytes(), 0);
+                u64::from_be_bytes(
+                    key.partitioning_seed().first_chunk().copied().unwrap_or_default(),
+                )
             }
         };
         // It is positive, and leaves room for the increment at each extension of the lease.
@@ -171,7 +174,7 @@ impl<'a> ValidatedReceive<'a> {
         let deadline = server.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left());
         let mut has_waited = false;
         let mut lite_topics = self.lite_topics.clone();
-        let mut reservation = self.call.agent.room(&self.topic);
+        let mut reservation = self.call.agent.new_delivery_reservation(&self.topic);
         loop {
             let sources = {
                 let subscribed =
@@ -183,9 +186,11 @@ impl<'a> ValidatedReceive<'a> {
             }
 
             // Hold no delivery memory while waiting. If the lease was denied memory, wait for that first.
-            reservation.count(0);
-            if reservation.is_refused() {
-                match timeout(deadline.saturating_sub(server.now()), reservation.turn()).await {
+            reservation.force_resize(0);
+            if reservation.is_pending() {
+                match timeout(deadline.saturating_sub(server.now()), reservation.wait_for_memory())
+                    .await
+                {
                     Some(()) => continue,
                     None => return Ok(None),
                 }
@@ -197,8 +202,9 @@ impl<'a> ValidatedReceive<'a> {
             }
             has_waited = true;
 
-            let waits =
-                sources.into_iter().map(|(node, source)| self.call.agent.wait(node, source));
+            let waits = sources
+                .into_iter()
+                .map(|(node, source)| self.call.agent.wait_for_messages(node, source));
             let mut waits: FuturesUnordered<_> = waits.collect();
 
             // A leader that fails is asked again after a while.
@@ -227,7 +233,7 @@ impl<'a> ValidatedReceive<'a> {
     fn partitions_by_leader(
         &self,
         lite_topics: Option<&LiteTopics>,
-    ) -> Result<Vec<(NodeId, Source)>> {
+    ) -> Result<Vec<(NodeId, LeaseSource)>> {
         let topic = self.call.server.topic(&self.topic)?;
         let by_priority = self.order == ConsumeOrder::Priority;
         let mut partition_indexes: Vec<i32> = (0..).take(topic.partitions.len()).collect();
@@ -237,7 +243,7 @@ impl<'a> ValidatedReceive<'a> {
             partition_indexes.rotate_left(self.call.server.random.below(topic.partitions.len()));
         }
 
-        let mut sources: Vec<(NodeId, Source)> = Vec::new();
+        let mut sources: Vec<(NodeId, LeaseSource)> = Vec::new();
         for partition_index in partition_indexes {
             let Some(leader) =
                 topic.partition(partition_index).and_then(|partition| partition.leader)
@@ -250,7 +256,7 @@ impl<'a> ValidatedReceive<'a> {
                 Some((_, source)) => source.partitions.push(partition_index),
                 None => sources.push((
                     leader,
-                    Source {
+                    LeaseSource {
                         group: self.group.clone(),
                         topic: self.topic.clone(),
                         partitions: vec![partition_index],
@@ -265,7 +271,7 @@ impl<'a> ValidatedReceive<'a> {
     /// Asks one partition leader after the other to lease (lock) messages for this consumer, and returns the first that are found. Returns an error only if no leader had any. Unavailable leaders are skipped.
     async fn lease_from_leaders(
         &self,
-        sources: &[(NodeId, Source)],
+        sources: &[(NodeId, LeaseSource)],
         reservation: &mut DeliveryReservation,
     ) -> Result<LeasedMessages> {
         let mut outcome = Ok(None);
@@ -275,16 +281,16 @@ impl<'a> ValidatedReceive<'a> {
             let is_simple_consumer = !self.request.auto_renew && self.lite_topics.is_none();
             let options = LeaseOptions {
                 token,
-                time: self.invisible_for,
+                duration: self.invisible_for,
                 is_sequential: self.order == ConsumeOrder::Fifo
                     && (is_simple_consumer || self.call.client_preserves_order()),
-                count: self.max_messages,
+                max_count: self.max_messages,
                 filter: self.filter.clone(),
             };
 
             match timeout(
                 LEADER_TIMEOUT,
-                self.call.agent.lease(*node, source.clone(), options, reservation),
+                self.call.agent.lease_messages(*node, source.clone(), options, reservation),
             )
             .await
             {
@@ -316,7 +322,7 @@ impl<'a> ValidatedReceive<'a> {
     fn build_responses(
         &self,
         attempt: ReceiveAttempt,
-        messages: &[Stored],
+        messages: &[StoredRecord],
     ) -> Result<Vec<ReceiveResponse>> {
         let ValidatedReceive { call, request, group, topic, .. } = self;
         let session = call.touch_session()?;
@@ -325,7 +331,7 @@ impl<'a> ValidatedReceive<'a> {
             vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
 
         for stored in messages {
-            let Stored { partition, offset, count: delivery_count, .. } = *stored;
+            let StoredRecord { partition, offset, count: delivery_count, .. } = *stored;
             let lite_topic = match self.lite_topics {
                 Some(_) => {
                     stored.entry().record().key.map(|key| String::from_utf8_lossy(key).into())

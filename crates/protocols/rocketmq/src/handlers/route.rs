@@ -68,7 +68,7 @@ async fn auto_create_topic(call: &Call, name: &str, requested: &Name) -> Result<
     let created = if requested.name.starts_with(DEAD_LETTER_PREFIX) {
         call.agent.create_dead_letter_topic(name).await
     } else {
-        call.agent.create_missing_topic(create_topic_request(name, None)).await
+        call.agent.get_or_create_topic(create_topic_request(name, None)).await
     };
     created.map(drop).map_err(|error| match error.kind {
         Kind::Denied => error.into(),

@@ -42,7 +42,7 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
 async fn store_message(call: &Call, message: &Message) -> Result<SendResultEntry> {
     let topic = call.authorized_topic(&message.topic, Action::Write)?;
     let now_ms = call.server.gateway.env().clock.latest_ms();
-    let (batch, kind) = to_batch(message, call.agent.sender(), now_ms)?;
+    let (batch, kind) = to_batch(message, call.agent.authenticated_caller(), now_ms)?;
     let partition = choose_partition(&topic, kind, now_ms);
     let message_id = &*message.system.message_id;
     let deferral = match kind {
@@ -122,5 +122,5 @@ pub(crate) fn check_decoded_size(request: &[u8]) -> Result<()> {
                 "the request is malformed, or has over {BATCH_MAX} messages or too many properties"
             ),
         )
-        .inspect_err(|status| broker::refusals::note("rocketmq", &status.message))
+        .inspect_err(|status| broker::refusals::record_limit_hit("rocketmq", &status.message))
 }

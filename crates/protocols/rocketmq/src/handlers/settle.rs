@@ -122,7 +122,7 @@ impl<'a> AckContext<'a> {
 
         let topic_partition = (topic.clone(), partition);
         call.agent
-            .settle(
+            .settle_lease(
                 receipt.queue_name(group),
                 topic_partition,
                 offset,

@@ -98,7 +98,7 @@ fn negotiate_settings(call: &Call, report: Bytes) -> Result<Option<Settings>> {
     let Some(client_settings) = decode::<Report>(report)?.settings else { return Ok(None) };
     // The stream outlives the check of its signature, so the credentials may have been revoked since.
     Code::Unauthorized.ensure(
-        call.server.gateway.guard().is_current(call.agent.caller()),
+        call.server.gateway.guard().is_login_current(call.agent.caller()),
         "the secret key is no longer valid",
     )?;
 

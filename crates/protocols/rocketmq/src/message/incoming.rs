@@ -6,7 +6,7 @@ use broker::security::Caller;
 use bytes::Bytes;
 use messages::{
     BORN_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, OWNER_HEADER,
-    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, owner_of,
+    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, owner_hash,
 };
 use records::{BatchBuilder, Codec, Timestamp};
 
@@ -95,7 +95,7 @@ pub(crate) fn to_batch<'a>(
 
     // The owner header says which user may later end the transaction or recall the message.
     let needs_owner = matches!(kind, MessageKind::Transactional | MessageKind::Delayed(_));
-    let owner = if needs_owner { sender.map(owner_of) } else { None };
+    let owner = if needs_owner { sender.map(owner_hash) } else { None };
     let system_headers = [
         (OWNER_HEADER, owner.as_deref()),
         (ID_HEADER, Some(&*system.message_id)),

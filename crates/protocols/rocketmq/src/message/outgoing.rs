@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use broker::groups::delay::DELIVER_AT;
-use gateway::Stored;
+use gateway::StoredRecord;
 use md5::{Digest as _, Md5};
 use messages::{
-    BORN_HEADER, FIRST_ID, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER,
-    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, id_of, message_group,
+    BORN_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, LITE_HEADER, ORIGINAL_ID_HEADER,
+    PRIORITY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, message_group, short_message_id,
 };
 
 use super::encoding::{GZIP, IDENTITY, is_reserved_header};
@@ -28,7 +28,7 @@ pub(crate) enum MessageGroupKeys {
 
 /// Converts a stored Kafka record to a RocketMQ gRPC message for a consumer. Known headers become system properties, and the others user properties. `client_topic` is the client's name of `topic`.
 pub(crate) fn to_message(
-    stored: &Stored,
+    stored: &StoredRecord,
     topic: &str,
     client_topic: &Name,
     group_keys: MessageGroupKeys,
@@ -52,11 +52,11 @@ pub(crate) fn to_message(
 
     let mut properties = BTreeMap::new();
     let mut is_transactional = false;
-    for (name, value) in messages::shared_headers(&record) {
+    for (name, value) in messages::protocol_neutral_headers(&record) {
         let value = lossy(value.unwrap_or_default());
         match &*String::from_utf8_lossy(name) {
             ID_HEADER => system.message_id = value,
-            FIRST_ID => {}
+            ORIGINAL_ID_HEADER => {}
             TAG_HEADER => system.tag = Some(value),
             KEY_HEADER => system.keys.push(value),
             BORN_HEADER => {
@@ -77,7 +77,8 @@ pub(crate) fn to_message(
     // A record of another protocol has no message id, so derive one.
     if system.message_id.is_empty() {
         system.message_id =
-            id_of(&record, (topic, stored.partition), stored.offset, stored.timestamp).into_owned();
+            short_message_id(&record, (topic, stored.partition), stored.offset, stored.timestamp)
+                .into_owned();
         system.keys.extend(record.key.map(lossy));
     }
 

@@ -1,6 +1,6 @@
 //! Requests with random damage: each is refused, or its message comes back from its record as it was.
 
-use gateway::Stored;
+use gateway::StoredRecord;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use prost::Message as _;
@@ -34,7 +34,7 @@ fn round_trip(request: Vec<u8>) -> Result<Vec<i32>> {
         let (bytes, _) = to_batch(&sent, None, 1_000)?;
         let batch = records::batches(&bytes).next().unwrap().unwrap();
         let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
-        let stored = Stored { partition: 0, offset: 0, timestamp: 1_000, count: 1, record };
+        let stored = StoredRecord { partition: 0, offset: 0, timestamp: 1_000, count: 1, record };
         let got = to_message(&stored, "t", &sent.topic, MessageGroupKeys::RocketMqOnly);
         let essence = |Message { body, properties, system, .. }| {
             let lines = [system.message_group, system.lite_topic].map(Option::unwrap_or_default);

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use broker::NodeId;
 use broker::access::{Action, Resource};
-use broker::groups::member_list::{Answer, Call, Commit};
+use broker::groups::member_list::{Commit, MemberListRequest, MemberListResponse};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use gateway::{Kind, Result, TopicAndPartition, incomplete};
+use gateway::{Kind, Result, TopicAndPartition, incomplete_response};
 
 use super::retries::retry_topic_of;
 use crate::driver::rpc::{NodeReply, NodeRequest, Notification};
@@ -32,29 +32,31 @@ impl RocketAgent {
     pub async fn call_coordinator(
         &self,
         group: &Arc<str>,
-        mut call: Call,
+        mut call: MemberListRequest,
         timeout: Duration,
-    ) -> Result<Answer> {
+    ) -> Result<MemberListResponse> {
         let may_read = |topic: &str| {
-            topic == retry_topic_of(group) || self.may(Action::Read, Resource::topic(topic))
+            topic == retry_topic_of(group) || self.is_allowed(Action::Read, Resource::topic(topic))
         };
         let mut is_guest = false;
         match &mut call {
-            Call::Members | Call::Filters | Call::Guests => {
-                self.require_sight(Resource::group(group))?;
+            MemberListRequest::Members
+            | MemberListRequest::Filters
+            | MemberListRequest::Observers => {
+                self.require_visible(Resource::group(group))?;
             }
             // A member may always leave, even after it has lost its permissions.
-            Call::Leave(..) => {}
-            Call::Attend(attendance) => {
+            MemberListRequest::Leave(..) => {}
+            MemberListRequest::Register(attendance) => {
                 self.require(Action::Read, Resource::group(group))?;
                 attendance.filters.retain(|(topic, _)| may_read(topic));
-                is_guest = attendance.is_guest;
+                is_guest = attendance.is_observer;
             }
-            Call::Lock(_, queues) | Call::Unlock(_, queues) => {
+            MemberListRequest::Lock(_, queues) | MemberListRequest::Unlock(_, queues) => {
                 self.require(Action::Read, Resource::group(group))?;
                 queues.iter().try_for_each(|(topic, _)| self.authorize_pull(group, topic))?;
             }
-            Call::Commit(commits) => {
+            MemberListRequest::Commit(commits) => {
                 commits
                     .iter()
                     .try_for_each(|commit| self.authorize_pull(group, &commit.queue.0))?;
@@ -64,13 +66,14 @@ impl RocketAgent {
         let router = &self.driver.internal_client.router;
         let request = NodeRequest::MemberList(group.clone(), call);
         let reply =
-            Box::pin(router.at_coordinator(group, &request, router.within(timeout))).await?;
+            Box::pin(router.call_coordinator(group, &request, router.deadlines_after(timeout)))
+                .await?;
         let NodeReply::MemberList(mut response) = reply else {
-            return Err(incomplete());
+            return Err(incomplete_response());
         };
 
         response.filters.retain(|(topic, _)| {
-            may_read(topic) || self.may(Action::Describe, Resource::topic(topic))
+            may_read(topic) || self.is_allowed(Action::Describe, Resource::topic(topic))
         });
         // A guest is a gRPC consumer that is listed only for admin tools, so it causes no rebalance.
         if response.is_changed && !is_guest {
@@ -89,9 +92,14 @@ impl RocketAgent {
         topic_partition: TopicAndPartition,
         timeout: Duration,
     ) -> Result<Option<i64>> {
-        self.require_sight(Resource::group(group))?;
-        self.require_sight_of_queue(&topic_partition.0)?;
-        match Box::pin(self.driver.internal_client.committed(group, topic_partition, timeout)).await
+        self.require_visible(Resource::group(group))?;
+        self.require_topic_visible(&topic_partition.0)?;
+        match Box::pin(self.driver.internal_client.committed_offset(
+            group,
+            topic_partition,
+            timeout,
+        ))
+        .await
         {
             Err(error) if error.is(Kind::NoOffset) => Ok(None),
             offset => offset.map(Some),
@@ -106,9 +114,10 @@ impl RocketAgent {
         timeout: Duration,
     ) -> Result<()> {
         let offsets = commits.iter().map(|commit| (commit.queue.clone(), commit.offset)).collect();
-        let outcome = self.call_coordinator(group, Call::Commit(commits), timeout).await;
+        let outcome =
+            self.call_coordinator(group, MemberListRequest::Commit(commits), timeout).await;
         // Refresh the cached cluster stats at once, so that admin tools see the new offsets.
-        self.gateway().surveyor().note_change(true);
+        self.gateway().stats_collector().record_change(true);
         self.audit("ResetOffsets", group, outcome)?;
         self.notify_all_nodes(Notification::OffsetsReset(group.clone(), offsets)).await;
         Ok(())
@@ -116,11 +125,11 @@ impl RocketAgent {
 
     /// Delivers the reply of RocketMQ's request-reply messaging to the requester's connection on `node`. No ACL applies: the connection id is random, and only the consumers of the request know it.
     pub async fn send_reply(&self, node: NodeId, connection_id: u64, bytes: Bytes) -> Result<()> {
-        self.pay(broker::access::QuotaKind::Produce, bytes.len()).await;
+        self.charge_quota_and_wait(broker::access::QuotaKind::Produce, bytes.len()).await;
         let is_delivered = self.gateway().image().is_alive(node)
             && self.notify_node(node, Notification::Reply(connection_id, bytes)).await;
         Kind::NotFound
-            .unless(is_delivered, "the requester is not connected, or does not take its replies")
+            .ensure(is_delivered, "the requester is not connected, or does not take its replies")
     }
 
     async fn notify_all_nodes(&self, notification: Notification) {
@@ -138,6 +147,6 @@ impl RocketAgent {
     async fn notify_node(&self, node: NodeId, notification: Notification) -> bool {
         let router = &self.driver.internal_client.router;
         let request = NodeRequest::Notify(notification);
-        matches!(router.at_node(node, &request, TELL_WAIT).await, Ok(NodeReply::Delivered(true)))
+        matches!(router.call_node(node, &request, TELL_WAIT).await, Ok(NodeReply::Delivered(true)))
     }
 }

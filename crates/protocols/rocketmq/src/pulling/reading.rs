@@ -4,8 +4,8 @@ use crate::agent::RocketAgent;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
-use gateway::{Position, Pull, PullResult, Result, TopicAndPartition, incomplete};
-use messages::{RETRY_HEADER, text};
+use gateway::{Position, Pull, PullResult, Result, TopicAndPartition, incomplete_response};
+use messages::{RETRY_HEADER, header_text};
 
 use super::retries::{RETRY_PREFIX, RetryInfo};
 use crate::driver::rpc::{NodeReply, NodeRequest, PartitionBounds};
@@ -22,19 +22,19 @@ impl RocketAgent {
             .map_or(Resource::topic(&topic_partition.0), Resource::group);
         self.require(Action::Read, resource)?;
 
-        let timeout = self.throttle(QuotaKind::Fetch, timeout).await?;
+        let timeout = self.wait_for_quota(QuotaKind::Fetch, timeout).await?;
         let read = || async {
             match self
                 .call_leader(&topic_partition, NodeRequest::Pull(pull.clone()), timeout + wait)
                 .await?
             {
                 NodeReply::Pulled(pulled) => Ok(pulled),
-                _ => Err(incomplete()),
+                _ => Err(incomplete_response()),
             }
         };
 
-        let mut pulled = gateway::stored::within(
-            self.room(&topic_partition.0),
+        let mut pulled = gateway::stored::read_within_budget(
+            self.new_delivery_reservation(&topic_partition.0),
             |pulled: &mut PullResult| &mut pulled.messages,
             read,
         )
@@ -47,7 +47,7 @@ impl RocketAgent {
             self.truncate_at_forbidden_retry(&mut pulled)?;
         }
 
-        self.charge(
+        self.charge_quota(
             QuotaKind::Fetch,
             pulled.messages.iter().map(|message| message.record.len()).sum(),
         );
@@ -59,8 +59,9 @@ impl RocketAgent {
     /// The permission on a group must not reveal the topics that its other members read. Skipping their retries would lose them.
     fn truncate_at_forbidden_retry(&self, pulled: &mut PullResult) -> Result<()> {
         let forbidden = pulled.messages.iter().enumerate().find_map(|(index, stored)| {
-            let retry = text(&stored.entry().record(), RETRY_HEADER).and_then(RetryInfo::parse)?;
-            (!self.may(Action::Read, Resource::topic(&retry.origin.0))).then_some((
+            let retry =
+                header_text(&stored.entry().record(), RETRY_HEADER).and_then(RetryInfo::parse)?;
+            (!self.is_allowed(Action::Read, Resource::topic(&retry.origin.0))).then_some((
                 index,
                 stored.offset,
                 retry.origin.0,
@@ -70,7 +71,7 @@ impl RocketAgent {
         let Some((index, offset, topic)) = forbidden else { return Ok(()) };
         if index == 0 {
             self.require(Action::Read, Resource::topic(&topic)).map_err(|error| {
-                error.kind.because(format_args!(
+                error.kind.error(format_args!(
                     "{} Grant it, or move the group past its retry at the offset {offset}.",
                     error.message
                 ))
@@ -88,13 +89,13 @@ impl RocketAgent {
         topic_partition: &TopicAndPartition,
         timeout: Duration,
     ) -> Result<PartitionBounds> {
-        self.require_sight_of_queue(&topic_partition.0)?;
+        self.require_topic_visible(&topic_partition.0)?;
         match self
             .call_leader(topic_partition, NodeRequest::Bounds(topic_partition.clone()), timeout)
             .await?
         {
             NodeReply::Bounds(bounds) => Ok(bounds),
-            _ => Err(incomplete()),
+            _ => Err(incomplete_response()),
         }
     }
 
@@ -105,7 +106,7 @@ impl RocketAgent {
         timestamp_ms: i64,
         timeout: Duration,
     ) -> Result<i64> {
-        self.require_sight_of_queue(&topic_partition.0)?;
+        self.require_topic_visible(&topic_partition.0)?;
         self.driver
             .internal_client
             .offset_at(topic_partition, Position::Time(timestamp_ms.max(0)), timeout)
@@ -119,6 +120,6 @@ impl RocketAgent {
         timeout: Duration,
     ) -> Result<NodeReply> {
         let router = &self.driver.internal_client.router;
-        router.at_leader(topic_partition, &request, router.within(timeout)).await
+        router.call_leader(topic_partition, &request, router.deadlines_after(timeout)).await
     }
 }

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
-use broker::groups::queue::{Cause, DeadLetterBatch, DeadRange};
+use broker::groups::queue::{DeadLetterBatch, DeadLetterCause, DeadRange};
 use broker::{CreateTopic, TopicImage};
 use bytes::Bytes;
-use gateway::{Deferral, Error, Kind, Result, TopicAndPartition, insist, unavailable};
+use gateway::{
+    Deferral, Error, Kind, Result, TopicAndPartition, retry_while_unavailable, unavailable,
+};
 use records::{Offset, Record, Timestamp};
 
 use crate::limits::RETRY_BYTES_MAX;
@@ -77,17 +79,19 @@ impl RocketAgent {
         batch: Bytes,
         timeout: Duration,
     ) -> Result<i64> {
-        self.require_reading(group, &retry.origin.0)?;
+        self.require_group_read(group, &retry.origin.0)?;
         let retry_topic_name = retry_topic_of(group);
         self.require_not_denied(Action::Write, &retry_topic_name)?;
         if self.gateway().topic(&retry_topic_name).is_err() {
-            Box::pin(insist(|| self.create_retry_topic(&retry_topic_name))).await?;
+            Box::pin(retry_while_unavailable(|| self.create_retry_topic(&retry_topic_name)))
+                .await?;
         }
 
         let topic = self.await_topic(&retry_topic_name).await?;
         // A client of another protocol may have auto-created the topic, without delayed delivery.
         if !self.gateway().wait_for_config(topic.id).await?.delivery_delay {
-            Box::pin(self.driver.internal_client.replicas.allow_delays(&retry_topic_name)).await?;
+            Box::pin(self.driver.internal_client.replicas.enable_delivery_delay(&retry_topic_name))
+                .await?;
         }
 
         // ACLs that deny reading the original topic must also apply to the copy.
@@ -96,7 +100,7 @@ impl RocketAgent {
             .node()
             .protect_copies(&retry.origin.0, &retry_topic_name)
             .await?;
-        let batch = self.with_author(batch)?;
+        let batch = self.with_author_headers(batch)?;
         self.append_with_quota((&topic, 0), batch, Deferral::Delayed, timeout).await
     }
 
@@ -108,14 +112,14 @@ impl RocketAgent {
         record: &Record<'_>,
         timeout: Duration,
     ) -> Result<i64> {
-        self.require_reading(group, &retry.origin.0)?;
+        self.require_group_read(group, &retry.origin.0)?;
         let gateway = self.gateway();
         let RetryInfo { origin: (source_topic, partition), offset, failures, .. } = retry;
         let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
         let configured_topic = gateway.group_settings(group).leases.dead_letter_topic.clone();
         // Ignore the group's own choice of topic if it would leak records to a user who may not read the source.
         let configured_topic = configured_topic.filter(|target| {
-            !broker::security::Decision::reveals_letters(
+            !broker::security::AccessDecision::dead_letters_leak_source(
                 &gateway.config().security,
                 gateway.guard().policy().acls(),
                 group,
@@ -129,7 +133,7 @@ impl RocketAgent {
         self.require_not_denied(Action::Write, &topic_name)?;
         let replicas = &self.driver.internal_client.replicas;
         let is_required = true;
-        let topic = insist(|| async {
+        let topic = retry_while_unavailable(|| async {
             replicas.dead_letter_topic(&topic_name, is_required).await.map_err(unavailable)
         });
         let config = Box::pin(topic).await?.config();
@@ -142,7 +146,7 @@ impl RocketAgent {
 
         let dead_range = DeadRange {
             offsets: Offset(*offset)..Offset(offset.saturating_add(1)),
-            cause: Cause::Exhausted,
+            cause: DeadLetterCause::Exhausted,
             deliveries,
         };
         let now = Timestamp(gateway.env().clock.latest_ms());
@@ -155,14 +159,13 @@ impl RocketAgent {
         // The broker's stamp is a header that vouches for the record's origin, and lets a redrive copy it back there. Without an offset, a consumer has supplied the message. A redrive must not take it to a topic that this consumer could not write to.
         let is_from_source = *offset >= 0;
         let is_from_writer =
-            retry.is_from_caller && self.may(Action::Write, Resource::topic(source_topic));
+            retry.is_from_caller && self.is_allowed(Action::Write, Resource::topic(source_topic));
         if !is_from_source && !is_from_writer {
             dead_letters = dead_letters.without_stamp();
         }
         dead_letters.add(Some(record));
 
-        let batch =
-            dead_letters.finish().0.build().map_err(|error| Kind::Invalid.because(error))?;
+        let batch = dead_letters.finish().0.build().map_err(|error| Kind::Invalid.error(error))?;
         let topic = self.await_topic(&topic_name).await?;
         let partition = partition.rem_euclid(topic.partitions.len().try_into().unwrap_or(1).max(1));
         // ACLs that deny reading the source topic must also apply to the copy.
@@ -178,7 +181,7 @@ impl RocketAgent {
             .driver
             .internal_client
             .replicas
-            .delete_topics(vec![topic.id], &broker::Intent::Apply)
+            .delete_topics(vec![topic.id], &broker::SubmitMode::Apply)
             .await
             .pop()
             .transpose();
@@ -205,7 +208,7 @@ impl RocketAgent {
             .driver
             .internal_client
             .replicas
-            .create_topics(vec![topic], &broker::Intent::Apply)
+            .create_topics(vec![topic], &broker::SubmitMode::Apply)
             .await;
         match outcomes.pop().transpose().map_err(Error::from) {
             // Another call was faster.
@@ -216,7 +219,7 @@ impl RocketAgent {
 
     /// Looks up a topic that was just created, and retries while this node does not know it yet.
     async fn await_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
-        insist(|| {
+        retry_while_unavailable(|| {
             std::future::ready(
                 self.gateway().topic(name).map_err(|error| unavailable(error.message)),
             )
@@ -232,8 +235,8 @@ impl RocketAgent {
         deferral: Deferral,
         timeout: Duration,
     ) -> Result<i64> {
-        let timeout = self.throttle(QuotaKind::Produce, timeout).await?;
-        self.charge(QuotaKind::Produce, batch.len());
+        let timeout = self.wait_for_quota(QuotaKind::Produce, timeout).await?;
+        self.charge_quota(QuotaKind::Produce, batch.len());
         let is_delayed = deferral == Deferral::Delayed;
         Ok(self
             .driver
@@ -243,7 +246,7 @@ impl RocketAgent {
                 topic_partition,
                 batch,
                 is_delayed,
-                self.driver.internal_client.router.within(timeout),
+                self.driver.internal_client.router.deadlines_after(timeout),
             )
             .await?
             .offset)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use broker::access::{Action, Resource};
 use broker::{TopicImage, is_internal};
 use gateway::{Gateway, TopicAndPartition};
-use messages::UNRESOLVED;
+use messages::UNRESOLVED_GROUP_PREFIX;
 use serde::de::DeserializeOwned;
 
 use super::client::Client;
@@ -176,7 +176,8 @@ pub(crate) fn to_broker_group_name(client_name: &str) -> Result<String> {
     )?;
     let name =
         to_broker_name("", client_name).map_err(|reason| Code::Illegal.with_message(reason))?;
-    Code::Illegal.ensure(!name.starts_with(UNRESOLVED), "this name belongs to the broker")?;
+    Code::Illegal
+        .ensure(!name.starts_with(UNRESOLVED_GROUP_PREFIX), "this name belongs to the broker")?;
     Ok(name)
 }
 

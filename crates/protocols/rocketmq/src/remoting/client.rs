@@ -13,12 +13,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use broker::TopicId;
-use broker::budget::Grant;
+use broker::budget::RequestReservation;
 use broker::groups::member_list::{Filters, Member};
-use broker::security::{Pool, Portion};
+use broker::security::{PoolReservation, ResourcePool};
 use bytes::Bytes;
 use gateway::{Gateway, TopicAndPartition};
-use listeners::{Counts, Limits, Outlet};
+use listeners::{ConnectionWriter, Counts, Limits};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -64,7 +64,7 @@ pub(crate) struct Client {
     pub state_changed: Notify,
     /// Limits how many failed messages are read at a time, to be sent back for a retry.
     pub send_back_permits: Semaphore,
-    writer: Outlet,
+    writer: ConnectionWriter,
     broker_requests: mpsc::UnboundedSender<BrokerRequest>,
     unsent_byte_permits: Arc<Semaphore>,
     state_permits: Arc<Semaphore>,
@@ -86,7 +86,7 @@ pub(crate) struct ClientState {
 /// A reservation for state that the node keeps about a client. It counts until it is dropped.
 pub(crate) struct StateReservation {
     _connection_permit: OwnedSemaphorePermit,
-    _node_permit: Portion,
+    _node_permit: PoolReservation,
 }
 
 /// A client's membership in one consumer group.
@@ -148,7 +148,7 @@ impl Client {
         registry: Arc<ClientRegistry>,
         listener_address: Arc<Endpoint>,
         address: SocketAddr,
-        writer: Outlet,
+        writer: ConnectionWriter,
     ) -> (Arc<Client>, mpsc::UnboundedReceiver<BrokerRequest>) {
         let (broker_requests, receiver) = mpsc::unbounded_channel();
         let client = Client {
@@ -184,23 +184,23 @@ impl Client {
 
     /// Waits until the connection's write buffer can take a response with messages.
     pub(crate) async fn wait_until_writable(&self) {
-        poll_fn(
-            |context| if self.writer.has_room(context) { Poll::Ready(()) } else { Poll::Pending },
-        )
+        poll_fn(|context| {
+            if self.writer.has_send_capacity(context) { Poll::Ready(()) } else { Poll::Pending }
+        })
         .await;
     }
 
     /// Holds a response until the connection's write buffer has space, and charges its memory to the connection and the node meanwhile. Returns `None` if there was no memory to hold it.
     pub(crate) async fn hold_until_writable(&self, response: Frame) -> Option<Frame> {
-        if poll_fn(|context| Poll::Ready(self.writer.has_room(context))).await {
+        if poll_fn(|context| Poll::Ready(self.writer.has_send_capacity(context))).await {
             return Some(response);
         }
 
         let connection_permit =
             self.unsent_byte_permits.try_acquire_many(len32(response.body.len()));
-        let mut node_reservation = self.registry.gateway.budget().deliveries().room();
+        let mut node_reservation = self.registry.gateway.budget().deliveries().new_reservation();
         let has_memory =
-            connection_permit.is_ok() && node_reservation.try_count(response.body.len());
+            connection_permit.is_ok() && node_reservation.try_resize(response.body.len());
         // Without memory, the response is dropped before the wait.
         let retained = has_memory.then_some(response);
         self.wait_until_writable().await;
@@ -219,7 +219,7 @@ impl Client {
     /// Sends the client a reply to one of its request messages, from any task. The reply counts against the node's memory budget. Returns false if there is no memory for it.
     pub(crate) fn send_reply(&self, frame: &[u8]) -> bool {
         let is_first = self.unsent_byte_permits.available_permits() == UNSENT_BYTES_MAX;
-        let counted = self.registry.gateway.budget().deliveries().admit_reply(frame, is_first);
+        let counted = self.registry.gateway.budget().deliveries().try_copy_reply(frame, is_first);
         counted.is_some_and(|frame| self.send_request(frame))
     }
 
@@ -246,11 +246,16 @@ impl Client {
     }
 
     /// Reserves memory for a pull that may long-poll. It is charged to the node's memory budget only once the connection holds `FREE_ITEMS` state entries.
-    pub(crate) fn reserve_pull_memory(&self, agent: &RocketAgent, bytes: usize) -> Result<Grant> {
+    pub(crate) fn reserve_pull_memory(
+        &self,
+        agent: &RocketAgent,
+        bytes: usize,
+    ) -> Result<RequestReservation> {
         let budget = self.registry.gateway.budget();
-        let mut grant = budget.grant_for(budget.payer(agent.caller(), "remoting"));
+        let mut grant =
+            budget.request_reservation_for(budget.quota_owner(agent.caller(), "remoting"));
         let items_in_use = CLIENT_ITEMS_MAX - self.state_permits.available_permits();
-        if items_in_use < FREE_ITEMS || grant.try_keep(bytes) {
+        if items_in_use < FREE_ITEMS || grant.try_reserve_long_lived(bytes) {
             return Ok(grant);
         }
         Err(Code::Busy
@@ -300,7 +305,8 @@ impl Client {
         let (topic_name, partition_index) = topic_partition;
         let topic_id = self.registry.gateway.image().topic(topic_name).map(|topic| topic.id);
         // The last leader epoch in which the partition may have lost the end of its log, or 0.
-        let truncation_epoch = topic_id.map_or(0, |id| agent.last_recovery(id, *partition_index));
+        let truncation_epoch =
+            topic_id.map_or(0, |id| agent.last_truncation_epoch(id, *partition_index));
 
         let state = &mut *self.state.lock();
         let now = self.registry.now();
@@ -411,7 +417,7 @@ impl Cursor {
 pub(crate) struct ClientRegistry {
     pub gateway: Arc<Gateway>,
     /// Limits what the node remembers of its clients.
-    pub state_pool: Pool,
+    pub state_pool: ResourcePool,
     pub connection_counts: Arc<Counts>,
     /// The bytes left for messages that are read ahead.
     pub read_ahead_permits: Arc<Semaphore>,
@@ -456,7 +462,7 @@ impl ClientRegistry {
             READ_AHEAD_BYTES_MAX.min(usize::try_from(gateway.budget().total() / 8).unwrap_or(0));
         ClientRegistry {
             gateway: gateway.clone(),
-            state_pool: Pool::default(),
+            state_pool: ResourcePool::default(),
             connection_counts: Counts::new(
                 "remoting",
                 move |_| Limits::of(&gateway.config()),

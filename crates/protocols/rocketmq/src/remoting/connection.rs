@@ -9,16 +9,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use broker::budget::Payer;
+use broker::budget::QuotaOwner;
 use broker::groups::member_list::RENEWAL_PERIOD;
-use broker::security::{Caller, Entrance, Logout, Portion, Stranger};
+use broker::security::{
+    Caller, Entrance, LogoutWatcher, PoolReservation, UnauthenticatedConnection,
+};
 use bytes::Bytes;
 use env::clock::{Timer, timeout};
 use env::net::Stream;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gateway::Agent;
-use listeners::{Duplex, Input, Load, Outlet, Protocol, is_due};
+use listeners::{
+    ConnectionWriter, DuplexConnection, DuplexProtocol, InputBuffer, RequestMemory, has_lasted,
+};
 use tokio::sync::mpsc;
 
 use super::call::Call;
@@ -43,7 +47,7 @@ const OFFSET_FLUSH_DELAY: Duration = Duration::from_secs(1);
 struct ReceivedFrame {
     bytes: Bytes,
     /// The memory that the frame counts for.
-    memory: Load,
+    memory: RequestMemory,
     /// The deadline of its request.
     deadline: Duration,
 }
@@ -51,7 +55,7 @@ struct ReceivedFrame {
 /// A decoded request whose signature has been checked.
 struct AuthenticatedRequest {
     request: Request,
-    memory: Load,
+    memory: RequestMemory,
     deadline: Duration,
     caller: Result<Caller>,
 }
@@ -61,15 +65,15 @@ type CloseReason = &'static str;
 
 struct ClientConnection {
     client: Arc<Client>,
-    writer: Outlet,
+    writer: ConnectionWriter,
     info: Entrance,
     /// Counts the connection as unauthenticated until its first valid request.
-    unauthenticated_slot: Option<Stranger>,
+    unauthenticated_slot: Option<UnauthenticatedConnection>,
     /// Counts the connection against the limit of its first user.
-    user_slot: Option<Portion>,
+    user_slot: Option<PoolReservation>,
     /// The first user, until the memory of the input is charged to that user.
-    quota_owner: Option<Payer>,
-    revocation: Logout,
+    quota_owner: Option<QuotaOwner>,
+    revocation: LogoutWatcher,
     /// The agent of the last request.
     agent: Option<Arc<RocketAgent>>,
     received_frames: VecDeque<ReceivedFrame>,
@@ -89,12 +93,12 @@ pub(crate) async fn serve(
     stream: Stream,
     peer: SocketAddr,
     connection_info: Entrance,
-    unauthenticated_slot: Stranger,
+    unauthenticated_slot: UnauthenticatedConnection,
 ) {
-    let mut duplex = Duplex::new(stream, Input::default());
+    let mut duplex = DuplexConnection::new(stream, InputBuffer::default());
     // The broker sends no heartbeats, but closes a connection that stays silent.
-    duplex.beat(&[], Duration::ZERO, SILENCE_MAX);
-    let writer = duplex.outlet().clone();
+    duplex.enable_heartbeats(&[], Duration::ZERO, SILENCE_MAX);
+    let writer = duplex.writer().clone();
     let (client, broker_requests) =
         Client::new(registry.clone(), listener_address, peer, writer.clone());
     let mut connection = ClientConnection {
@@ -104,7 +108,7 @@ pub(crate) async fn serve(
         unauthenticated_slot: Some(unauthenticated_slot),
         user_slot: None,
         quota_owner: None,
-        revocation: Logout::default(),
+        revocation: LogoutWatcher::default(),
         agent: None,
         received_frames: VecDeque::new(),
         pending_authentication: None,
@@ -130,11 +134,11 @@ pub(crate) async fn serve(
     duplex.close().await;
 }
 
-impl Protocol for ClientConnection {
-    type End = CloseReason;
+impl DuplexProtocol for ClientConnection {
+    type CloseReason = CloseReason;
     const NAME: &'static str = "remoting";
     const HAS_BUSY_CLIENTS: bool = false;
-    const UNREAD_TIME_MAX: Duration = broker::limits::READER_STALL_MAX;
+    const SEND_TIMEOUT: Duration = broker::limits::READER_STALL_MAX;
 
     fn check_login(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
         if self.revocation.poll(context).is_ready() {
@@ -145,7 +149,7 @@ impl Protocol for ClientConnection {
     }
 
     /// Moves the next complete frame from the input to the queue of received frames. Returns whether there was one. An error closes the connection.
-    fn take(&mut self, input: &mut Input) -> std::result::Result<bool, CloseReason> {
+    fn take_frame(&mut self, input: &mut InputBuffer) -> std::result::Result<bool, CloseReason> {
         // Once a user has authenticated, the input buffer counts against that user's memory quota.
         if let Some(quota_owner) = self.quota_owner.take() {
             input.charge_to(quota_owner);
@@ -161,7 +165,7 @@ impl Protocol for ClientConnection {
             self.unauthenticated_slot.is_none() || self.client.registry.gateway.guard().is_open();
         let len_max = if is_trusted { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX };
         if len > len_max {
-            broker::refusals::note(
+            broker::refusals::record_limit_hit(
                 Self::NAME,
                 &"a frame has at most 16 MiB, and 5 MiB before authentication",
             );
@@ -171,28 +175,28 @@ impl Protocol for ClientConnection {
         let Some(bytes) = input.take(len) else { return Ok(false) };
         self.received_frames.push_back(ReceivedFrame {
             bytes,
-            memory: self.writer.load(len + REQUEST_OVERHEAD_BYTES),
+            memory: self.writer.track_request_memory(len + REQUEST_OVERHEAD_BYTES),
             deadline: self.client.registry.now() + CALL_TIME,
         });
         Ok(true)
     }
 
-    fn incomplete(&self, input: &Input) -> (usize, usize) {
+    fn partial_message_bytes(&self, input: &InputBuffer) -> (usize, usize) {
         (0, frame::frame_len(input.bytes()).unwrap_or(0).min(FRAME_BYTES_MAX))
     }
 
     /// Drives the connection's requests, writes the broker's own requests to the client, and runs the timers. An error closes the connection.
-    fn work(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
+    fn poll_work(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
         self.drive_requests(context)?;
         self.check_login(context)?;
 
-        while self.writer.has_room(context)
+        while self.writer.has_send_capacity(context)
             && let Poll::Ready(Some(request)) = self.broker_requests.poll_recv(context)
         {
             self.writer.write(|out| out.put_payload(&request.frame));
         }
 
-        if is_due(
+        if has_lasted(
             &mut self.authentication_timer,
             self.unauthenticated_slot.is_some(),
             STRANGER_TIME,
@@ -245,10 +249,12 @@ impl ClientConnection {
         // The connection and its memory count against the limits of its first user.
         if self.unauthenticated_slot.is_some() && caller.is_user() {
             let registry = &self.client.registry;
-            let user_slot =
-                registry.connection_counts.share_of(&caller).ok_or("its user has too many")?;
+            let user_slot = registry
+                .connection_counts
+                .acquire_user_permit(&caller)
+                .ok_or("its user has too many")?;
             self.user_slot = Some(user_slot);
-            self.quota_owner = Some(registry.gateway.budget().payer(&caller, Self::NAME));
+            self.quota_owner = Some(registry.gateway.budget().quota_owner(&caller, Self::NAME));
         }
 
         let client = self.client.clone();
@@ -311,7 +317,7 @@ impl ClientConnection {
 
         self.agent.take_if(|agent| {
             let is_other_user = agent.caller().principal() != caller.principal();
-            is_other_user || !gateway.guard().is_current(agent.caller())
+            is_other_user || !gateway.guard().is_login_current(agent.caller())
         });
         let agent = self.agent.get_or_insert_with(|| {
             let agent = Agent::new(gateway.clone(), caller, host.as_str().into());
@@ -330,7 +336,7 @@ impl ClientConnection {
         drop(state);
 
         let can_flush = has_unflushed_offsets && self.running_requests.has_no_group_requests();
-        if is_due(&mut self.flush_timer, can_flush, OFFSET_FLUSH_DELAY, context) {
+        if has_lasted(&mut self.flush_timer, can_flush, OFFSET_FLUSH_DELAY, context) {
             let client = self.client.clone();
             self.flush_timer = None;
             self.running_requests.queue_group_request(async move {
@@ -341,7 +347,7 @@ impl ClientConnection {
             context.waker().wake_by_ref();
         }
 
-        if is_due(&mut self.renewal_timer, has_state, RENEWAL_PERIOD, context) {
+        if has_lasted(&mut self.renewal_timer, has_state, RENEWAL_PERIOD, context) {
             self.renewal_timer = None;
             self.running_requests
                 .queue_group_request(members::renew_memberships(self.client.clone()));

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use listeners::Load;
+use listeners::RequestMemory;
 
 use super::call::Call;
 use super::error::{Code, Result};
@@ -76,7 +76,7 @@ impl RunningRequests {
     }
 
     /// Starts a request, and responds at once if it is rejected.
-    pub(crate) fn start(&mut self, call: Call, memory: Load) {
+    pub(crate) fn start(&mut self, call: Call, memory: RequestMemory) {
         let client = call.client.clone();
         let head = call.request.head;
         if let Err(error) = self.try_start(call, memory) {
@@ -85,7 +85,7 @@ impl RunningRequests {
     }
 
     /// Starts the handler for a request's code. Sends keep their order for each partition, requests about groups run one at a time, and all others run concurrently.
-    fn try_start(&mut self, call: Call, memory: Load) -> Result<()> {
+    fn try_start(&mut self, call: Call, memory: RequestMemory) -> Result<()> {
         /// Makes a handler a task of the connection, which holds the memory of its request until it has responded.
         macro_rules! run {
             ($memory:expr, $handler:path $(, $argument:expr)*) => {{
@@ -102,7 +102,7 @@ impl RunningRequests {
             // A pull that waits must not keep the connection from being read.
             code::PULL_MESSAGE | code::LITE_PULL_MESSAGE => {
                 let validated_pull = pull::validate(&call)?;
-                self.pulls.push(run!(None::<Load>, pull::handle, validated_pull));
+                self.pulls.push(run!(None::<RequestMemory>, pull::handle, validated_pull));
             }
             code::GET_ROUTEINFO_BY_TOPIC => {
                 call.client.respond(call.request.head, topics::topic_route(&call));
@@ -156,7 +156,7 @@ impl RunningRequests {
     }
 
     /// Decodes a send request, and queues it behind the earlier sends to its partition, to be batched with them. A transactional (half) message or a consumer's retry is stored by itself instead.
-    fn start_send(&mut self, mut call: Call, mut frame_memory: Load) -> Result<()> {
+    fn start_send(&mut self, mut call: Call, mut frame_memory: RequestMemory) -> Result<()> {
         let message = incoming::decode_send(&call)?;
         // Only the converted batch is needed from here on, so free the frame and count the batch.
         call.request.body = bytes::Bytes::new();

@@ -48,7 +48,7 @@ impl Code {
 
     /// Builds the error for a limit that was reached, and logs and counts it.
     pub(crate) fn limit_error(self, remark: impl Display) -> RemotingError {
-        broker::refusals::note("remoting", &remark);
+        broker::refusals::record_limit_hit("remoting", &remark);
         self.with_message(remark)
     }
 
@@ -72,7 +72,7 @@ impl From<RemotingError> for Frame {
 impl From<gateway::Error> for RemotingError {
     /// Maps a broker error to RocketMQ's response code. Clients do not retry `Illegal`.
     fn from(error: gateway::Error) -> RemotingError {
-        error.note_limit("remoting");
+        error.record_if_limit_exceeded("remoting");
         let gateway::Error { kind, message } = error;
         let code = match kind {
             Kind::Invalid

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use gateway::Kind as Failure;
 use messages::{
     BORN_HEADER, FLAG_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, OWNER_HEADER,
-    PRODUCER_GROUP_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, owner_of,
+    PRODUCER_GROUP_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, owner_hash,
 };
 use records::{BatchBuilder, Codec, Timestamp};
 
@@ -156,7 +156,7 @@ impl IncomingSend {
         let created = if SendField::TOPIC.value(call).starts_with(DEAD_LETTER_PREFIX) {
             call.agent.create_dead_letter_topic(name).await
         } else {
-            call.agent.create_missing_topic(create_topic_request(name, Some(queues))).await
+            call.agent.get_or_create_topic(create_topic_request(name, Some(queues))).await
         };
         created.map_err(|error| match error.kind {
             Failure::Denied | Failure::Unavailable => error.into(),
@@ -380,8 +380,8 @@ fn append_message(
 
     // The owner header says which user may later end the transaction or recall the message.
     let needs_owner = matches!(kind, SendKind::Transactional { .. } | SendKind::Delayed(_));
-    let sender = if needs_owner { call.agent.sender() } else { None };
-    headers.extend(sender.map(|sender| (OWNER_HEADER, owner_of(sender).into())));
+    let sender = if needs_owner { call.agent.authenticated_caller() } else { None };
+    headers.extend(sender.map(|sender| (OWNER_HEADER, owner_hash(sender).into())));
     let headers: Vec<_> =
         headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))).collect();
     batch.push(
@@ -399,5 +399,5 @@ fn register_reply_address(call: &Call) -> String {
     client.state.lock().requester_entry.get_or_insert_with(|| {
         client.registry.register(client, Role::Requester(client.connection_id))
     });
-    format!("{}@{:016x}", call.gateway().node(), client.connection_id)
+    format!("{}@{:016x}", call.gateway().node_id(), client.connection_id)
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use broker::access::{Action, Resource};
 use futures_util::future::BoxFuture;
-use gateway::Stored;
-use messages::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
+use gateway::StoredRecord;
+use messages::{PRODUCER_GROUP_HEADER, header_text, is_owned_by, owner_hash};
 
 use super::client::{ClientRegistry, Role};
 use super::outgoing::transaction_check_request;
@@ -16,13 +16,13 @@ impl ClientRegistry {
     fn send_check_to_producer(
         &self,
         topic: &str,
-        half_message: &Stored,
+        half_message: &StoredRecord,
         filter: ProducerFilter,
     ) -> Option<()> {
         let entry = half_message.entry();
         let auth = self.gateway.guard();
         let record = entry.record();
-        let group: Arc<str> = text(&record, PRODUCER_GROUP_HEADER)?.into();
+        let group: Arc<str> = header_text(&record, PRODUCER_GROUP_HEADER)?.into();
         let mut producers = self.clients_with_role(&Role::Producer(group.clone()));
         producers.retain(|client| {
             let state = client.state.lock();
@@ -30,8 +30,8 @@ impl ClientRegistry {
             let caller = membership.agent.caller();
             // With authentication on, only the user who sent the message may see it and decide.
             filter.accepts(membership.has_checker)
-                && auth.is_current(caller)
-                && (auth.is_open() || is_owned_by(&record, &owner_of(caller)))
+                && auth.is_login_current(caller)
+                && (auth.is_open() || is_owned_by(&record, &owner_hash(caller)))
                 && auth.permits(caller, Action::Write, Resource::topic(topic))
         });
 
@@ -50,7 +50,7 @@ impl TransactionChecker for ClientRegistry {
     fn send_check<'a>(
         &'a self,
         topic: &'a str,
-        half_message: &'a Stored,
+        half_message: &'a StoredRecord,
         filter: ProducerFilter,
     ) -> BoxFuture<'a, bool> {
         Box::pin(std::future::ready(

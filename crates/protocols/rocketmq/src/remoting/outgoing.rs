@@ -5,10 +5,11 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use broker::groups::delay::DELIVER_AT;
-use gateway::Stored;
+use gateway::StoredRecord;
 use messages::{
-    BORN_HEADER, FIRST_ID, FLAG_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER,
-    PRODUCER_GROUP_HEADER, RETRY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, id_of, text,
+    BORN_HEADER, FLAG_HEADER, GZIP_HEADER, HOST_HEADER, ID_HEADER, KEY_HEADER, ORIGINAL_ID_HEADER,
+    PRODUCER_GROUP_HEADER, RETRY_HEADER, TAG_HEADER, TRACE_HEADER, TRANSACTION_HEADER, header_text,
+    short_message_id,
 };
 use records::Codec;
 
@@ -43,9 +44,9 @@ impl MessageEncoder<'_> {
     /// Encodes messages for a response until they fill `bytes_max`. Returns the bytes, and the first message that did not fit.
     pub(crate) fn encode(
         self,
-        messages: &[Stored],
+        messages: &[StoredRecord],
         bytes_max: usize,
-    ) -> (Vec<u8>, Option<&Stored>) {
+    ) -> (Vec<u8>, Option<&StoredRecord>) {
         let mut out = Vec::with_capacity(
             messages
                 .iter()
@@ -62,7 +63,7 @@ impl MessageEncoder<'_> {
     }
 
     /// Encodes one Kafka record as a RocketMQ message, and appends it to `out`. Known headers become system properties, and the others user properties. `transaction_id` is set if the record is the half (uncommitted) message of a transaction check.
-    fn write_message(self, stored: &Stored, transaction_id: Option<&str>, out: &mut Vec<u8>) {
+    fn write_message(self, stored: &StoredRecord, transaction_id: Option<&str>, out: &mut Vec<u8>) {
         let is_half = transaction_id.is_some();
         let entry = stored.entry();
         let is_retry = self.topic.starts_with(RETRY_PREFIX);
@@ -97,12 +98,12 @@ impl MessageEncoder<'_> {
         let mut user_properties = Vec::new();
         let mut is_transactional = false;
 
-        for (name, value) in messages::shared_headers(&record) {
+        for (name, value) in messages::protocol_neutral_headers(&record) {
             let name = lossy(name);
             let value = lossy(value.unwrap_or_default());
             match &*name {
                 ID_HEADER => id = Some(value),
-                FIRST_ID => {}
+                ORIGINAL_ID_HEADER => {}
                 TAG_HEADER => properties.add("TAGS", &value),
                 KEY_HEADER => keys.extend([if keys.is_empty() { "" } else { " " }, &value]),
                 BORN_HEADER => message.born.0 = value.parse().unwrap_or(stored.timestamp),
@@ -162,7 +163,12 @@ impl MessageEncoder<'_> {
         }
 
         let id = id.unwrap_or_else(|| {
-            id_of(&record, (self.topic, stored.partition), stored.offset, stored.timestamp)
+            short_message_id(
+                &record,
+                (self.topic, stored.partition),
+                stored.offset,
+                stored.timestamp,
+            )
         });
         properties.add("UNIQ_KEY", &id);
 
@@ -231,14 +237,14 @@ pub(crate) fn transaction_id(topic: &str, partition: i32, offset: i64, message_i
 
 /// Builds the request that asks a producer whether to commit `half_message`, the message of an open transaction.
 pub(crate) fn transaction_check_request(
-    half_message: &Stored,
+    half_message: &StoredRecord,
     topic: &str,
     host: SocketAddrV4,
 ) -> Frame {
     let entry = half_message.entry();
     let mut body = Vec::new();
     let client_topic = to_client_name(topic);
-    let id = text(&entry.record(), ID_HEADER).unwrap_or_default();
+    let id = header_text(&entry.record(), ID_HEADER).unwrap_or_default();
     let position = MessagePosition {
         is_retry: false,
         partition: half_message.partition,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use broker::TopicId;
 use bytes::{Bytes, BytesMut};
-use gateway::{Expression, PullResult, Stored};
+use gateway::{Expression, PullResult, StoredRecord};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::frame::len32;
@@ -76,7 +76,7 @@ impl ReadAhead {
         let PullLimit { count, bytes } = limit;
         let mut total_bytes = 0;
         let messages = self.pulled.messages.iter().take(count).enumerate();
-        let fits = |(index, stored): &(usize, &Stored)| {
+        let fits = |(index, stored): &(usize, &StoredRecord)| {
             total_bytes += stored.record.len();
             *index == 0 || total_bytes <= bytes
         };

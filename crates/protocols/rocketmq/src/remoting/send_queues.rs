@@ -14,7 +14,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use gateway::Deferral;
-use listeners::Load;
+use listeners::RequestMemory;
 
 use super::call::Call;
 use super::error::{Code, Result};
@@ -188,7 +188,7 @@ async fn store_batch(sends: &[PendingSend]) -> Result<StoredBatch> {
     let batch = if sends.len() == 1 {
         message.batch.clone()
     } else {
-        gateway::join(sends.iter().map(|send| &send.message.batch))?
+        gateway::merge_batches(sends.iter().map(|send| &send.message.batch))?
     };
 
     let deferral =
@@ -215,11 +215,11 @@ pub(crate) struct MessageMemory {
     /// The connection's total, which includes `bytes`.
     total: Arc<AtomicUsize>,
     bytes: usize,
-    _load: Load,
+    _load: RequestMemory,
 }
 
 impl MessageMemory {
-    pub(crate) fn new(total: Arc<AtomicUsize>, bytes: usize, load: Load) -> MessageMemory {
+    pub(crate) fn new(total: Arc<AtomicUsize>, bytes: usize, load: RequestMemory) -> MessageMemory {
         total.fetch_add(bytes, Relaxed);
         MessageMemory { total, bytes, _load: load }
     }

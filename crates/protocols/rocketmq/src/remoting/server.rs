@@ -26,7 +26,7 @@ impl RemotingServer {
     pub fn new(gateway: Arc<Gateway>) -> RemotingServer {
         let registry = Arc::new(ClientRegistry::new(gateway));
         let gateway = &registry.gateway;
-        let driver = gateway.part::<Driver>();
+        let driver = gateway.extension::<Driver>();
         driver.transaction_checkers.lock().push(Arc::<ClientRegistry>::downgrade(&registry));
         let _ = driver.notification_sink.set(Arc::<ClientRegistry>::downgrade(&registry));
         let service = Service::new(registry.connection_counts.clone(), gateway.connections())
@@ -47,7 +47,7 @@ impl RemotingServer {
                 let auth = registry.gateway.guard();
                 let mut connection_info = Entrance::new(FrontEnd::RocketMq, peer.ip());
                 let unauthenticated_slot = auth.count_stranger(peer.ip())?;
-                let handshake = listeners::secure(
+                let handshake = listeners::accept_tls(
                     auth,
                     stream,
                     &mut connection_info,

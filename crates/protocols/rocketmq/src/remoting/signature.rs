@@ -4,7 +4,7 @@
 //! it again. Only TLS prevents that.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker::security::{Caller, Entrance, Guard, TurnedAway};
+use broker::security::{Caller, Entrance, LoginError, SecurityGuard};
 
 use super::error::{Code, Result};
 use super::frame::Request;
@@ -18,7 +18,7 @@ const UNSIGNED_FIELD_LAST_VERSION: i32 = 399;
 
 /// Authenticates a request by its signature, which covers its field values, sorted by name, and its body.
 pub(crate) async fn authenticate(
-    auth: &Guard,
+    auth: &SecurityGuard,
     connection_info: Entrance,
     request: &Request,
 ) -> Result<Caller> {
@@ -44,8 +44,8 @@ pub(crate) async fn authenticate(
     let signature = BASE64_STANDARD.decode(signature).unwrap_or_default();
     auth.log_in_signed(user, &parts.concat(), &signature, connection_info).await.map_err(|error| {
         match error {
-            TurnedAway::TooWeak(requirement) => Code::Forbidden.with_message(requirement),
-            TurnedAway::Failed(_) => {
+            LoginError::TooWeak(requirement) => Code::Forbidden.with_message(requirement),
+            LoginError::Failed(_) => {
                 Code::Forbidden.with_message("the access key or the secret key is wrong")
             }
         }

@@ -99,7 +99,7 @@ fn delivered(topic: &str, headers: &[(&str, &str)]) -> (u8, BTreeMap<String, Str
     let bytes = batch.push(records::Timestamp(1), None, Some(b"x"), &all).build().unwrap();
     let batch = records::batches(&bytes).next().unwrap().unwrap();
     let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
-    let stored = gateway::Stored { partition: 0, offset: 0, timestamp: 1, count: 1, record };
+    let stored = gateway::StoredRecord { partition: 0, offset: 0, timestamp: 1, count: 1, record };
     let host = "0.0.0.0:0".parse().unwrap();
     let source = MessageEncoder {
         topic,

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::security::{Caller, Pool, Portion};
+use broker::security::{Caller, PoolReservation, ResourcePool};
 use broker::{NodeId, TopicId};
-use gateway::{LiteTopics, Source};
+use gateway::{LeaseSource, LiteTopics};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -26,8 +26,8 @@ pub(super) type Table = HashMap<SessionKey, Arc<Mutex<Session>>>;
 #[derive(Default)]
 pub(crate) struct Sessions {
     pub(super) table: Mutex<Table>,
-    pub(super) session_slots: Pool,
-    pub(super) entry_slots: Pool,
+    pub(super) session_slots: ResourcePool,
+    pub(super) entry_slots: ResourcePool,
     /// A consumer has begun to read, and its group is known.
     pub group_registered: Notify,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Session {
     /// By group and topic.
     pub subscriptions: HashMap<(Arc<str>, Arc<str>), Subscription>,
     pub auto_renewed_leases: HashMap<Receipt, AutoRenewedLease>,
-    pub(super) _slot: Option<Portion>,
+    pub(super) _slot: Option<PoolReservation>,
 }
 
 pub(crate) struct ProducerTopic {
@@ -54,7 +54,7 @@ pub(crate) struct ProducerTopic {
     pub name: Name,
     /// The producer has used transactions on the topic, so it has a checker.
     pub has_checker: bool,
-    pub(super) _reservation: Portion,
+    pub(super) _reservation: PoolReservation,
 }
 
 /// Changes when a topic is created anew, or a group is reset or deleted. What was stored before a change may be gone.
@@ -81,12 +81,12 @@ pub(crate) struct Subscription {
     pub filter: Option<Box<str>>,
     pub lite_topics: watch::Sender<LiteTopics>,
     /// The session entries reserved for the lite topics, from the first subscription on.
-    pub lite_reservation: Option<Portion>,
+    pub lite_reservation: Option<PoolReservation>,
     /// The group's last registration.
     pub(super) last_registration: Option<Registration>,
     /// When the group was last marked as one that reads lite topics.
     pub marked_keyed_in: Option<Generation>,
-    pub(super) _reservation: Portion,
+    pub(super) _reservation: PoolReservation,
 }
 
 /// A request for messages, which is kept so that the client can repeat it.
@@ -94,7 +94,7 @@ pub(crate) struct Subscription {
 pub(crate) struct ReceiveAttempt {
     pub id: String,
     pub node: NodeId,
-    pub source: Source,
+    pub source: LeaseSource,
     pub token: i64,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct AutoRenewedLease {
     pub topic: Arc<str>,
     pub leased_at: Duration,
     pub next_renewal_at: Duration,
-    pub _reservation: Portion,
+    pub _reservation: PoolReservation,
 }
 
 impl Sessions {

@@ -25,7 +25,11 @@ impl BackupRetention {
         for backup in backups.iter().rev() {
             // An incomplete backup never takes the place of a complete one.
             series
-                .entry((backup.identity, &backup.selection, backup.lacks().is_empty()))
+                .entry((
+                    backup.identity,
+                    &backup.selection,
+                    backup.describe_missing_data().is_empty(),
+                ))
                 .or_default()
                 .push(backup);
         }

@@ -1,6 +1,6 @@
 //! Reads a partition whose objects or manifest are lost.
 
-use archive::{Draft, Manifest};
+use archive::{Manifest, ObjectBuilder};
 use broker::config::BucketConfig;
 use env::sim::Sim;
 use records::Codec;
@@ -10,18 +10,19 @@ use super::*;
 /// Stores a partition with an object for each text, and a batch for each letter: `r` is a record, and `t` one of a transaction.
 /// `c` commits that, and `a` aborts it. The timestamps are the offsets.
 pub(crate) async fn store(objects: &[&str]) -> (Bucket, SavedPartition) {
-    let bucket = Bucket::open(&Sim::new(1).env(), &BucketConfig::at("file:///backups")).unwrap();
-    let folder = Folder::new(&bucket, "cluster/topic/0");
+    let bucket =
+        Bucket::open(&Sim::new(1).env(), &BucketConfig::from_url("file:///backups")).unwrap();
+    let folder = RemotePartition::new(&bucket, "cluster/topic/0");
     let mut manifest = Manifest::default();
     let mut end = Offset::ZERO;
     for letters in objects {
-        let mut draft = Draft::at(end);
+        let mut draft = ObjectBuilder::starting_at(end);
         for letter in letters.chars() {
             draft.add(&records::Batch::parse(&batch(letter, end)).unwrap()).unwrap();
             end = end.next();
         }
         let (entry, content) = draft.finish(&[], LeaderEpoch::ZERO, 0);
-        folder.put(&entry, content).await.unwrap();
+        folder.put_object(&entry, content).await.unwrap();
         manifest.objects.push(entry);
     }
 
@@ -57,7 +58,7 @@ async fn read(
     bucket: &Bucket,
     saved: &SavedPartition,
     from: i64,
-    on_loss: OnLoss,
+    on_loss: OnLostObject,
 ) -> Result<String, BackupError> {
     let progress = Progress::default();
     let mut reader =
@@ -84,21 +85,22 @@ async fn read(
 #[tokio::test]
 async fn a_lost_abort_does_not_become_a_commit() {
     let (bucket, saved) = store(&["rt", "tar", "tc"]).await;
-    let lost = saved.object_prefix(&bucket).path(&list_objects(&bucket, &saved).await.unwrap()[1]);
+    let lost =
+        saved.object_prefix(&bucket).object_key(&list_objects(&bucket, &saved).await.unwrap()[1]);
     bucket.delete(&[lost]).await.unwrap();
 
-    assert!(read(&bucket, &saved, 0, OnLoss::Fail).await.unwrap_err().is_loss());
-    assert_eq!(read(&bucket, &saved, 0, OnLoss::Skip).await.unwrap(), "rta  tc");
-    assert_eq!(read(&bucket, &saved, 2, OnLoss::Skip).await.unwrap(), "  a  tc");
-    assert_eq!(read(&bucket, &saved, 6, OnLoss::Fail).await.unwrap(), "      c");
+    assert!(read(&bucket, &saved, 0, OnLostObject::Fail).await.unwrap_err().is_lost_object());
+    assert_eq!(read(&bucket, &saved, 0, OnLostObject::Skip).await.unwrap(), "rta  tc");
+    assert_eq!(read(&bucket, &saved, 2, OnLostObject::Skip).await.unwrap(), "  a  tc");
+    assert_eq!(read(&bucket, &saved, 6, OnLostObject::Fail).await.unwrap(), "      c");
 }
 
 #[tokio::test]
 async fn the_names_replace_a_lost_manifest_only_if_they_have_its_size() {
     let (bucket, saved) = store(&["rr", "tc"]).await;
     bucket.delete(saved.manifest.as_slice()).await.unwrap();
-    assert_eq!(read(&bucket, &saved, 0, OnLoss::Fail).await.unwrap(), "rrtc");
+    assert_eq!(read(&bucket, &saved, 0, OnLostObject::Fail).await.unwrap(), "rrtc");
 
     let other = SavedPartition { bytes: saved.bytes + 1, ..saved };
-    assert!(read(&bucket, &other, 0, OnLoss::Fail).await.unwrap_err().is_loss());
+    assert!(read(&bucket, &other, 0, OnLostObject::Fail).await.unwrap_err().is_lost_object());
 }

@@ -1,4 +1,4 @@
-//! Carries out a [`Plan`]: creates the topics, appends their batches, sets the positions, and opens them.
+//! Carries out a [`RestorePlan`]: creates the topics, appends their batches, sets the positions, and opens them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use base64::engine::general_purpose::STANDARD;
 use client::{Admin, ConfigChange, ConfigResource, TopicPartition};
 use futures_util::StreamExt;
 use gateway::admin::AdminRequest;
-use metadata::mirrors::{Phase, Stage};
+use metadata::mirrors::{MirrorPhase, MirrorStage};
 use metadata::{Image, TopicId};
 use records::{Offset, batches};
 
 use super::node::{AppendRequest, RestoreRequest, RestoreStep};
-use super::plan::{Plan, PlannedPartition};
+use super::plan::{PlannedPartition, RestorePlan};
 use crate::error::{BackupError, malformed};
 use crate::index::Backup;
-use crate::reader::{OnLoss, PartitionReader};
+use crate::reader::{OnLostObject, PartitionReader};
 
 const MAX_CONCURRENT_PARTITIONS: usize = 4;
 /// A request takes no further batch at this size. A larger one would hold up the leader's other clients.
@@ -28,7 +28,7 @@ struct RestoredPartition {
     loss_messages: Vec<String>,
 }
 
-impl Plan<'_> {
+impl RestorePlan<'_> {
     /// Restores the planned topics into the running cluster. Until they are complete, they belong to a paused mirror, which keeps them read-only; promoting that mirror opens them for writes.
     ///
     /// Adds what it has skipped to `problems`. After an error, a plan with the same options resumes the restore.
@@ -36,10 +36,10 @@ impl Plan<'_> {
     pub async fn run(&mut self) -> Result<(), BackupError> {
         let stage =
             self.client.fetch_image().await?.mirror(&self.mirror_name).map(|mirror| mirror.stage);
-        if stage.is_some() && self.options.on_loss == OnLoss::Skip {
-            self.lacks.push("the interrupted run may have skipped more; 'walser backup verify' names the lost objects".to_owned());
+        if stage.is_some() && self.options.on_loss == OnLostObject::Skip {
+            self.problems.push("the interrupted run may have skipped more; 'walser backup verify' names the lost objects".to_owned());
         }
-        if !matches!(stage, Some(Stage::Opening | Stage::Promoted)) {
+        if !matches!(stage, Some(MirrorStage::Opening | MirrorStage::Promoted)) {
             self.send_step(RestoreStep::Begin(self.command.clone())).await?;
             self.create_topics().await?;
             let end_offsets = self.restore_partitions().await?;
@@ -53,7 +53,7 @@ impl Plan<'_> {
                 &|image| {
                     image
                         .mirror(&self.mirror_name)
-                        .is_none_or(|mirror| mirror.stage == Stage::Promoted)
+                        .is_none_or(|mirror| mirror.stage == MirrorStage::Promoted)
                 },
                 "not all partitions have opened",
             )
@@ -76,7 +76,7 @@ impl Plan<'_> {
         is_reached: &(dyn Fn(&Image) -> bool + Sync),
         timeout_message: &str,
     ) -> Result<Arc<Image>, BackupError> {
-        let mut backoff = self.client.backoff(self.bucket.patience());
+        let mut backoff = self.client.backoff(self.bucket.retry_timeout());
         loop {
             let image = self.client.fetch_image().await?;
             if is_reached(&image) {
@@ -93,8 +93,8 @@ impl Plan<'_> {
         for topic in std::mem::take(&mut self.topics) {
             match self.send_step(RestoreStep::Create(topic.new_topic.clone())).await {
                 Ok(()) => self.topics.push(topic),
-                Err(BackupError::Refused(error)) if error.kind == gateway::Kind::Invalid => {
-                    self.lacks.push(format!("{}: {}", topic.name(), error.message));
+                Err(BackupError::Rejected(error)) if error.kind == gateway::Kind::Invalid => {
+                    self.problems.push(format!("{}: {}", topic.name(), error.message));
                 }
                 Err(error) => return Err(error),
             }
@@ -133,7 +133,7 @@ impl Plan<'_> {
                     end_offsets.insert(topic_partition, restored.end_offset);
                     loss_messages.extend(restored.loss_messages);
                 }
-                Err(error) if error.is_loss() => {
+                Err(error) if error.is_lost_object() => {
                     loss_messages
                         .push(format!("{error}; --incomplete restores the rest of that topic"));
                     damaged_topics.insert(topic_partition.topic.to_string());
@@ -150,7 +150,7 @@ impl Plan<'_> {
             self.send_step(RestoreStep::Discard(topic.id)).await?;
         }
         self.topics.retain(|topic| !damaged_topics.contains(topic.name()));
-        self.lacks.extend(loss_messages);
+        self.problems.extend(loss_messages);
         end_offsets.retain(|topic_partition, _| !damaged_topics.contains(&*topic_partition.topic));
         Ok(end_offsets)
     }
@@ -217,8 +217,8 @@ impl Plan<'_> {
     /// Applies the plan's overrides of retention and compaction, which keep the cluster from deleting the restored records at once. An interrupted run may have created the topics without them, when the records were younger.
     async fn apply_config_overrides(&self) -> Result<(), BackupError> {
         let admin = Admin::new(self.client.cluster);
-        for topic in self.topics.iter().filter(|topic| !topic.lifted.is_empty()) {
-            let changes = Vec::from_iter(topic.lifted.keys().filter_map(|setting| {
+        for topic in self.topics.iter().filter(|topic| !topic.overridden_settings.is_empty()) {
+            let changes = Vec::from_iter(topic.overridden_settings.keys().filter_map(|setting| {
                 Some((*setting, ConfigChange::Set(topic.new_topic.configs.get(*setting)?.clone())))
             }));
             admin.alter_configs(&ConfigResource::topic(topic.name()), &changes, false).await?;
@@ -235,27 +235,26 @@ impl Plan<'_> {
         for (group, offsets) in &self.group_offsets {
             let mut offsets = offsets.clone();
             offsets.retain_mut(|committed| {
-                let Some(end) = end_offsets.get(&committed.place) else { return false };
+                let Some(end) = end_offsets.get(&committed.topic_partition) else { return false };
                 committed.offset = committed.offset.min(Offset(*end));
                 true
             });
 
-            let outcome = match group.is_share {
-                _ if offsets.is_empty() => Ok(()),
-                true => {
-                    admin
-                        .set_share_offsets(
-                            &group.id,
-                            &Vec::from_iter(
-                                offsets
-                                    .into_iter()
-                                    .map(|committed| (committed.place, committed.offset)),
-                            ),
-                        )
-                        .await
-                }
-                false => admin.copy_group_offsets(&group.id, &offsets).await,
-            };
+            let outcome =
+                match group.is_share {
+                    _ if offsets.is_empty() => Ok(()),
+                    true => {
+                        admin
+                            .set_share_offsets(
+                                &group.id,
+                                &Vec::from_iter(offsets.into_iter().map(|committed| {
+                                    (committed.topic_partition, committed.offset)
+                                })),
+                            )
+                            .await
+                    }
+                    false => admin.copy_group_offsets(&group.id, &offsets).await,
+                };
             outcome.map_err(|error| BackupError::Conflict(format!("the group {} takes no positions: {error}; stop its members, or give it to --exclude-groups", group.id)))?;
         }
         Ok(())
@@ -270,12 +269,12 @@ impl Plan<'_> {
                     .topic(topic.name())
                     .and_then(|topic| topic.partition(partition_index)?.mirror.as_deref());
                 if !mirror_state.is_some_and(
-                    |state| matches!(state.phase, Phase::Open(seal) if seal.end >= planned.end()),
+                    |state| matches!(state.phase, MirrorPhase::Open(seal) if seal.end >= planned.end_offset()),
                 ) {
-                    self.lacks.push(format!(
+                    self.problems.push(format!(
                         "{}-{partition_index} was opened before it had reached offset {}",
                         topic.name(),
-                        planned.end()
+                        planned.end_offset()
                     ));
                 }
             }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use broker::access::Action;
-use broker::append::acknowledged;
+use broker::append::wait_for_acks;
 use broker::{CreateTopic, Replicas, TopicId, TopicRef};
-use gateway::admin::{AdminRequest, json};
+use gateway::admin::{AdminRequest, encode_response};
 use gateway::{Agent, Kind, Result, unavailable};
 use metadata::Operation;
-use metadata::mirrors::{Adoption, Choice, Mirror, MirrorChange, Mirroring, Stage};
+use metadata::mirrors::{Adoption, Choice, Mirror, MirrorChange, MirrorOperation, MirrorStage};
 use records::Offset;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -68,7 +68,7 @@ impl AdminRequest for RestoreRequest {
     const NAME: &'static str = "restore";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&self.execute_step(&agent).await)
+        encode_response(&self.execute_step(&agent).await)
     }
 }
 
@@ -78,16 +78,16 @@ impl RestoreRequest {
     /// Only `AppendRequest` returns a value: the acknowledged log end offset.
     #[env::boxed]
     async fn execute_step(self, agent: &Agent) -> Result<Option<i64>> {
-        agent.require_for_cluster(Action::Alter)?;
+        agent.require_cluster_permission(Action::Alter)?;
         agent.require_super_user(
             "A restore writes records past all checks, so only a super user can make one.",
         )?;
-        let replicas = &agent.gateway().remote().replicas;
+        let replicas = &agent.gateway().internal_client().replicas;
         let image = replicas.node.image();
 
         let mirror_name = &self.mirror;
         let mirror = image.mirror(mirror_name);
-        Kind::Conflict.unless(
+        Kind::Conflict.ensure(
             mirror.is_none_or(Mirror::is_restore),
             format_args!("The mirror '{mirror_name}' is in the way."),
         )?;
@@ -100,7 +100,7 @@ impl RestoreRequest {
                     // A restore has no source cluster, so this field carries its command line for operators.
                     cluster_id: options,
                     choice: Choice::default(),
-                    stage: Stage::Paused,
+                    stage: MirrorStage::Paused,
                     acls: BTreeSet::new(),
                 };
                 change_mirror(
@@ -132,13 +132,14 @@ impl RestoreRequest {
             }
             RestoreStep::Discard(topic) if !image.is_restoring(topic) => Ok(()),
             RestoreStep::Discard(topic) => {
-                match replicas.delete_topics(vec![topic], &broker::Intent::Apply).await.pop() {
+                match replicas.delete_topics(vec![topic], &broker::SubmitMode::Apply).await.pop() {
                     Some(Err(error)) => Err(unavailable(error)),
                     _ => Ok(()),
                 }
             }
             RestoreStep::Open => {
-                change_mirror(replicas, mirror_name, MirrorChange::Enter(Stage::Opening)).await
+                change_mirror(replicas, mirror_name, MirrorChange::EnterStage(MirrorStage::Opening))
+                    .await
             }
             RestoreStep::End if mirror.is_none() => Ok(()),
             RestoreStep::End => change_mirror(replicas, mirror_name, MirrorChange::Delete).await,
@@ -148,15 +149,15 @@ impl RestoreRequest {
 }
 
 async fn change_mirror(replicas: &Replicas, mirror: &str, change: MirrorChange) -> Result<()> {
-    let operation = Operation::Mirror(Mirroring::Of(mirror.to_owned(), change));
-    replicas.node.note(operation).await?.map_err(|error| Kind::Conflict.because(error))
+    let operation = Operation::Mirror(MirrorOperation::Change(mirror.to_owned(), change));
+    replicas.node.submit_update(operation).await?.map_err(|error| Kind::Conflict.error(error))
 }
 
 /// Creates a topic as part of the restore's mirror. First extends the deny ACLs of the topics that its records come from to the new topic, so that the restore exposes no records.
 async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
     let NewTopic { name, configs, replication_factor, partitions, sources, queue_topic } = topic;
     Kind::Invalid
-        .unless(!broker::is_internal(&name), "An internal topic cannot be restored by itself.")?;
+        .ensure(!broker::is_internal(&name), "An internal topic cannot be restored by itself.")?;
     let requested = CreateTopic {
         name,
         partitions: i32::try_from(partitions.len()).ok(),
@@ -164,7 +165,8 @@ async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopi
         configs,
         ..CreateTopic::default()
     };
-    let topic = replicas.new_topic(requested).map_err(|error| Kind::Invalid.because(error))?;
+    let topic =
+        replicas.resolve_new_topic(requested).map_err(|error| Kind::Invalid.error(error))?;
 
     for source in &sources {
         replicas.node.protect_copies(source, &topic.name).await?;
@@ -175,7 +177,7 @@ async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopi
     }
     let adoption =
         Adoption { topic, source_id: Uuid::nil(), settings: BTreeMap::new(), partitions };
-    change_mirror(replicas, mirror, MirrorChange::Adopt(Box::new(adoption))).await
+    change_mirror(replicas, mirror, MirrorChange::AdoptTopic(Box::new(adoption))).await
 }
 
 /// Appends those of the request's batches that the log lacks, with their original offsets. The topic must still belong to `mirror`, the paused mirror of this restore. Waits for the in-sync replicas, and returns the log end offset.
@@ -184,7 +186,8 @@ async fn append_restored_batches(
     mirror: &str,
     request: AppendRequest,
 ) -> Result<Offset> {
-    let partition = replicas.topic(TopicRef::Id(request.topic))?.partition(request.partition)?;
+    let partition =
+        replicas.topic(TopicRef::Id(request.topic))?.leader_partition(request.partition)?;
     let epoch = partition.leader_epoch();
     let image = replicas.node.image();
     let belongs_to_restore = image
@@ -193,9 +196,9 @@ async fn append_restored_batches(
         .is_some_and(|state| state.mirror == mirror);
     let is_restoring = image.is_restoring(request.topic);
     Kind::Conflict
-        .unless(belongs_to_restore && is_restoring, "The topic was opened or deleted meanwhile.")?;
-    Kind::Unavailable.unless(
-        partition.is_mirror() && !replicas.node.is_cut_off(),
+        .ensure(belongs_to_restore && is_restoring, "The topic was opened or deleted meanwhile.")?;
+    Kind::Unavailable.ensure(
+        partition.is_mirror() && !replicas.node.is_cut_off_from_quorum(),
         "The partition has another leader.",
     )?;
 
@@ -203,26 +206,26 @@ async fn append_restored_batches(
     let append = replicas.cold_reads.run(move || -> Result<Offset> {
         let log_end = leader.log().map_err(unavailable)?.log_end();
         Kind::Conflict
-            .unless(log_end.0 >= request.from, "The partition has lost restored records.")?;
+            .ensure(log_end.0 >= request.from, "The partition has lost restored records.")?;
 
         let bytes =
-            STANDARD.decode(&request.batches).map_err(|error| Kind::Invalid.because(error))?;
+            STANDARD.decode(&request.batches).map_err(|error| Kind::Invalid.error(error))?;
         let new_batches = batches_from_offset(&bytes.into(), log_end);
         if new_batches.is_empty() {
             return Ok(log_end);
         }
-        Kind::Invalid.unless(
+        Kind::Invalid.ensure(
             records::batches(&new_batches).flatten().all(|batch| batch.header.leader_epoch < epoch),
             "A batch has too high a leader epoch.",
         )?;
         // The batches of a mirror may use the disk's reserve, which the producers of other topics rely on.
-        Kind::Unavailable.unless(!leader.storage().dir.is_full(), "The leader's disk is full.")?;
+        Kind::Unavailable.ensure(!leader.storage().dir.is_full(), "The leader's disk is full.")?;
         Ok(leader.append_mirrored(&new_batches, epoch)?.info.log_end)
     });
     let log_end = append.await.map_err(unavailable)??;
 
     let outcome =
-        env::clock::timeout(REPLICATION_TIMEOUT, acknowledged(&partition, log_end, epoch)).await;
+        env::clock::timeout(REPLICATION_TIMEOUT, wait_for_acks(&partition, log_end, epoch)).await;
     outcome
         .ok_or_else(|| unavailable("Too few replicas are in sync."))?
         .map(|()| log_end)

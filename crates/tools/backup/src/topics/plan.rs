@@ -15,8 +15,8 @@ use super::until::RestorePoint;
 use crate::error::{BackupError, malformed};
 use crate::index::{Backup, SavedPartition};
 use crate::progress::Progress;
-use crate::reader::{OnLoss, TransactionResult, TxnMarkerBuilder, list_objects};
-use crate::selection::{Selection, matches_any_glob};
+use crate::reader::{OnLostObject, TransactionResult, TxnMarkerBuilder, list_objects};
+use crate::selection::{TopicSelection, matches_any_glob};
 use crate::source::ClusterClient;
 
 /// Retention must leave consumers at least this long to read the oldest restored record.
@@ -29,7 +29,7 @@ const REASSIGNMENT_THROTTLE_KEYS: [&str; 2] =
 #[derive(Clone, Debug, Default)]
 pub struct TopicOptions {
     /// The topics.
-    pub selection: Selection,
+    pub selection: TopicSelection,
     /// The new name of the only one.
     pub new_name: Option<String>,
     /// Each partition ends before its first record with a later timestamp.
@@ -39,18 +39,16 @@ pub struct TopicOptions {
     /// Patterns of the groups whose committed offsets are not restored.
     pub excluded_groups: Vec<String>,
     /// What becomes of a topic that the backup does not have whole.
-    pub on_loss: OnLoss,
+    pub on_loss: OnLostObject,
 }
 
 /// A restore that has not begun, or was interrupted.
 #[derive(Debug)]
-#[deprecated = "RN:pub:7043300:Plan:RestorePlan"]
-pub struct Plan<'a> {
+pub struct RestorePlan<'a> {
     /// The topics that it restores.
     pub topics: Vec<PlannedTopic>,
     /// What it cannot restore.
-    #[deprecated = "RN:pub:8098063:lacks:problems"]
-    pub lacks: Vec<String>,
+    pub problems: Vec<String>,
     /// What a person should know.
     pub warnings: Vec<String>,
     pub(super) group_offsets: BTreeMap<Group, Vec<CommittedOffset>>,
@@ -64,20 +62,19 @@ pub struct Plan<'a> {
     pub(super) mirror_name: String,
 }
 
-/// One topic of a [`Plan`].
+/// One topic of a [`RestorePlan`].
 #[derive(Debug)]
 pub struct PlannedTopic {
     /// Its partitions, in order.
     pub partitions: Vec<PlannedPartition>,
     /// The settings that the restore changes because they would soon delete records, each with its earlier value.
-    #[deprecated = "RN:pub:6181388:lifted:overridden_settings"]
-    pub lifted: BTreeMap<&'static str, u64>,
+    pub overridden_settings: BTreeMap<&'static str, u64>,
     /// Its settings in force.
     log_config: LogConfig,
     pub(super) new_topic: NewTopic,
 }
 
-/// One partition of a [`Plan`].
+/// One partition of a [`RestorePlan`].
 #[derive(Debug)]
 pub struct PlannedPartition {
     /// What the backup has.
@@ -96,7 +93,7 @@ impl PlannedTopic {
 
     /// Overrides a setting of the new topic with `value`, and remembers its `original` value for the report.
     fn override_setting(&mut self, setting: &'static str, original: u64, value: i64) {
-        self.lifted.insert(setting, original);
+        self.overridden_settings.insert(setting, original);
         self.new_topic.configs.insert(setting.to_owned(), value.to_string());
     }
 
@@ -146,8 +143,7 @@ impl PlannedTopic {
 impl PlannedPartition {
     /// The offset after its last restored record.
     #[must_use]
-    #[deprecated = "RN:pub:5111300:end:end_offset"]
-    pub fn end(&self) -> i64 {
+    pub fn end_offset(&self) -> i64 {
         self.restore_point.end_offset
     }
 }
@@ -155,7 +151,7 @@ impl PlannedPartition {
 impl TopicOptions {
     /// The command line options that select these records from the backup `id`.
     fn to_command_line(&self, id: &str) -> String {
-        let Selection { topics, excluded } = &self.selection;
+        let TopicSelection { topics, excluded } = &self.selection;
         let words = [
             Some(format!("--id {id} --topics '{}'", topics.join(","))),
             (!excluded.is_empty()).then(|| format!("--exclude '{}'", excluded.join(","))),
@@ -163,28 +159,27 @@ impl TopicOptions {
             self.until_ms
                 .and_then(|until_ms| jiff::Timestamp::from_millisecond(until_ms).ok())
                 .map(|time| format!("--until {time}")),
-            (self.on_loss == OnLoss::Skip).then(|| "--incomplete".to_owned()),
+            (self.on_loss == OnLostObject::Skip).then(|| "--incomplete".to_owned()),
         ];
         Vec::from_iter(words.into_iter().flatten()).join(" ")
     }
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RestorePlan<'a> {
     /// Plans the restore of the selected topics into a running cluster, without changing anything. `backup_image` is the metadata of the backup. A topic that cannot be restored does not block the others, and is named in `problems`.
-    #[deprecated = "RN:pub:7408579:make:build"]
-    pub async fn make(
+    pub async fn build(
         cluster: &'a Cluster,
         bucket: &'a Bucket,
         backup: &Backup,
         backup_image: &Image,
         options: &'a TopicOptions,
         progress: &'a Progress,
-    ) -> Result<Plan<'a>, BackupError> {
-        options.selection.check(backup.topics())?;
+    ) -> Result<RestorePlan<'a>, BackupError> {
+        options.selection.check_patterns_match(backup.topics())?;
         let selected_topics = Vec::from_iter(
             backup_image
                 .topics()
-                .filter(|topic| !topic.internal && options.selection.has(&topic.name)),
+                .filter(|topic| !topic.internal && options.selection.includes(&topic.name)),
         );
         if selected_topics.is_empty() || (options.new_name.is_some() && selected_topics.len() > 1) {
             return Err(BackupError::Conflict(format!(
@@ -194,12 +189,17 @@ impl<'a> Plan<'a> {
         }
 
         let command = options.to_command_line(&backup.id);
-        let mut plan = Plan {
+        let mut plan = RestorePlan {
             topics: Vec::new(),
-            lacks: Vec::new(),
+            problems: Vec::new(),
             warnings: Vec::new(),
             group_offsets: BTreeMap::new(),
-            client: ClusterClient::new(cluster, progress, bucket.patience(), bucket.patience()),
+            client: ClusterClient::new(
+                cluster,
+                progress,
+                bucket.retry_timeout(),
+                bucket.retry_timeout(),
+            ),
             bucket,
             options,
             backup_id: backup.id.clone(),
@@ -211,7 +211,7 @@ impl<'a> Plan<'a> {
         for topic in selected_topics {
             match plan.plan_topic(topic, backup, backup_image, &cluster_image).await {
                 Ok(planned) => plan.topics.push(planned),
-                Err(BackupError::Conflict(obstacle)) => plan.lacks.push(obstacle),
+                Err(BackupError::Conflict(obstacle)) => plan.problems.push(obstacle),
                 Err(error) => return Err(error),
             }
         }
@@ -235,7 +235,7 @@ impl<'a> Plan<'a> {
                 coordinator_state.rewind(until_ms, &earlier_state);
             }
             if let Some(problem) = coordinator_state.problems.first()
-                && options.on_loss == OnLoss::Fail
+                && options.on_loss == OnLostObject::Fail
             {
                 return Err(BackupError::Conflict(format!(
                     "{problem}; positions of groups or outcomes of transactions are unknown, and --incomplete restores without them"
@@ -267,7 +267,7 @@ impl<'a> Plan<'a> {
         backup_image: &Image,
         cluster_image: &Image,
     ) -> Result<PlannedTopic, BackupError> {
-        if !backup.selection.has(&topic.name) {
+        if !backup.selection.includes(&topic.name) {
             return Err(BackupError::Conflict(format!(
                 "this backup has left out the records of {}; --id chooses another one",
                 topic.name
@@ -277,7 +277,7 @@ impl<'a> Plan<'a> {
         let queue = backup_image.topology().queue_of(topic.id);
         // An AMQP stream keeps all its messages and has no delivery state, so it can be declared on the restored topic. The records of any other queue have to be copied into a new queue.
         let is_copied_to_queue =
-            queue.is_some_and(|queue| queue.owns_topic && !queue.rules.is_stream());
+            queue.is_some_and(|queue| queue.owns_topic && !queue.arguments.is_stream());
         // A queue on an existing topic would have no policy, and would keep its acknowledged messages.
         if is_copied_to_queue && name == &*topic.name {
             return Err(BackupError::Conflict(format!(
@@ -304,7 +304,7 @@ impl<'a> Plan<'a> {
         self.warnings.extend(queue.map(|queue| {
             format!(
                 "the queue {} and its bindings do not return with the topic",
-                queue.declared.name
+                queue.declaration.name
             )
         }));
 
@@ -313,11 +313,13 @@ impl<'a> Plan<'a> {
             .map(|configs| BTreeMap::clone(configs))
             .unwrap_or_default();
         configs.retain(|key, _| !REASSIGNMENT_THROTTLE_KEYS.contains(&key.as_str()));
-        let log_config =
-            TopicConfig::in_force(&BrokerConfig::default().in_cluster(cluster_image).0, &configs)
-                .log;
+        let log_config = TopicConfig::effective(
+            &BrokerConfig::default().with_cluster_configs(cluster_image).0,
+            &configs,
+        )
+        .log;
 
-        let mut sources = backup_image.policy().acls().copies().sources_of(&topic.name);
+        let mut sources = backup_image.policy().acls().copy_sources().sources_of(&topic.name);
         sources.insert(&topic.name);
         // A partition that is being reassigned has both its old and its new replicas.
         let replication_factor = (0..)
@@ -327,7 +329,9 @@ impl<'a> Plan<'a> {
                 None => partition.replicas.len(),
             })
             .min()
-            .filter(|count| topic.fixed_factor && *count <= cluster_image.brokers().count());
+            .filter(|count| {
+                topic.has_fixed_replication_factor && *count <= cluster_image.brokers().count()
+            });
         let new_topic = NewTopic {
             name: name.to_owned(),
             configs,
@@ -346,8 +350,12 @@ impl<'a> Plan<'a> {
             queue_topic: is_copied_to_queue.then(|| topic.name.to_string()),
         };
 
-        let mut planned =
-            PlannedTopic { partitions, lifted: BTreeMap::new(), log_config, new_topic };
+        let mut planned = PlannedTopic {
+            partitions,
+            overridden_settings: BTreeMap::new(),
+            log_config,
+            new_topic,
+        };
         planned.relax_retention(self.client.now_ms());
         Ok(planned)
     }
@@ -362,7 +370,7 @@ impl<'a> Plan<'a> {
         if self.options.until_ms.is_some_and(|until_ms| until_ms > backup.time_ms()) {
             self.warnings.push(format!("the backup of {} ends before that time", topic.name));
         }
-        if partitions.iter().all(|planned| planned.end() <= planned.saved.start) {
+        if partitions.iter().all(|planned| planned.end_offset() <= planned.saved.start) {
             self.warnings.push(format!(
                 "this restores no record of {}; --id chooses another backup",
                 topic.name
@@ -397,20 +405,22 @@ impl<'a> Plan<'a> {
                 "{problem}; --id chooses another backup, and --incomplete restores the rest of that topic"
             ))
         };
-        match saved_partition.lack() {
-            Some(problem) if on_loss == OnLoss::Fail => return Err(incomplete_error(problem)),
-            problem => self.lacks.extend(problem),
+        match saved_partition.describe_missing_records() {
+            Some(problem) if on_loss == OnLostObject::Fail => {
+                return Err(incomplete_error(problem));
+            }
+            problem => self.problems.extend(problem),
         }
 
         let planned =
             match self.inspect_objects(saved_partition).await.map_err(|error| {
                 error.in_partition(&saved_partition.topic, saved_partition.partition)
             }) {
-                Err(error) if error.is_loss() && on_loss == OnLoss::Fail => {
+                Err(error) if error.is_lost_object() && on_loss == OnLostObject::Fail => {
                     return Err(incomplete_error(error.to_string()));
                 }
-                Err(error) if error.is_loss() => {
-                    self.lacks.push(error.to_string());
+                Err(error) if error.is_lost_object() => {
+                    self.problems.push(error.to_string());
                     PlannedPartition {
                         saved: saved_partition.emptied(),
                         restore_point: RestorePoint::at_offset(saved_partition.end),
@@ -419,7 +429,7 @@ impl<'a> Plan<'a> {
                 }
                 outcome => outcome?,
             };
-        if saved_partition.is_compacted && planned.end() < saved_partition.end {
+        if saved_partition.is_compacted && planned.end_offset() < saved_partition.end {
             return Err(BackupError::Conflict(format!(
                 "{} is compacted, so it may have dropped the values of that time; choose an earlier backup with --id instead of --until",
                 saved_partition.topic
@@ -428,19 +438,19 @@ impl<'a> Plan<'a> {
         Ok(planned)
     }
 
-    /// Reads a partition's list of objects, to find where its restore ends and how old its first batch is. With [`OnLoss::Fail`], also
+    /// Reads a partition's list of objects, to find where its restore ends and how old its first batch is. With [`OnLostObject::Fail`], also
     /// checks that all objects exist.
     async fn inspect_objects(
         &self,
         saved_partition: &SavedPartition,
     ) -> Result<PlannedPartition, BackupError> {
         let entries = list_objects(self.bucket, saved_partition).await?;
-        if self.options.on_loss == OnLoss::Fail && !entries.is_empty() {
+        if self.options.on_loss == OnLostObject::Fail && !entries.is_empty() {
             let object_prefix = saved_partition.object_prefix(self.bucket);
             let existing_names: HashSet<String> =
-                object_prefix.names().await?.into_iter().collect();
+                object_prefix.list_names().await?.into_iter().collect();
             if let Some(lost) = entries.iter().find(|entry| !existing_names.contains(&entry.name)) {
-                return Err(BucketError::Missing(object_prefix.path(lost)).into());
+                return Err(BucketError::Missing(object_prefix.object_key(lost)).into());
             }
         }
 
@@ -468,10 +478,10 @@ impl<'a> Plan<'a> {
     async fn first_batch_timestamp(
         &self,
         saved_partition: &SavedPartition,
-        entries: &[archive::Entry],
+        entries: &[archive::ManifestEntry],
     ) -> Result<Option<i64>, BackupError> {
         let Some(first) = entries.first() else { return Ok(None) };
-        match saved_partition.object_prefix(self.bucket).object(first).await {
+        match saved_partition.object_prefix(self.bucket).get_object(first).await {
             Ok(object) => Ok(object
                 .batches(Offset(saved_partition.start))
                 .next()
@@ -487,7 +497,7 @@ impl<'a> Plan<'a> {
         if cluster_image.topics_of_mirror(&self.mirror_name).any(|started_topic| {
             self.topics.iter().all(|planned| planned.name() != &*started_topic.name)
         }) {
-            return Err(BackupError::Conflict(self.lacks.join("; ")));
+            return Err(BackupError::Conflict(self.problems.join("; ")));
         }
 
         let partitions = Vec::from_iter(self.topics.iter().flat_map(|topic| &topic.partitions));
@@ -542,7 +552,7 @@ impl<'a> Plan<'a> {
         &mut self,
         coordinator_state: CoordinatorState,
     ) -> Result<(), BackupError> {
-        self.lacks.extend(coordinator_state.problems);
+        self.problems.extend(coordinator_state.problems);
         for (group, mut positions) in coordinator_state.groups {
             if matches_any_glob(&self.options.excluded_groups, &group.id) {
                 continue;
@@ -553,7 +563,7 @@ impl<'a> Plan<'a> {
                     let Some(position) = positions.remove(&saved.key()) else { continue };
                     is_behind |= position.offset.0 < restore_point.end_offset;
                     self.group_offsets.entry(group.clone()).or_default().push(CommittedOffset {
-                        place: TopicPartition::new(topic.name(), saved.partition),
+                        topic_partition: TopicPartition::new(topic.name(), saved.partition),
                         offset: position
                             .offset
                             .min(Offset(restore_point.end_offset))

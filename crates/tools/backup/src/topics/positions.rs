@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bucket::Bucket;
-use coordinators::queue::StateShard;
+use coordinators::queue::ShareStateShard;
 use coordinators::schema::{Key as GroupKey, decode_key, decode_offset};
-use coordinators::transactions::{self, Phase, Producer};
+use coordinators::transactions::{self, Producer, TransactionPhase};
 use metadata::Image;
 use metadata::internal::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
 use records::{BatchHeader, EndTxnMarker, Offset, ProducerId, Record, batches};
@@ -14,7 +14,7 @@ use uuid::Uuid;
 use crate::error::{BackupError, malformed};
 use crate::index::{Backup, PartitionKey, SavedPartition};
 use crate::progress::Progress;
-use crate::reader::{DECOMPRESSED_BYTES_MAX, OnLoss, PartitionReader};
+use crate::reader::{DECOMPRESSED_BYTES_MAX, OnLostObject, PartitionReader};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Group {
@@ -93,7 +93,8 @@ impl CoordinatorState {
         }
 
         for state in states.into_values().flatten() {
-            let Phase::Ending { committed: true, marker, partitions, .. } = state.phase else {
+            let TransactionPhase::Ending { committed: true, marker, partitions, .. } = state.phase
+            else {
                 continue;
             };
             for key in partitions.iter().filter_map(|(topic, partition_index)| {
@@ -163,7 +164,7 @@ impl CoordinatorState {
         bucket: &Bucket,
         saved_partition: &SavedPartition,
     ) -> Result<(), BackupError> {
-        let mut shard = StateShard::default();
+        let mut shard = ShareStateShard::default();
         let problems = replay_partition(bucket, saved_partition, &mut |_, record| {
             shard.replay(record.key.unwrap_or_default(), record.value);
         })
@@ -172,7 +173,7 @@ impl CoordinatorState {
 
         // AMQP queues store their state here too, under names with control characters, which no share group can have.
         for (name, id, offset) in
-            shard.starts().filter(|(name, ..)| !name.contains(char::is_control))
+            shard.start_offsets().filter(|(name, ..)| !name.contains(char::is_control))
         {
             let positions =
                 self.groups.entry(Group { id: name.to_owned(), is_share: true }).or_default();
@@ -216,7 +217,7 @@ async fn replay_partition(
         bucket,
         saved_partition,
         saved_partition.start..saved_partition.end,
-        OnLoss::Skip,
+        OnLostObject::Skip,
         &progress,
     )
     .await?;
@@ -227,7 +228,7 @@ async fn replay_partition(
             batch.records(&record_bytes).flatten().for_each(|record| visit(&batch.header, &record));
         }
     }
-    Ok(reader.loss_messages.into_iter().chain(saved_partition.lack()).collect())
+    Ok(reader.loss_messages.into_iter().chain(saved_partition.describe_missing_records()).collect())
 }
 
 impl CoordinatorState {

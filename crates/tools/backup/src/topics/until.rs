@@ -1,13 +1,13 @@
 //! Finds where a partition of a backup ends at a time: before its first record with a later timestamp.
 
-use archive::Entry;
+use archive::ManifestEntry;
 use bucket::Bucket;
 use records::{Batch, BatchBuilder, batches};
 
 use crate::error::{BackupError, malformed};
 use crate::index::SavedPartition;
 use crate::progress::Progress;
-use crate::reader::{DECOMPRESSED_BYTES_MAX, OnLoss, PartitionReader};
+use crate::reader::{DECOMPRESSED_BYTES_MAX, OnLostObject, PartitionReader};
 
 /// Which records of a partition are restored.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -31,9 +31,9 @@ impl RestorePoint {
     pub(super) async fn at_time(
         bucket: &Bucket,
         saved_partition: &SavedPartition,
-        entries: &[Entry],
+        entries: &[ManifestEntry],
         time_ms: i64,
-        on_loss: OnLoss,
+        on_loss: OnLostObject,
     ) -> Result<RestorePoint, BackupError> {
         let Some(first_late_object) = entries.iter().find(|entry| entry.max_timestamp > time_ms)
         else {
@@ -109,7 +109,7 @@ mod tests {
         for (time_ms, end, drops_transactions) in
             [(0, 1, true), (3, 4, true), (4, 5, false), (9, 7, false)]
         {
-            let cut = RestorePoint::at_time(&bucket, &saved, &entries, time_ms, OnLoss::Fail)
+            let cut = RestorePoint::at_time(&bucket, &saved, &entries, time_ms, OnLostObject::Fail)
                 .await
                 .unwrap();
             assert_eq!(

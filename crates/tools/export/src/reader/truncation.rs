@@ -96,7 +96,7 @@ impl TopicReader {
             return Err(ClientError::NoLeader { topic, partition }.into());
         };
 
-        let connection = self.cluster.node(leader).await?;
+        let connection = self.cluster.connect_to_node(leader).await?;
         let fetch_partitions = vec![FetchPartition {
             partition: topic_partition.partition,
             fetch_offset: offset,
@@ -125,7 +125,7 @@ impl TopicReader {
     /// Builds the error for a log that was truncated at `offset` or before, and marks the truncation in the output directory.
     pub(super) async fn truncation_error(&mut self, partition: usize, offset: i64) -> ExportError {
         // A recreated topic with the same name looks like a truncated log.
-        if let Err(error @ ExportError::OtherTopic(_)) = self.refresh_metadata().await {
+        if let Err(error @ ExportError::TopicIdMismatch(_)) = self.refresh_metadata().await {
             return error;
         }
 
@@ -137,7 +137,7 @@ impl TopicReader {
         let next_offset = self.sink.partitions[partition].cursor.next_offset;
 
         match self.sink.record_truncation(partition, offset) {
-            Ok(names) => ExportError::Cut {
+            Ok(names) => ExportError::LogTruncated {
                 place: topic_partition,
                 next: next_offset,
                 offset,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use records::Record;
-use registry::{Mark, Side};
+use registry::{RecordSide, SchemaId};
 use schemas::{Cell, Column, ColumnType, Schema};
 
 use crate::columns::{self, ColumnLayout, ColumnMapping, SchemaUnion};
@@ -14,21 +14,22 @@ use crate::error::RegistryError;
 use crate::limits::{
     COLUMNS_MAX, LIKELY_ID_MAX, MISS_LASTS, MISSES_MAX, MISSES_TRUSTED, RECENT_MAX, SCHEMAS_MAX,
 };
-use crate::options::Schemas;
+use crate::options::SchemaSource;
 use crate::widening;
 
 /// DuckDB keeps microseconds in 64 bits, and fails on a whole column for one time that it cannot hold.
 const MILLIS_MAX: u64 = 9_000_000_000_000_000;
 
 /// The schema ids of a key and a value, with their payloads.
-pub(super) type SchemaIds<'a> = [Option<(Mark, Cow<'a, [u8]>)>; 2];
+pub(super) type SchemaIds<'a> = [Option<(SchemaId, Cow<'a, [u8]>)>; 2];
 
 /// Finds the schema id or GUID of a record's key and of its value, each in a header or at the start of the bytes.
 pub(super) fn schema_ids<'a>(record: &Record<'a>) -> SchemaIds<'a> {
-    [(Side::Key, record.key), (Side::Value, record.value)].map(|(side, bytes)| {
+    [(RecordSide::Key, record.key), (RecordSide::Value, record.value)].map(|(side, bytes)| {
         let bytes = bytes?;
-        let header = record.headers.filter(|(name, _)| *name == side.header().as_bytes()).last();
-        Mark::of(bytes, header.and_then(|(_, value)| value))
+        let header =
+            record.headers.filter(|(name, _)| *name == side.schema_id_header().as_bytes()).last();
+        SchemaId::from_record(bytes, header.and_then(|(_, value)| value))
     })
 }
 
@@ -88,11 +89,11 @@ struct CachedSchema {
 #[derive(Default)]
 pub(super) struct Decoder {
     pub(super) schema_union: SchemaUnion,
-    schema_cache: HashMap<Mark, CachedSchema>,
+    schema_cache: HashMap<SchemaId, CachedSchema>,
     /// Until when each schema id counts as unknown.
-    unknown_ids: HashMap<Mark, Duration>,
+    unknown_ids: HashMap<SchemaId, Duration>,
     /// The last schema ids that were not looked up.
-    recently_skipped: VecDeque<Mark>,
+    recently_skipped: VecDeque<SchemaId>,
     key_columns: Option<FieldColumns>,
 }
 
@@ -103,7 +104,7 @@ impl Decoder {
     pub(super) async fn load_schemas(
         &mut self,
         schema_ids: &SchemaIds<'_>,
-        schemas: &impl Schemas,
+        schemas: &impl SchemaSource,
         now: Duration,
     ) -> Result<(), RegistryError> {
         if self.schema_cache.len() >= SCHEMAS_MAX {
@@ -117,7 +118,7 @@ impl Decoder {
             if self.schema_cache.contains_key(&schema_id) {
                 continue;
             }
-            let is_plausible = matches!(schema_id, Mark::Id(0..LIKELY_ID_MAX));
+            let is_plausible = matches!(schema_id, SchemaId::Id(0..LIKELY_ID_MAX));
             match self.unknown_ids.get(&schema_id) {
                 Some(retry_at) if now < *retry_at => {}
                 _ if !is_plausible
@@ -130,8 +131,8 @@ impl Decoder {
                 _ => match schemas.schema(schema_id).await? {
                     Some(schema) => {
                         let is_certain_match = match schema_id {
-                            Mark::Id(id) => schemas.is_of_topic(id).await,
-                            Mark::Guid(_) => true,
+                            SchemaId::Id(id) => schemas.is_of_topic(id).await,
+                            SchemaId::Guid(_) => true,
                         };
                         self.schema_cache.insert(
                             schema_id,
@@ -161,7 +162,7 @@ impl Decoder {
     /// Adds the key to `decoded` as the cell `key_json`. A key with an unknown schema is no error.
     fn decode_key(
         &mut self,
-        schema_id: Mark,
+        schema_id: SchemaId,
         payload: &[u8],
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
@@ -181,7 +182,7 @@ impl Decoder {
     /// Decodes a record's value with its cached schema, and adds the fields and the schema id to `decoded`. The error is the text for the column `decode_error`.
     fn decode_value(
         &mut self,
-        schema_id: Mark,
+        schema_id: SchemaId,
         payload: &[u8],
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
@@ -196,8 +197,8 @@ impl Decoder {
 
         let describe_mismatch =
             |error| format!("the value does not fit schema {schema_id}: {error}");
-        let message_index = schema.table_of(payload).map_err(describe_mismatch)?;
-        let row = schema.row(payload).map_err(describe_mismatch)?;
+        let message_index = schema.table_index(payload).map_err(describe_mismatch)?;
+        let row = schema.decode_row(payload).map_err(describe_mismatch)?;
         let field_columns = tables.entry(message_index).or_insert_with(|| {
             let mut columns = columns::resolve_name_collisions(schema.columns(message_index));
             columns.insert(0, Column { name: "schema_id".to_owned(), kind: ColumnType::Text });
@@ -218,7 +219,7 @@ impl Decoder {
         decoded
             .add_cells(field_columns, [Cell::Text(schema_id.to_string())].into_iter().chain(row));
         // The raw value is dropped only if the columns surely hold all of it.
-        decoded.replaces_value = *is_certain_match && schema.row_is_whole(payload);
+        decoded.replaces_value = *is_certain_match && schema.is_row_lossless(payload);
         Ok(())
     }
 }

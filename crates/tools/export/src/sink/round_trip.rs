@@ -16,8 +16,8 @@ use jiff::civil::date;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::record::Field;
 use records::{BatchBuilder, Codec, Timestamp};
-use registry::{Format as Language, Mark};
-use schemas::{Misfit, Schema};
+use registry::{Format as Language, SchemaId};
+use schemas::{Schema, ValidationError};
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -31,9 +31,9 @@ const VALUES_PER_SCHEMA: usize = 24;
 /// The schemas by their ids.
 struct Registry(Vec<Arc<Schema>>);
 
-impl Schemas for Registry {
-    async fn schema(&self, mark: Mark) -> Result<Option<Arc<Schema>>, RegistryError> {
-        let Mark::Id(id) = mark else { return Ok(None) };
+impl SchemaSource for Registry {
+    async fn schema(&self, mark: SchemaId) -> Result<Option<Arc<Schema>>, RegistryError> {
+        let SchemaId::Id(id) = mark else { return Ok(None) };
         Ok(self.0.get(usize::try_from(id).unwrap()).cloned())
     }
 
@@ -251,9 +251,9 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
     rows
 }
 
-fn write(schema: &Schema, json: &str) -> Result<Vec<u8>, Misfit> {
+fn write(schema: &Schema, json: &str) -> Result<Vec<u8>, ValidationError> {
     let value = serde_json::from_str(json)
-        .map_err(|error| Misfit { path: String::new(), problem: error.to_string() })?;
+        .map_err(|error| ValidationError { path: String::new(), problem: error.to_string() })?;
     schema.encode_parsed(&value, json, None)
 }
 
@@ -276,7 +276,7 @@ fn record_of(schema: &Schema, case: &Case) -> Result<Option<Vec<u8>>, String> {
     if write(schema, decoded.get()).as_ref() != Ok(&payload) {
         return Err(format!("changes when {decoded} is written again"));
     }
-    Ok(Some(Mark::Id(0).before(&payload)))
+    Ok(Some(SchemaId::Id(0).prepend_to(&payload)))
 }
 
 /// Whether the exported value equals the JSON value `wanted`, apart from digits that a column of this `kind` is too coarse to store.
@@ -367,7 +367,8 @@ async fn a_record_keeps_its_bytes_if_a_wider_column_rounds_it() {
     let values =
         [(0, "0.5"), (1, "9007199254740992"), (1, "9007199254740993"), (1, "9223372036854775807")];
     let records = values.map(|(id, value): (u8, _)| {
-        Mark::Id(id.into()).before(&write(&schemas[usize::from(id)], &document(value)).unwrap())
+        SchemaId::Id(id.into())
+            .prepend_to(&write(&schemas[usize::from(id)], &document(value)).unwrap())
     });
     let rows = export(PARQUET, &Registry(schemas.into()), &records).await;
     let kept = Vec::from_iter(rows.iter().zip(&records).map(|(row, record)| row.keeps(record)));
@@ -384,7 +385,8 @@ async fn a_record_keeps_its_bytes_if_no_column_shows_a_part_of_it() {
         (Language::Protobuf, extended, [r#"{"f":1}"#, r#"{"f":1,"[e]":2}"#]),
     ] {
         let schema = Arc::new(Schema::parse(language, text, &[]).unwrap());
-        let records = values.map(|value| Mark::Id(0).before(&write(&schema, value).unwrap()));
+        let records =
+            values.map(|value| SchemaId::Id(0).prepend_to(&write(&schema, value).unwrap()));
         let rows = export(Format::Ndjson, &Registry(vec![schema]), &records).await;
         assert_eq!(
             [0, 1].map(|index| rows[index].keeps(&records[index])),

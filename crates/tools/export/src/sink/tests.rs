@@ -5,11 +5,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 use client::OffsetSpec;
-use env::sim::{CrashLoss, Lie, Sim};
+use env::sim::{CrashLoss, Sim, SkippedSyncs};
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::record::RowAccessor;
 use records::{BatchBuilder, Codec, Offset, Timestamp};
-use registry::Mark;
+use registry::SchemaId;
 use schemas::{Column, ColumnType, Schema};
 
 use super::*;
@@ -27,8 +27,8 @@ struct Empty {
     is_down: bool,
 }
 
-impl Schemas for Empty {
-    async fn schema(&self, _: Mark) -> Result<Option<Arc<Schema>>, RegistryError> {
+impl SchemaSource for Empty {
+    async fn schema(&self, _: SchemaId) -> Result<Option<Arc<Schema>>, RegistryError> {
         self.asked.set(self.asked.get() + 1);
         match self.is_down {
             true => Err(RegistryError { message: "down".to_owned(), is_retriable: true }),
@@ -44,7 +44,7 @@ impl Schemas for Empty {
 pub(super) fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<FileSink, ExportError> {
     let options = Options {
         topic: "t".to_owned(),
-        to: "/lake".into(),
+        output_root: "/lake".into(),
         format,
         from: OffsetSpec::Earliest,
         follows: false,
@@ -107,13 +107,13 @@ fn offsets(sim: &Sim) -> Option<Vec<i64>> {
 }
 
 /// Kills a run at each of its changes, and cuts the power during the next. Returns whether all records survive.
-async fn survives_crashes(format: Format, lie: Option<Lie>) -> bool {
+async fn survives_crashes(format: Format, lie: Option<SkippedSyncs>) -> bool {
     let whole = Sim::new(0);
     assert!(export(&whole, format).await.unwrap().files > 2);
-    for nth in 1..=whole.disk.changes() {
+    for nth in 1..=whole.disk.change_count() {
         for (seed, first) in [(nth, CrashLoss::Nothing), (nth + 7, CrashLoss::Random(nth))] {
             let sim = Sim::new(seed);
-            lie.inspect(|it| sim.disk.lie(*it));
+            lie.inspect(|it| sim.disk.skip_syncs(*it));
             for (stop, loss) in [(nth, first), (seed % 23 + 1, CrashLoss::Random(seed))] {
                 sim.disk.stop_at(stop);
                 let _ = export(&sim, format).await;
@@ -145,7 +145,7 @@ async fn crashes_leave_no_gap_and_no_overlap() {
 
 #[tokio::test]
 async fn the_crash_test_notices_a_missing_sync() {
-    for lie in [Lie::Directories, Lie::Files(".tmp")] {
+    for lie in [SkippedSyncs::Directories, SkippedSyncs::Files(".tmp")] {
         assert!(!survives_crashes(PARQUET, Some(lie)).await, "{lie:?}");
     }
 }
@@ -157,7 +157,7 @@ async fn a_full_disk_stops_the_run_and_the_next_continues() {
     let error = export(&sim, PARQUET).await.unwrap_err().to_string();
     assert!(error.contains("make room"), "{error}");
     assert!(!sim.env().disk.exists(&Path::new(DIR).join(".open.tmp")));
-    sim.disk.free_space();
+    sim.disk.remove_space_limit();
     export(&sim, PARQUET).await.unwrap();
     assert_eq!(offsets(&sim), Some((0..30).collect()));
 }
@@ -166,13 +166,13 @@ async fn a_full_disk_stops_the_run_and_the_next_continues() {
 async fn a_folder_belongs_to_one_run_one_format_and_one_topic() {
     let sim = Sim::new(0);
     export(&sim, PARQUET).await.unwrap();
-    assert!(matches!(open(&sim, Format::Ndjson, TOPIC), Err(ExportError::OtherFormat { .. })));
-    assert!(matches!(open(&sim, PARQUET, Uuid::max()), Err(ExportError::OtherTopic(_))));
+    assert!(matches!(open(&sim, Format::Ndjson, TOPIC), Err(ExportError::FormatMismatch { .. })));
+    assert!(matches!(open(&sim, PARQUET, Uuid::max()), Err(ExportError::TopicIdMismatch(_))));
     let running = open(&sim, PARQUET, TOPIC).unwrap();
     assert!(matches!(open(&sim, PARQUET, TOPIC), Err(ExportError::Locked(_))));
     drop(running);
     sim.env().disk.replace(&Path::new(DIR).join(format!("{:020}.parquet", 99)), b"x").unwrap();
-    assert!(matches!(open(&sim, PARQUET, TOPIC), Err(ExportError::Foreign { .. })));
+    assert!(matches!(open(&sim, PARQUET, TOPIC), Err(ExportError::ForeignFile { .. })));
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn without_the_files_beyond_a_cut_the_export_continues_at_or_before_it() {
 #[tokio::test]
 async fn a_registry_that_is_down_holds_the_cursor() {
     let mut sink = open(&Sim::new(0), PARQUET, TOPIC).unwrap();
-    let log = batch(0, [b"plain".to_vec(), Mark::Id(1).before(b"x")].into_iter());
+    let log = batch(0, [b"plain".to_vec(), SchemaId::Id(1).prepend_to(b"x")].into_iter());
     let down = Empty { is_down: true, ..Empty::default() };
     assert!(sink.write_batches(0, &log, &[], &down).await.unwrap_err().is_retriable());
     assert_eq!((sink.partitions[0].cursor.next_offset, sink.progress.records), (1, 1));
@@ -224,7 +224,8 @@ async fn a_registry_that_is_down_holds_the_cursor() {
 async fn binary_values_do_not_flood_the_registry() {
     let mut sink = open(&Sim::new(0), Format::Ndjson, TOPIC).unwrap();
     let registry = Empty::default();
-    let ids = (0..300).chain([299]).chain(100..200).map(|it| Mark::Id(i32::MAX - it).before(b""));
+    let ids =
+        (0..300).chain([299]).chain(100..200).map(|it| SchemaId::Id(i32::MAX - it).prepend_to(b""));
     sink.write_batches(0, &batch(0, ids), &[], &registry).await.unwrap();
     assert_eq!((registry.asked.get(), sink.progress.undecoded), (101, 401));
 }

@@ -75,7 +75,7 @@ fn a_topic_has_its_partitions_and_settings_until_it_is_removed() {
     let orders = &kraft.topics[&ID];
     assert_eq!(orders.name, "orders");
     // Only a new leader starts a new epoch.
-    assert_eq!(orders.partitions, [(0, 4), (1, 0)].into());
+    assert_eq!(orders.leader_epochs, [(0, 4), (1, 0)].into());
     let settings = &kraft.topic_configs["orders"];
     assert_eq!(*settings, [("cleanup.policy".to_owned(), "compact".to_owned())].into());
 
@@ -97,7 +97,7 @@ fn what_is_newer_or_cut_short_is_refused_and_what_does_not_matter_is_counted() {
 
     for (key, expected) in [(18, 1), (18, 2), (19, 1), (18, 2)] {
         kraft.apply(&record(key, 0, &[])).unwrap();
-        assert_eq!(kraft.others["access control entries"], expected);
+        assert_eq!(kraft.unsupported_counts["access control entries"], expected);
     }
 
     // An unknown record type.

@@ -3,7 +3,7 @@
 use super::*;
 
 fn check(url: &str, expected: &str) {
-    let found = match Address::parse(url, false, |_| None) {
+    let found = match DatabaseAddress::parse(url, false, |_| None) {
         Ok(it) => {
             let tls = it.tls.map_or("clear", |it| if it.ignores_host { "ca" } else { "full" });
             format!("{} {} {tls}", it.servers.join(","), it.config.get_dbname().unwrap_or("-"))
@@ -49,7 +49,7 @@ fn the_urls_of_frameworks_work_as_they_are() {
         [("-c+a%3D1+-c+b%3D2", "-c a=1 -c b=2"), ("-c%20TimeZone=UTC+3", "-c TimeZone=UTC+3")]
     {
         let address =
-            Address::parse(&format!("postgres://a/shop?options={options}"), true, |_| None)
+            DatabaseAddress::parse(&format!("postgres://a/shop?options={options}"), true, |_| None)
                 .unwrap();
         assert_eq!(address.config.get_options(), Some(expected));
     }
@@ -57,7 +57,8 @@ fn the_urls_of_frameworks_work_as_they_are() {
         [("schema=My%20Shop", "My Shop"), ("currentSchema=%22$user%22,Shop,public", "shop")]
     {
         let address =
-            Address::parse(&format!("postgres://a/shop?{options}"), true, |_| None).unwrap();
+            DatabaseAddress::parse(&format!("postgres://a/shop?{options}"), true, |_| None)
+                .unwrap();
         assert_eq!(address.schema.as_deref(), Some(schema));
     }
 }
@@ -95,7 +96,7 @@ fn the_variables_of_libpq_fill_the_gaps() {
     let all = [("PGHOST", "h"), ("PGPORT", "7"), ("PGDATABASE", "d")];
     let variable = |name: &str| all.iter().find(|it| it.0 == name).map(|it| it.1.to_owned());
     for (url, expected) in [("", "h:7/d"), ("a/b", "a:7/b"), ("a:5432", "a:5432/d")] {
-        let it = Address::parse(&format!("postgres://{url}"), true, variable).unwrap();
+        let it = DatabaseAddress::parse(&format!("postgres://{url}"), true, variable).unwrap();
         assert_eq!(format!("{}/{}", it.servers[0], it.config.get_dbname().unwrap()), expected);
     }
 }
@@ -109,7 +110,7 @@ fn no_mix_of_separators_panics() {
             url += parts[seed % parts.len()];
             seed /= parts.len();
         }
-        let servers = Address::parse(&url, false, |_| None).map(|it| it.servers.len());
+        let servers = DatabaseAddress::parse(&url, false, |_| None).map(|it| it.servers.len());
         assert_ne!(servers.ok(), Some(0), "{url}");
     }
 }
@@ -121,7 +122,7 @@ fn no_part_of_a_password_shows() {
     }
     check("postgres://h/d?password=a&secret=b", "the URL cannot be read");
     for url in ["postgres://u:secret@h/d", "postgres://h/d?password=secret"] {
-        let error = Address::parse(url, true, |_| None).err().unwrap().to_string();
+        let error = DatabaseAddress::parse(url, true, |_| None).err().unwrap().to_string();
         assert!(error.contains("PGPASSWORD") && !error.contains("secret"), "{error}");
     }
 }

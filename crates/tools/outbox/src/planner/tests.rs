@@ -20,7 +20,7 @@ fn topics(partitions: i32) -> HashMap<&'static str, TopicLookup> {
 
 fn row(number: i64, key: &str, bytes: i64) -> QueuedRow {
     QueuedRow {
-        number,
+        row_number: number,
         topic: "t".to_owned(),
         key: Some(key.into()),
         bytes,
@@ -62,13 +62,15 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
                 planner.record_outcome(batch, outcome, Attempt::First, &mut verdicts);
             }
 
-            held.extend(verdicts.held);
+            held.extend(verdicts.rows_on_hold);
             queue.retain(|it| {
-                !verdicts.stored.contains(&it.number) && held.iter().all(|held| held.0 != it.number)
+                !verdicts.published_rows.contains(&it.row_number)
+                    && held.iter().all(|held| held.0 != it.row_number)
             });
             for it in &mut queue {
-                it.follows_held =
-                    held.iter().any(|held| held.0 < it.number && held.0 % 50 == it.number % 50);
+                it.is_blocked = held
+                    .iter()
+                    .any(|held| held.0 < it.row_number && held.0 % 50 == it.row_number % 50);
             }
             rounds += 1;
         }
@@ -98,7 +100,7 @@ fn rows_that_cannot_be_sent_are_held_with_their_followers() {
     let gone = QueuedRow { topic: "gone".to_owned(), ..row(3, "b", 1) };
     let rows = [row(1, "a", ROW_BYTES_MAX + 1), row(2, "a", 1), gone, row(4, "b", 1)];
     let (batches, verdicts) = BatchPlanner::default().plan(PRODUCER, &rows, &topics(1));
-    let reasons: Vec<_> = verdicts.held.iter().map(|it| (it.0, it.1.as_deref())).collect();
+    let reasons: Vec<_> = verdicts.rows_on_hold.iter().map(|it| (it.0, it.1.as_deref())).collect();
     assert_eq!(
         reasons,
         [(1, Some("the row has more than 30 MiB")), (2, None), (3, Some("no such topic"))]

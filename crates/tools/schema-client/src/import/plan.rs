@@ -3,20 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use registry::{Bundle, Call, Config, Definition, Mark, Mode, Shown, Version};
+use registry::{
+    Config, DeletedFilter, Mode, RegistryCall, SchemaDefinition, SchemaId, SchemaWithImports,
+    Version,
+};
 use schemas::Schema;
 use serde_json::Value;
 
-use crate::failure::Failure;
-use crate::server::{ReferenceWalk, Server};
+use crate::failure::RegistryClientError;
+use crate::server::{ReferenceWalk, RegistryClient};
 
 /// A subject and the number of a version.
 type VersionKey = (String, i32);
 
 /// What the source has.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:1930940:Contents:RegistryContents"]
-pub struct Contents {
+pub struct RegistryContents {
     /// The settings that Walser does not support, each as its owner (a subject, or the registry) and its name.
     pub(super) unsupported_settings: Vec<(String, String)>,
     pub(super) config: Config,
@@ -28,8 +30,7 @@ pub struct Contents {
 
 /// One change of the target.
 #[derive(Debug)]
-#[deprecated = "RN:pub:3623398:Step:ImportStep"]
-pub enum Step<'a> {
+pub enum ImportStep<'a> {
     /// Copies a version with its id.
     Register(&'a Version),
     /// Soft-deletes one.
@@ -40,15 +41,13 @@ pub enum Step<'a> {
 
 /// What an import does.
 #[derive(Debug, Default)]
-#[deprecated = "RN:pub:8150518:Plan:ImportPlan"]
-pub struct Plan<'a> {
+pub struct ImportPlan<'a> {
     /// In their order.
-    pub steps: Vec<Step<'a>>,
+    pub steps: Vec<ImportStep<'a>>,
     /// Any of these stops the import.
     pub problems: Vec<String>,
     /// The subjects that have such problems.
-    #[deprecated = "RN:pub:5059922:refused:rejected_subjects"]
-    pub refused: BTreeSet<String>,
+    pub rejected_subjects: BTreeSet<String>,
     /// What is lost or stays different.
     pub notes: Vec<String>,
     /// The modes that subjects of the target get back.
@@ -64,17 +63,16 @@ enum RuleSetPolicy {
     Reject,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> ImportPlan<'a> {
     /// Plans the steps that copy the schemas of one registry, `source`, into `target` with their ids and version numbers. Records in `problems` what would stop the import.
     ///
     /// Rule sets cannot be copied. With `drops_rules` they are left out, and otherwise they are a problem.
-    #[deprecated = "RN:pub:7957933:make:build"]
-    pub async fn make(
-        source: &'a Contents,
-        target: &Server,
+    pub async fn build(
+        source: &'a RegistryContents,
+        target: &RegistryClient,
         drops_rules: bool,
-    ) -> Result<Plan<'a>, Failure> {
-        let mut plan = Plan::default();
+    ) -> Result<ImportPlan<'a>, RegistryClientError> {
+        let mut plan = ImportPlan::default();
         let rule_set_policy = if drops_rules { RuleSetPolicy::Drop } else { RuleSetPolicy::Reject };
         let mut target_versions = BTreeMap::new();
         for subject in source.configs.keys() {
@@ -85,8 +83,8 @@ impl<'a> Plan<'a> {
                 );
                 continue;
             }
-            target_versions.insert(subject.as_str(), target.numbers(subject).await?);
-            match target.own_mode(Some(subject)).await? {
+            target_versions.insert(subject.as_str(), target.list_versions(subject).await?);
+            match target.explicit_mode(Some(subject)).await? {
                 Some(Mode::Import) => _ = plan.unfinished.insert(subject.clone()),
                 mode => plan.original_modes.extend(mode.map(|mode| (subject.clone(), mode))),
             }
@@ -120,7 +118,7 @@ impl<'a> Plan<'a> {
                 );
             }
             if is_deleted_in_target.is_none() {
-                plan.steps.push(Step::Register(version));
+                plan.steps.push(ImportStep::Register(version));
                 plan.report_rule_set(version, rule_set_policy);
             }
 
@@ -129,7 +127,7 @@ impl<'a> Plan<'a> {
                 (true, false) if referenced.contains(&(&version.subject, version.version)) => {
                     deferred_deletions.push(version);
                 }
-                (true, false) => plan.steps.push(Step::Delete(version)),
+                (true, false) => plan.steps.push(ImportStep::Delete(version)),
                 (false, true) => {
                     plan.notes
                         .push(format!("{} stays deleted in the target", version_name(version)));
@@ -138,10 +136,11 @@ impl<'a> Plan<'a> {
             }
         }
 
-        plan.steps.extend(deferred_deletions.into_iter().rev().map(Step::Delete));
+        plan.steps.extend(deferred_deletions.into_iter().rev().map(ImportStep::Delete));
         plan.plan_configs(source, target).await?;
         // A read-only subject is rejected, because it would lose that mode if the import were killed.
-        let changed_subjects = BTreeSet::from_iter(plan.steps.iter().filter_map(Step::subject));
+        let changed_subjects =
+            BTreeSet::from_iter(plan.steps.iter().filter_map(ImportStep::subject));
         for subject in changed_subjects {
             if plan.original_modes.get(subject) == Some(&Mode::ReadOnly) {
                 plan.reject_subject(subject, format!("{subject} is read-only in the target"));
@@ -151,7 +150,7 @@ impl<'a> Plan<'a> {
     }
 
     fn reject_subject(&mut self, subject: &str, problem: String) {
-        self.refused.insert(subject.to_owned());
+        self.rejected_subjects.insert(subject.to_owned());
         self.problems.push(problem);
     }
 
@@ -175,7 +174,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Sorts the schema versions so that each comes after the earlier ones of its subject, and after those that it references. Rejects a version whose reference is missing or cyclic.
-    fn sort_versions(&mut self, source: &'a Contents) -> Vec<&'a Version> {
+    fn sort_versions(&mut self, source: &'a RegistryContents) -> Vec<&'a Version> {
         let mut ordered = Vec::new();
         let mut seen = BTreeSet::new();
         let mut finished = BTreeSet::new();
@@ -215,17 +214,22 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds the steps that copy the compatibility and normalize settings. The target's global settings change only if it has no other subjects, which would inherit them. Otherwise the source's global settings are set on each copied subject.
-    async fn plan_configs(&mut self, source: &'a Contents, target: &Server) -> Result<(), Failure> {
-        let subjects: Vec<String> =
-            target.get(Call::Subjects { prefix: String::new(), shown: Shown::Live }).await?;
-        let target_config = target.own_config(None).await?;
+    async fn plan_configs(
+        &mut self,
+        source: &'a RegistryContents,
+        target: &RegistryClient,
+    ) -> Result<(), RegistryClientError> {
+        let subjects: Vec<String> = target
+            .get(RegistryCall::Subjects { prefix: String::new(), shown: DeletedFilter::Live })
+            .await?;
+        let target_config = target.explicit_config(None).await?;
         let target_config =
             Config { normalize: target_config.normalize.or(Some(false)), ..target_config };
         let mut inherited = config_changes(source.config, target_config);
         if inherited != Config::default()
             && subjects.iter().all(|subject| source.configs.contains_key(subject))
         {
-            self.steps.push(Step::Configure(None, std::mem::take(&mut inherited)));
+            self.steps.push(ImportStep::Configure(None, std::mem::take(&mut inherited)));
         }
 
         for (subject, subject_config) in &source.configs {
@@ -240,14 +244,14 @@ impl<'a> Plan<'a> {
             }
 
             // A deletion can take the subject's settings with it.
-            let deletes_version = |step: &Step<'_>| matches!(step, Step::Delete(version) if version.subject == *subject);
+            let deletes_version = |step: &ImportStep<'_>| matches!(step, ImportStep::Delete(version) if version.subject == *subject);
             let change = if self.steps.iter().any(deletes_version) {
                 desired
             } else {
-                config_changes(desired, target.own_config(Some(subject)).await?)
+                config_changes(desired, target.explicit_config(Some(subject)).await?)
             };
             if change != Config::default() {
-                self.steps.push(Step::Configure(Some(subject), change));
+                self.steps.push(ImportStep::Configure(Some(subject), change));
             }
         }
         Ok(())
@@ -273,11 +277,11 @@ enum Presence {
 
 /// Returns why the `target` registry cannot have this schema version with the source's id and schema, or `None` if it can.
 async fn find_conflict(
-    source: &Contents,
-    target: &Server,
+    source: &RegistryContents,
+    target: &RegistryClient,
     version: &Version,
     presence: Presence,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, RegistryClientError> {
     let source_schema = &version.definition;
     if presence == Presence::InTarget {
         let id = target.fetch_version(&version.subject, version.version).await?.definition.id;
@@ -287,8 +291,8 @@ async fn find_conflict(
     }
 
     let parsed = parse_with_references(source, source_schema);
-    if let Some(Bundle { definition: target_schema, imports }) =
-        target.bundle(Mark::Id(source_schema.id)).await?
+    if let Some(SchemaWithImports { definition: target_schema, imports }) =
+        target.fetch_bundle(SchemaId::Id(source_schema.id)).await?
     {
         let has_same_identity = || {
             let target_schema =
@@ -296,7 +300,7 @@ async fn find_conflict(
             target_schema.ok().zip(parsed.ok()).is_some_and(|(a, b)| a.identity() == b.identity())
         };
         let references_of =
-            |definition: &Definition| BTreeSet::from_iter(definition.references.clone());
+            |definition: &SchemaDefinition| BTreeSet::from_iter(definition.references.clone());
         let is_same = target_schema.schema_type == source_schema.schema_type
             && references_of(&target_schema) == references_of(source_schema)
             && non_empty(target_schema.metadata.as_ref())
@@ -307,9 +311,10 @@ async fn find_conflict(
     }
 
     if let Some(guid) = source_schema.guid
-        && target.is_own()
-        && let Some(target_schema) =
-            target.find::<Definition>(Call::Schema { mark: Mark::Guid(guid) }).await?
+        && target.is_walser()
+        && let Some(target_schema) = target
+            .find::<SchemaDefinition>(RegistryCall::Schema { mark: SchemaId::Guid(guid) })
+            .await?
         && !source.versions.values().any(|version| version.definition.id == target_schema.id)
         && target_schema.schema != source_schema.schema
     {
@@ -319,7 +324,7 @@ async fn find_conflict(
         )));
     }
     // Another kind of registry may accept what Walser cannot parse.
-    Ok(if target.is_own() { parsed.err() } else { None })
+    Ok(if target.is_walser() { parsed.err() } else { None })
 }
 
 /// Returns the metadata unless it is empty at every depth. Registries differ in whether they show empty metadata.
@@ -332,7 +337,10 @@ pub(super) fn non_empty(metadata: Option<&Value>) -> Option<&Value> {
 }
 
 /// Parses a schema of the source, with the schemas that it refers to.
-fn parse_with_references(source: &Contents, definition: &Definition) -> Result<Schema, String> {
+fn parse_with_references(
+    source: &RegistryContents,
+    definition: &SchemaDefinition,
+) -> Result<Schema, String> {
     let mut walk = ReferenceWalk::new(&definition.references);
     while let Some(reference) = walk.next_reference() {
         let referenced = source.versions.get(&(reference.subject.clone(), reference.version));
@@ -348,23 +356,23 @@ fn version_name(version: &Version) -> String {
     format!("{}:{}", version.subject, version.version)
 }
 
-impl<'a> Step<'a> {
+impl<'a> ImportStep<'a> {
     pub(super) fn subject(&self) -> Option<&'a str> {
         match self {
-            Step::Register(version) | Step::Delete(version) => Some(&version.subject),
-            Step::Configure(subject, _) => *subject,
+            ImportStep::Register(version) | ImportStep::Delete(version) => Some(&version.subject),
+            ImportStep::Configure(subject, _) => *subject,
         }
     }
 }
 
-impl fmt::Display for Step<'_> {
+impl fmt::Display for ImportStep<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::Register(version) => {
+            ImportStep::Register(version) => {
                 write!(f, "copy {} with id {}", version_name(version), version.definition.id)
             }
-            Step::Delete(version) => write!(f, "soft-delete {}", version_name(version)),
-            Step::Configure(subject, config) => {
+            ImportStep::Delete(version) => write!(f, "soft-delete {}", version_name(version)),
+            ImportStep::Configure(subject, config) => {
                 write!(f, "configure {}:", subject.unwrap_or("the registry"))?;
                 config
                     .compatibility_level

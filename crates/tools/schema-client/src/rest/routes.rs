@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use hyper::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use registry::{Call, Mark, Shown, Submission, Which};
+use registry::{DeletedFilter, RegistryCall, SchemaId, Submission, VersionSelector};
 use serde_json::{Value, json};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -19,7 +19,7 @@ pub(super) struct Request {
 
 impl Request {
     /// Builds the request of Confluent's REST API for a schema registry call. That API cannot return a schema together with its references, so for `Call::Bundle` this requests only the root schema.
-    pub(super) fn for_call(call: &Call) -> Request {
+    pub(super) fn for_call(call: &RegistryCall) -> Request {
         let without_body = |method, target| Request { method, target, body: None };
         let get = |target| without_body(Method::GET, target);
         let delete = |target| without_body(Method::DELETE, target);
@@ -34,14 +34,14 @@ impl Request {
         };
 
         match call {
-            Call::Register { subject, submission, normalize } => {
+            RegistryCall::Register { subject, submission, normalize } => {
                 post(versions_path(subject), submission, normalize)
             }
-            Call::LookUp { subject, submission, normalize, shown } => {
+            RegistryCall::LookUp { subject, submission, normalize, shown } => {
                 post(subject_path("/subjects", Some(subject)), submission, normalize)
                     .with_deleted_filter(*shown)
             }
-            Call::WithMetadata { subject, properties, shown } => {
+            RegistryCall::WithMetadata { subject, properties, shown } => {
                 let request = get(subject_path("/subjects", Some(subject)) + "/metadata")
                     .with_deleted_filter(*shown);
                 let pairs =
@@ -50,22 +50,22 @@ impl Request {
                     request.with_param(name, utf8_percent_encode(text, ESCAPED))
                 })
             }
-            Call::Check { subject, submission, normalize, against } => {
+            RegistryCall::Check { subject, submission, normalize, against } => {
                 let path = against
                     .map_or_else(|| versions_path(subject), |which| version_path(subject, which));
                 post(format!("/compatibility{path}"), submission, normalize)
                     .with_flag("verbose", true)
             }
-            Call::Subjects { prefix, shown } => {
+            RegistryCall::Subjects { prefix, shown } => {
                 get("/subjects".to_owned()).with_prefix(prefix).with_deleted_filter(*shown)
             }
-            Call::Versions { subject, shown } => {
+            RegistryCall::Versions { subject, shown } => {
                 get(versions_path(subject)).with_deleted_filter(*shown)
             }
-            Call::Version { subject, which, shown } => {
+            RegistryCall::Version { subject, which, shown } => {
                 get(version_path(subject, *which)).with_deleted_filter(*shown)
             }
-            Call::All { prefix, shown, latest_only, page } => {
+            RegistryCall::All { prefix, shown, latest_only, page } => {
                 let request =
                     get("/schemas".to_owned()).with_prefix(prefix).with_deleted_filter(*shown);
                 let request =
@@ -74,42 +74,44 @@ impl Request {
                     .into_iter()
                     .fold(request, |request, limit| request.with_param("limit", limit))
             }
-            Call::Referrers { subject, which } => {
+            RegistryCall::Referrers { subject, which } => {
                 get(format!("{}/referencedby", version_path(subject, *which)))
             }
-            Call::Schema { mark } | Call::Bundle { mark } => get(match mark {
-                Mark::Id(id) => format!("/schemas/ids/{id}"),
-                Mark::Guid(guid) => format!("/schemas/guids/{guid}"),
+            RegistryCall::Schema { mark } | RegistryCall::Bundle { mark } => get(match mark {
+                SchemaId::Id(id) => format!("/schemas/ids/{id}"),
+                SchemaId::Guid(guid) => format!("/schemas/guids/{guid}"),
             }),
             // The API cannot reserve ids, so the import asks only a broker for that.
-            Call::Reserve { .. } => get("/".to_owned()),
-            Call::Uses { id, shown } => {
+            RegistryCall::Reserve { .. } => get("/".to_owned()),
+            RegistryCall::Uses { id, shown } => {
                 get(format!("/schemas/ids/{id}/versions")).with_deleted_filter(*shown)
             }
-            Call::DeleteSubject { subject, permanent } => {
+            RegistryCall::DeleteSubject { subject, permanent } => {
                 delete(subject_path("/subjects", Some(subject))).with_flag("permanent", *permanent)
             }
-            Call::DeleteVersion { subject, which, permanent } => {
+            RegistryCall::DeleteVersion { subject, which, permanent } => {
                 delete(version_path(subject, *which)).with_flag("permanent", *permanent)
             }
-            Call::Config { subject, default_to_global } => {
+            RegistryCall::Config { subject, default_to_global } => {
                 get(subject_path("/config", subject.as_ref()))
                     .with_flag("defaultToGlobal", *default_to_global)
             }
-            Call::SetConfig { subject, config } => put(
+            RegistryCall::SetConfig { subject, config } => put(
                 subject_path("/config", subject.as_ref()),
                 json!({"compatibility": config.compatibility_level, "normalize": config.normalize}),
             ),
-            Call::DeleteConfig { subject } => delete(subject_path("/config", subject.as_ref())),
-            Call::Mode { subject, default_to_global } => {
+            RegistryCall::DeleteConfig { subject } => {
+                delete(subject_path("/config", subject.as_ref()))
+            }
+            RegistryCall::Mode { subject, default_to_global } => {
                 get(subject_path("/mode", subject.as_ref()))
                     .with_flag("defaultToGlobal", *default_to_global)
             }
-            Call::SetMode { subject, mode, force } => {
+            RegistryCall::SetMode { subject, mode, force } => {
                 put(subject_path("/mode", subject.as_ref()), json!({"mode": mode}))
                     .with_flag("force", *force)
             }
-            Call::DeleteMode { subject } => delete(subject_path("/mode", subject.as_ref())),
+            RegistryCall::DeleteMode { subject } => delete(subject_path("/mode", subject.as_ref())),
         }
     }
 
@@ -124,9 +126,9 @@ impl Request {
         if is_set { self.with_param(name, true) } else { self }
     }
 
-    fn with_deleted_filter(self, shown: Shown) -> Request {
-        self.with_flag("deleted", shown != Shown::Live)
-            .with_flag("deletedOnly", shown == Shown::Deleted)
+    fn with_deleted_filter(self, shown: DeletedFilter) -> Request {
+        self.with_flag("deleted", shown != DeletedFilter::Live)
+            .with_flag("deletedOnly", shown == DeletedFilter::Deleted)
     }
 
     fn with_prefix(self, prefix: &str) -> Request {
@@ -148,10 +150,10 @@ fn versions_path(subject: &String) -> String {
     format!("{}/versions", subject_path("/subjects", Some(subject)))
 }
 
-fn version_path(subject: &String, which: Which) -> String {
+fn version_path(subject: &String, which: VersionSelector) -> String {
     match which {
-        Which::Latest => format!("{}/latest", versions_path(subject)),
-        Which::Number(number) => format!("{}/{number}", versions_path(subject)),
+        VersionSelector::Latest => format!("{}/latest", versions_path(subject)),
+        VersionSelector::Number(number) => format!("{}/{number}", versions_path(subject)),
     }
 }
 
@@ -164,15 +166,17 @@ fn without_unset_fields(mut body: Value) -> Value {
 }
 
 /// Converts the response of a Confluent-compatible registry to the JSON of the type that `call` returns. A config keeps the original response under `whole`.
-pub(super) fn normalize_response(call: &Call, mut response: Value) -> Value {
+pub(super) fn normalize_response(call: &RegistryCall, mut response: Value) -> Value {
     match call {
-        Call::Config { .. } | Call::SetConfig { .. } | Call::DeleteConfig { .. } => {
+        RegistryCall::Config { .. }
+        | RegistryCall::SetConfig { .. }
+        | RegistryCall::DeleteConfig { .. } => {
             // Older servers respond to a deletion with the bare level.
             let levels = [&response["compatibilityLevel"], &response["compatibility"], &response];
             let level = levels.into_iter().find(|level| level.is_string());
             json!({"compatibilityLevel": level, "normalize": response["normalize"], "whole": response})
         }
-        Call::Schema { mark: Mark::Id(id) } => {
+        RegistryCall::Schema { mark: SchemaId::Id(id) } => {
             if let Some(fields) = response.as_object_mut() {
                 fields.insert("id".to_owned(), json!(id));
             }

@@ -1,6 +1,6 @@
 //! Checks URLs, requests, and the answers of older servers.
 
-use registry::{Call, Config, Level, Shown, Submission, Which};
+use registry::{Config, DeletedFilter, Level, RegistryCall, Submission, VersionSelector};
 use serde_json::json;
 
 use super::routes::{Request, normalize_response};
@@ -24,8 +24,11 @@ fn urls_are_read_as_people_write_them() {
 
 #[test]
 fn a_subject_stays_one_segment() {
-    let call =
-        Call::Version { subject: "dep/d.proto?é".into(), which: Which::Latest, shown: Shown::All };
+    let call = RegistryCall::Version {
+        subject: "dep/d.proto?é".into(),
+        which: VersionSelector::Latest,
+        shown: DeletedFilter::All,
+    };
     let expected = "/subjects/dep%2Fd.proto%3F%C3%A9/versions/latest?deleted=true";
     assert_eq!(Request::for_call(&call).target, expected);
 }
@@ -33,8 +36,11 @@ fn a_subject_stays_one_segment() {
 #[test]
 fn a_body_has_only_what_is_set() {
     let submission = Submission { schema: "\"int\"".into(), ..Submission::default() };
-    let request =
-        Request::for_call(&Call::Register { subject: "s".into(), submission, normalize: true });
+    let request = Request::for_call(&RegistryCall::Register {
+        subject: "s".into(),
+        submission,
+        normalize: true,
+    });
     assert_eq!(request.target, "/subjects/s/versions?normalize=true");
     assert_eq!(request.body, Some(json!({"schema": "\"int\""})));
 }
@@ -44,7 +50,7 @@ fn a_level_is_found_in_every_form() {
     for answer in
         [json!("FULL"), json!({"compatibility": "FULL"}), json!({"compatibilityLevel": "FULL"})]
     {
-        let answer = normalize_response(&Call::DeleteConfig { subject: None }, answer);
+        let answer = normalize_response(&RegistryCall::DeleteConfig { subject: None }, answer);
         let config: Config = serde_json::from_value(answer).unwrap();
         assert_eq!(config.compatibility_level, Some(Level::Full));
     }

@@ -48,7 +48,7 @@ mod built {
         fn serve(&mut self, context: &ServeContext<'_>) {
             let new_service = || amqp::service(context.gateway.clone(), context.open_files_max);
             self.service = start_server(&mut self.sockets, new_service, |service, socket, tls| {
-                amqp::note_listener(context.gateway, "amqp", &socket, tls);
+                amqp::register_listener(context.gateway, "amqp", &socket, tls);
                 amqp::listen(service, context.gateway.clone(), socket, tls);
             });
         }

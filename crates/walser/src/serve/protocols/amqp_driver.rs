@@ -42,7 +42,7 @@ mod built {
         #[env::boxed]
         async fn stop(&mut self, phase: StopPhase, gateway: &Gateway) {
             if phase == StopPhase::DrainConnections {
-                amqp::end_connections(gateway).await;
+                amqp::close_connections(gateway).await;
             }
         }
     }

@@ -71,7 +71,7 @@ mod built {
             let new_server =
                 || Server::new(context.gateway.clone(), context.open_files_max, routes());
             self.server = start_server(&mut self.sockets, new_server, |server, socket, tls| {
-                amqp::note_listener(
+                amqp::register_listener(
                     context.gateway,
                     if IS_METRICS { "http/prometheus" } else { "http" },
                     &socket,
@@ -87,7 +87,7 @@ mod built {
             if phase == StopPhase::FailReadiness
                 && let Some(server) = &self.server
             {
-                server.leave();
+                server.mark_stopping();
             }
             if phase == StopPhase::CloseHttp
                 && let Some(server) = self.server.take()

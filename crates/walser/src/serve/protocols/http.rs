@@ -27,7 +27,7 @@ const LISTENERS: ListenerSetting = ListenerSetting {
 mod built {
     use std::time::Duration;
 
-    use broker::WaitingNode;
+    use broker::NodeInStartup;
     use broker::config::{BrokerConfig, HttpConfig, Listener, Protocol};
     use gateway::Gateway;
     use http::Server;
@@ -78,7 +78,7 @@ mod built {
                     }
                 };
 
-                let socket = listeners::proxy::behind(socket, &config.security);
+                let socket = listeners::proxy::apply_proxy_settings(socket, &config.security);
                 let tls = if listener.name == "HTTPS" { Tls::Required } else { Tls::Off };
                 self.sockets.push(BoundSocket { socket, address, tls });
 
@@ -91,7 +91,7 @@ mod built {
         /// While the node still waits for its cluster, responds on every HTTP listener with what it waits for.
         fn serve_during_startup<'a>(
             &'a mut self,
-            waiting_node: &'a WaitingNode,
+            waiting_node: &'a NodeInStartup,
         ) -> Option<EndlessFuture<'a>> {
             Some(Box::pin(async move {
                 // An ordinary restart is over by then, and the requests that came meanwhile are served.
@@ -123,7 +123,7 @@ mod built {
             if phase == StopPhase::FailReadiness
                 && let Some(server) = &self.server
             {
-                server.leave();
+                server.mark_stopping();
             }
             if phase == StopPhase::CloseHttp
                 && let Some(server) = self.server.take()
@@ -155,7 +155,7 @@ mod built {
 
     /// The HTTP listener on the host of the Kafka listener, if the setting `protocols` enables one.
     fn listener_on_kafka_host(config: &BrokerConfig) -> Option<Listener> {
-        let (listener, has_tls) = config.beside_kafka(Protocol::HTTP)?;
+        let (listener, has_tls) = config.derived_listener(Protocol::HTTP)?;
         let scheme = if has_tls { "HTTPS" } else { "HTTP" };
         Some(Listener { name: scheme.to_owned(), ..listener })
     }
@@ -173,7 +173,7 @@ mod built {
             ));
         };
 
-        let is_protected = listener.name == "HTTPS" && config.security.is_enforced;
+        let is_protected = listener.name == "HTTPS" && config.security.enforces_acls;
         if listener.is_loopback() || is_protected || config.security.allows_insecure {
             return Ok(listener);
         }
@@ -188,7 +188,7 @@ mod built {
     /// The URL at which a browser on this machine finds the console.
     fn console_url(mut listener: Listener, bound_port: u16, path_prefix: &str) -> String {
         listener.port = bound_port;
-        if listener.is_every_address() {
+        if listener.is_wildcard() {
             "localhost".clone_into(&mut listener.host);
         }
         format!("{}{path_prefix}/", listener.to_string().to_ascii_lowercase())

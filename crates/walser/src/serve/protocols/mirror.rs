@@ -30,7 +30,7 @@ mod built {
     impl Adapter for Mirror {
         fn attach(&mut self, gateway: &Gateway, plain_env: &Env) {
             mirror::attach(gateway, plain_env.clone());
-            gateway.administer::<backup::RestoreRequest>();
+            gateway.register_admin_handler::<backup::RestoreRequest>();
         }
 
         #[cfg(feature = "http")]

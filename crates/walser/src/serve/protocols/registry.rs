@@ -18,7 +18,7 @@ impl Adapter for Registry {
 
     #[cfg(all(feature = "http", feature = "registry"))]
     fn add_routes(&self, additions: &mut http::routes::Additions) {
-        additions.foreign_routes.push(schema_registry::routes);
+        additions.compat_routes.push(schema_registry::routes);
         additions.registry = Some(&schema_registry::RegistryApi);
     }
 }

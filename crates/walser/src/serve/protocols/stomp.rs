@@ -49,7 +49,7 @@ mod built {
             let new_service =
                 || amqp::stomp::service(context.gateway.clone(), context.open_files_max);
             self.service = start_server(&mut self.sockets, new_service, |service, socket, tls| {
-                amqp::note_listener(context.gateway, "stomp", &socket, tls);
+                amqp::register_listener(context.gateway, "stomp", &socket, tls);
                 amqp::stomp::listen(service, context.gateway.clone(), socket, tls);
             });
         }

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use backup::{Backup, BackupError, OnLoss, Progress, SavedPartition};
+use backup::{Backup, BackupError, OnLostObject, Progress, SavedPartition};
 use broker::bucket::Bucket;
 use broker::config::{BrokerConfig, TopicConfig};
 use env::{Disk, Env};
@@ -70,7 +70,7 @@ pub(super) async fn restore(
 
     let id = args.id.as_deref().or(interrupted_run.as_ref().map(|marker| &*marker.backup));
     let mut backup = read_backup(bucket, id).await?;
-    if id.is_none() && !backup.is_of_cluster() {
+    if id.is_none() && !backup.covers_whole_cluster() {
         return Err(Failure::usage(format!(
             "the newest backup has only the records of {}; choose one with --id from 'walser backup list'",
             output::escape_control_chars(&backup.selection.to_string())
@@ -92,7 +92,7 @@ pub(super) async fn restore(
     backup
         .partitions
         .iter_mut()
-        .filter(|partition| !topic_selection.has(&partition.topic))
+        .filter(|partition| !topic_selection.includes(&partition.topic))
         .for_each(|partition| *partition = partition.emptied());
     print_offset_ranges(args.connection.output, &backup)?;
 
@@ -114,7 +114,7 @@ pub(super) async fn restore(
         .map_err(|error| Failure::failed(error.to_string()))?;
     if !args.incomplete {
         fail_on_problems(
-            &backup.lacks(),
+            &backup.describe_missing_data(),
             &format!(
                 "the backup is incomplete; {INCOMPLETE_ADVICE}, and --id chooses another backup"
             ),
@@ -124,7 +124,7 @@ pub(super) async fn restore(
         return Ok(());
     }
 
-    let mut missing_parts = backup.lacks();
+    let mut missing_parts = backup.describe_missing_data();
     if interrupted_run.as_ref().is_some_and(|marker| marker.incomplete) {
         missing_parts.push(
             "the interrupted run may have skipped lost objects; 'walser backup verify' names them"
@@ -132,7 +132,7 @@ pub(super) async fn restore(
         );
     }
     let cluster_id = interrupted_run.map_or_else(
-        || log::names::id_text(metadata::TopicId::random(&*env.random).0),
+        || log::names::format_id(metadata::TopicId::random(&*env.random).0),
         |marker| marker.cluster_id,
     );
     let mut marker = RestoreMarker {
@@ -147,11 +147,11 @@ pub(super) async fn restore(
     crate::descriptors::raise_open_file_limit(/* max_connections */ 0);
     let dir = new_dir.open(&env, &marker.cluster_id)?;
     marker.write(disk, dir.path())?;
-    let on_loss = if args.incomplete { OnLoss::Skip } else { OnLoss::Fail };
+    let on_loss = if args.incomplete { OnLostObject::Skip } else { OnLostObject::Fail };
     let restorer = LogRestorer {
         bucket,
         image: &image,
-        defaults: BrokerConfig::default().in_cluster(&image).0,
+        defaults: BrokerConfig::default().with_cluster_configs(&image).0,
         dir: &dir,
         on_loss,
         progress,
@@ -202,8 +202,9 @@ async fn apply_newer_access(
     };
     let Some(newer) = newer else { return Ok(None) };
 
-    *image =
-        backup.take_access_from(image, &newer, backup_password().as_deref()).map_err(unreadable)?;
+    *image = backup
+        .adopt_access_control_from(image, &newer, backup_password().as_deref())
+        .map_err(unreadable)?;
     eprintln!(
         "note: the users, ACLs, keys and notifications come from the backup {}",
         output::escape_control_chars(&newer.id)
@@ -230,7 +231,7 @@ fn check_fresh_restore(
 
 /// Prints the start and end offset of each partition in the backup. Leaves out the empty partitions of internal topics.
 fn print_offset_ranges(format: OutputFormat, backup: &Backup) -> Result<(), Failure> {
-    if backup.selection != backup::Selection::default() {
+    if backup.selection != backup::TopicSelection::default() {
         eprintln!(
             "warning: this backup has only the records of {}, so other topics return empty",
             output::escape_control_chars(&backup.selection.to_string())
@@ -278,7 +279,7 @@ fn bootstrap_operations(node: NodeId, image: &Image) -> Result<Vec<Operation>, F
     ]);
     let alterations =
         vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change: config_change }];
-    let mut operations = metadata::decide::restoring(node, &image.to_records())
+    let mut operations = metadata::decide::restore_operations(node, &image.to_records())
         .map_err(|error| Failure::failed(error.to_string()))?;
     operations.push(Operation::AlterConfigs { alterations });
     Ok(operations)
@@ -289,7 +290,7 @@ struct LogRestorer<'a> {
     image: &'a Image,
     defaults: BrokerConfig,
     dir: &'a LogDir,
-    on_loss: OnLoss,
+    on_loss: OnLostObject,
     progress: &'a Progress,
 }
 
@@ -306,7 +307,7 @@ impl LogRestorer<'_> {
                 Err(error) => {
                     ensure_bucket_reachable(self.bucket, &error).await?;
                     // Only a lost object needs `--incomplete`. Any other error may pass on a retry.
-                    if !error.is_loss() {
+                    if !error.is_lost_object() {
                         advice = "the same command goes on";
                     }
                     failures.push(error.to_string());
@@ -338,7 +339,7 @@ impl LogRestorer<'_> {
         let config = LogConfig {
             durability: Durability::Relaxed,
             uses_journal: false,
-            ..TopicConfig::in_force(&self.defaults, &overrides).log
+            ..TopicConfig::effective(&self.defaults, &overrides).log
         };
 
         let to_backup_error = |error: log::LogError| BackupError::Log(error.to_string());
@@ -347,7 +348,7 @@ impl LogRestorer<'_> {
             .open_log(&topic.name, saved_partition.partition, topic.id.0, config)
             .map_err(to_backup_error)?;
         let skipped =
-            backup::write_log(self.bucket, saved_partition, &log, self.on_loss, self.progress)
+            backup::restore_log(self.bucket, saved_partition, &log, self.on_loss, self.progress)
                 .await?;
         log.close().map(|()| skipped).map_err(to_backup_error)
     }

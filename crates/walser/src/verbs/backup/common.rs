@@ -1,8 +1,8 @@
 //! What the verbs of `walser backup` share: the bucket, the password, the choice of a backup, and its failures.
 
-use backup::{Backup, BackupError, Selection};
+use backup::{Backup, BackupError, TopicSelection};
 use broker::bucket::Bucket;
-use broker::config::{BrokerConfig, BucketLogin, Settings, Source};
+use broker::config::{BrokerConfig, BucketCredentials, Settings, Source};
 use env::Env;
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Failure {
         match error {
             BackupError::Client(error) => error.into(),
-            BackupError::Refused(error) => crate::verbs::recover::admin_failure(error),
+            BackupError::Rejected(error) => crate::verbs::recover::admin_failure(error),
             BackupError::NoPassword | BackupError::WrongPassword | BackupError::NotEncrypted => {
                 Failure::usage(error.to_string())
             }
@@ -62,9 +62,11 @@ pub(crate) fn open_bucket(url: &str, args: &BucketArgs) -> Result<Bucket, Failur
         .map_err(|errors| Failure::invalid_settings(&errors))?;
     let mut config = config.remote.bucket.ok_or_else(|| Failure::usage("the URL is empty"))?;
     if !has_credentials {
-        config.login = BucketLogin::Environment;
+        config.credentials = BucketCredentials::Environment;
     }
-    Ok(Bucket::open(&Env::system(), &config).map_err(Failure::usage)?.with_patience(args.retry_for))
+    Ok(Bucket::open(&Env::system(), &config)
+        .map_err(Failure::usage)?
+        .with_retry_timeout(args.retry_for))
 }
 
 /// The backup's password from `WALSER_BACKUP_PASSWORD`, without a final line end. `None` if it is unset or empty.
@@ -84,11 +86,11 @@ pub(super) fn time_json(ms: Option<i64>) -> Value {
 }
 
 /// Builds a selection of topics with sorted, unique patterns. So equal selections compare equal, which `prune` relies on.
-pub(super) fn topic_selection(topics: &[String], excluded: &[String]) -> Selection {
+pub(super) fn topic_selection(topics: &[String], excluded: &[String]) -> TopicSelection {
     let sorted = |patterns: &[String]| {
         Vec::from_iter(std::collections::BTreeSet::from_iter(patterns.iter().cloned()))
     };
-    Selection { topics: sorted(topics), excluded: sorted(excluded) }
+    TopicSelection { topics: sorted(topics), excluded: sorted(excluded) }
 }
 
 /// Succeeds if `problems` is empty. Otherwise fails with a line for each, up to a limit, and then `summary`.
@@ -107,7 +109,7 @@ pub(super) async fn read_backup(
     bucket: &Bucket,
     requested_id: Option<&str>,
 ) -> Result<Backup, Failure> {
-    let ids = Backup::ids(bucket).await.map_err(BackupError::from)?;
+    let ids = Backup::list_ids(bucket).await.map_err(BackupError::from)?;
     let id =
         ids.iter().rfind(|id| requested_id.is_none_or(|requested_id| requested_id.trim() == *id));
     let description =
@@ -132,8 +134,8 @@ pub(super) async fn ensure_bucket_reachable(
     bucket: &Bucket,
     error: &BackupError,
 ) -> Result<(), BackupError> {
-    if !error.is_loss() {
-        Backup::ids(&bucket.with_patience(broker::bucket::SHORT_PATIENCE)).await?;
+    if !error.is_lost_object() {
+        Backup::list_ids(&bucket.with_retry_timeout(broker::bucket::DEFAULT_RETRY_TIMEOUT)).await?;
     }
     Ok(())
 }

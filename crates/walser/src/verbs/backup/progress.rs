@@ -47,11 +47,11 @@ pub(crate) async fn warn_of_retries<T>(bucket: &Bucket, progress: &Progress) -> 
         sleep(POLL_INTERVAL).await;
         let bucket_error = bucket
             .traffic()
-            .waiting_for
+            .slow_request_cause
             .lock()
             .take()
             .map(|error| format!("the bucket fails: {error}"));
-        if let Some(cause) = bucket_error.or(progress.take_wait())
+        if let Some(cause) = bucket_error.or(progress.take_wait_reason())
             && next_warning_due.has_passed()
         {
             eprintln!(

@@ -1,6 +1,6 @@
 //! `walser backup restore --topics`: restores topics into the running cluster.
 
-use backup::{Backup, BackupError, OnLoss, Plan, Progress, TopicOptions};
+use backup::{Backup, BackupError, OnLostObject, Progress, RestorePlan, TopicOptions};
 use broker::bucket::Bucket;
 use serde_json::json;
 
@@ -29,14 +29,15 @@ pub(super) async fn restore(
         options.earlier_backup = Some(earlier.id);
     }
     let image = backup.image(backup_password().as_deref())?;
-    let mut plan = Plan::make(&cluster, bucket, &backup, &image, &options, progress).await?;
+    let mut plan =
+        RestorePlan::build(&cluster, bucket, &backup, &image, &options, progress).await?;
     if plan.topics.is_empty() {
-        return fail_on_problems(&plan.lacks, "nothing was restored");
+        return fail_on_problems(&plan.problems, "nothing was restored");
     }
 
     print_plan(args.connection.output, &backup, &plan)?;
     if args.dry_run {
-        return fail_on_problems(&plan.lacks, "the restore would be incomplete");
+        return fail_on_problems(&plan.problems, "the restore would be incomplete");
     }
 
     let total = plan
@@ -55,7 +56,7 @@ pub(super) async fn restore(
     for topic in plan.topics.iter().filter(|_| args.connection.output == OutputFormat::Table) {
         output::print(&format!("restored   {}\n", topic.name()))?;
         // The restore has relaxed these retention settings. The user gets the command that sets each back.
-        for (setting, value) in &topic.lifted {
+        for (setting, value) in &topic.overridden_settings {
             output::print(&format!(
                 "changed    {setting}, which would soon delete restored records\n\
                  later      {} config set --topic {} {setting}={value}\n",
@@ -64,7 +65,7 @@ pub(super) async fn restore(
             ))?;
         }
     }
-    fail_on_problems(&plan.lacks, "the restore is incomplete")
+    fail_on_problems(&plan.problems, "the restore is incomplete")
 }
 
 /// Validates the flags of a topic restore, and converts them to its options.
@@ -91,7 +92,7 @@ fn restore_options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
             .transpose()?,
         earlier_backup: None,
         excluded_groups: args.exclude_groups.iter().map(|group| group.trim().to_owned()).collect(),
-        on_loss: if args.incomplete { OnLoss::Skip } else { OnLoss::Fail },
+        on_loss: if args.incomplete { OnLostObject::Skip } else { OnLostObject::Fail },
     })
 }
 
@@ -111,7 +112,7 @@ async fn find_backup(
     }
 
     let newest = read_backup(bucket, None).await?;
-    let unmatched_pattern = options.selection.check(newest.topics()).err();
+    let unmatched_pattern = options.selection.check_patterns_match(newest.topics()).err();
     let cause =
         unmatched_pattern.map(|pattern| format!("; in the newest, {pattern}")).unwrap_or_default();
     Err(Failure::not_found(format!(
@@ -128,16 +129,16 @@ async fn find_in_cluster(
     cluster_id: Option<&str>,
 ) -> Result<Option<Backup>, Failure> {
     let mut candidate: Option<Backup> = None;
-    for id in Backup::ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
+    for id in Backup::list_ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
         let backup = match Backup::read(bucket, id).await {
-            Err(error) if error.is_loss() => {
+            Err(error) if error.is_lost_object() => {
                 eprintln!("warning: {}", output::escape_control_chars(&error.to_string()));
                 continue;
             }
             result => result?,
         };
         let is_other_cluster = cluster_id.is_some_and(|cluster_id| cluster_id != backup.cluster_id);
-        if is_other_cluster || options.selection.check(backup.topics()).is_err() {
+        if is_other_cluster || options.selection.check_patterns_match(backup.topics()).is_err() {
             continue;
         }
 
@@ -161,7 +162,7 @@ fn warn_of_recreated_topics(chosen: &Backup, earlier: &Backup, options: &TopicOp
         .iter()
         .filter(|partition| partition.partition == 0 && !broker::is_internal(&partition.topic));
     for old_partition in
-        first_partitions.filter(|partition| options.selection.has(&partition.topic))
+        first_partitions.filter(|partition| options.selection.includes(&partition.topic))
     {
         if chosen.partitions.iter().all(|partition| partition.topic_id != old_partition.topic_id) {
             eprintln!(
@@ -184,12 +185,12 @@ async fn last_backup_before_until(
     let Some(until_ms) = options.until_ms.filter(|ms| *ms < chosen.time_ms()) else {
         return Ok(None);
     };
-    for id in Backup::ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
+    for id in Backup::list_ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
         let backup = match Backup::read(bucket, id).await {
-            Err(error) if error.is_loss() => continue,
+            Err(error) if error.is_lost_object() => continue,
             result => result?,
         };
-        let has_topics = options.selection.check(backup.topics()).is_ok();
+        let has_topics = options.selection.check_patterns_match(backup.topics()).is_ok();
         if has_topics && backup.cluster_id == chosen.cluster_id && backup.time_ms() <= until_ms {
             return Ok(Some(backup));
         }
@@ -199,7 +200,8 @@ async fn last_backup_before_until(
 
 /// Warns of each partition whose start offset is higher in the `chosen` backup than in the `earlier` one, which was taken before `--until`. The missing records may have been deleted after that time.
 fn warn_of_deletions(chosen: &Backup, earlier: &Backup, options: &TopicOptions) {
-    for old in earlier.partitions.iter().filter(|partition| options.selection.has(&partition.topic))
+    for old in
+        earlier.partitions.iter().filter(|partition| options.selection.includes(&partition.topic))
     {
         let new = chosen.partitions.iter().find(|partition| {
             (partition.topic_id, partition.partition) == (old.topic_id, old.partition)
@@ -219,7 +221,11 @@ fn warn_of_deletions(chosen: &Backup, earlier: &Backup, options: &TopicOptions) 
 }
 
 /// Prints a restore's warnings, the offset range of each partition, and its consumer groups. The JSON also has, under `lifted`, the retention settings that the restore relaxes because they would soon delete restored records.
-fn print_plan(format: OutputFormat, backup: &Backup, plan: &Plan<'_>) -> Result<(), Failure> {
+fn print_plan(
+    format: OutputFormat,
+    backup: &Backup,
+    plan: &RestorePlan<'_>,
+) -> Result<(), Failure> {
     plan.warnings
         .iter()
         .for_each(|warning| eprintln!("warning: {}", output::escape_control_chars(warning)));
@@ -227,15 +233,15 @@ fn print_plan(format: OutputFormat, backup: &Backup, plan: &Plan<'_>) -> Result<
     let mut rows = Rows::new(&["topic", "partition", "start", "end"]);
     let mut relaxed_settings = serde_json::Map::new();
     for topic in &plan.topics {
-        if !topic.lifted.is_empty() {
-            relaxed_settings.insert(topic.name().to_owned(), json!(topic.lifted));
+        if !topic.overridden_settings.is_empty() {
+            relaxed_settings.insert(topic.name().to_owned(), json!(topic.overridden_settings));
         }
         for partition in &topic.partitions {
             rows.push([
                 json!(topic.name()),
                 json!(partition.saved.partition),
                 json!(partition.saved.start),
-                json!(partition.end()),
+                json!(partition.end_offset()),
             ]);
         }
     }

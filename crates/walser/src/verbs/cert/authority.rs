@@ -5,9 +5,9 @@
 use std::path::Path;
 
 use broker::access::Secret;
-use broker::config::{Store, TlsSettings};
+use broker::config::{KeyStoreSource, TlsSettings};
 use broker::security::limits::{RELOAD_EVERY, STORE_BYTES_MAX};
-use broker::security::{Authority, Folder, dial_as_node};
+use broker::security::{CertificateAuthority, SecurityDir, dial_as_node};
 use client::{ClientError, ClientOptions, Cluster, Connection};
 use env::Env;
 use env::clock::Deadline;
@@ -21,9 +21,9 @@ use crate::output::{self, Rows};
 /// A rotation of the cluster's certificate authority (CA), as one node takes part in it.
 struct CaRotation {
     env: Env,
-    security_dir: Folder,
-    current_ca: Authority,
-    new_ca: Authority,
+    security_dir: SecurityDir,
+    current_ca: CertificateAuthority,
+    new_ca: CertificateAuthority,
     /// The new authority's file, as the operator would type it.
     new_ca_file: String,
     verifies_other_nodes: bool,
@@ -43,13 +43,13 @@ pub(super) async fn run(env: Env, verb: AuthorityVerb) -> Result<(), Failure> {
 }
 
 fn create(env: &Env, file: &Path) -> Result<(), Failure> {
-    let authority = Authority::create(env)?;
+    let authority = CertificateAuthority::create(env)?;
     files::create_secret(env, file, &authority.secret_pem())?;
     show(&authority, OutputFormat::Table)
 }
 
 /// Prints the CA certificates of `authority`. The first one signs new certificates, and the others are only trusted.
-fn show(authority: &Authority, format: OutputFormat) -> Result<(), Failure> {
+fn show(authority: &CertificateAuthority, format: OutputFormat) -> Result<(), Failure> {
     let mut rows = Rows::new(&["authority", "role", "expires"]);
     for (index, certificate) in authority.certificates()?.iter().enumerate() {
         let role = if index == 0 { "signs" } else { "trusted" };
@@ -67,7 +67,7 @@ impl CaRotation {
     fn load(env: Env, args: &ReplaceAuthorityArgs) -> Result<CaRotation, Failure> {
         let files::NodeSecurityFiles { security_dir, authority } =
             files::load_security_files(&env, &args.local)?;
-        if let Some(path) = Authority::external_location(&env, &security_dir) {
+        if let Some(path) = CertificateAuthority::external_location(&env, &security_dir) {
             return Err(Failure::usage(format!(
                 "this node reads its CA from {} (cluster.authority.location); change that instead",
                 path.display()
@@ -75,7 +75,7 @@ impl CaRotation {
         }
 
         Ok(CaRotation {
-            new_ca: Authority::in_file(&env, args.file.clone())?.alone(),
+            new_ca: CertificateAuthority::from_file(&env, args.file.clone())?.without_other_trust(),
             new_ca_file: output::shell_quote(&args.file.to_string_lossy()),
             verifies_other_nodes: !args.force,
             current_ca: authority,
@@ -88,10 +88,10 @@ impl CaRotation {
     fn trust_new_ca(&self) -> Result<(), Failure> {
         let next_step = format!(
             "run this on every node, and give all clients the new {}; then run 'walser cert authority use {}'",
-            self.security_dir.trusted().display(),
+            self.security_dir.trusted_cas_file().display(),
             self.new_ca_file
         );
-        self.save(&self.current_ca.trusting(&self.new_ca), &next_step)
+        self.save(&self.current_ca.with_trust_of(&self.new_ca), &next_step)
     }
 
     /// Step 2 of a CA rotation: the node presents a certificate of the new CA, and signs client certificates with it. It still trusts the old CA. Fails unless every running node trusts the new one.
@@ -100,7 +100,7 @@ impl CaRotation {
             return Err(self.missing_step_failure("this node does not trust that CA yet", "trust"));
         }
 
-        let authority = self.new_ca.trusting(&self.current_ca);
+        let authority = self.new_ca.with_trust_of(&self.current_ca);
         if let Some(node) = self.first_rejecting_node(&authority).await? {
             return Err(
                 self.missing_step_failure(&format!("{node} does not accept that CA"), "trust")
@@ -116,7 +116,7 @@ impl CaRotation {
 
     /// Step 3 of a CA rotation: the node trusts only the new CA, and closes the connections that have presented a certificate of another. Fails unless every running node uses the new one.
     async fn drop_old_ca(&self) -> Result<(), Failure> {
-        if !self.current_ca.signs_as(&self.new_ca) {
+        if !self.current_ca.has_same_certificate(&self.new_ca) {
             return Err(self.missing_step_failure("this node does not use that CA yet", "use"));
         }
         if let Some(node) = self.first_rejecting_node(&self.new_ca).await? {
@@ -125,13 +125,13 @@ impl CaRotation {
 
         let next_step = format!(
             "run this on every node, give all clients the new {}, and delete {}",
-            self.security_dir.trusted().display(),
+            self.security_dir.trusted_cas_file().display(),
             self.new_ca_file
         );
         self.save(&self.new_ca, &next_step)
     }
 
-    fn save(&self, authority: &Authority, next_step: &str) -> Result<(), Failure> {
+    fn save(&self, authority: &CertificateAuthority, next_step: &str) -> Result<(), Failure> {
         authority.save(&self.env, &self.security_dir)?;
         show(authority, OutputFormat::Table)?;
         Ok(output::print(&format!("\nnext: {next_step}\n"))?)
@@ -145,13 +145,17 @@ impl CaRotation {
     }
 
     /// Connects to each running node with a node certificate of `authority`. Returns the first node whose TLS handshake fails, with the reason. Returns `None` if all succeed, if this node is down, or with `--force`.
-    async fn first_rejecting_node(&self, authority: &Authority) -> Result<Option<String>, Failure> {
+    async fn first_rejecting_node(
+        &self,
+        authority: &CertificateAuthority,
+    ) -> Result<Option<String>, Failure> {
         if !self.verifies_other_nodes {
             return Ok(None);
         }
 
         let options = ClientOptions::default();
-        let local_address = self.env.disk.read(&self.security_dir.address(), STORE_BYTES_MAX)?;
+        let local_address =
+            self.env.disk.read(&self.security_dir.address_file(), STORE_BYTES_MAX)?;
         let local_address = String::from_utf8_lossy(&local_address);
         let current_env = self.env_for_authority(&self.current_ca)?;
         let Ok(cluster) = Cluster::connect(&current_env, &local_address, options.clone()).await
@@ -185,11 +189,11 @@ impl CaRotation {
     }
 
     /// Returns an `Env` whose connections authenticate as a cluster node, with a fresh certificate of `authority`, and trust only that authority. The key exists only in memory.
-    fn env_for_authority(&self, authority: &Authority) -> Result<Env, Failure> {
+    fn env_for_authority(&self, authority: &CertificateAuthority) -> Result<Env, Failure> {
         let keys = authority.issue_for_node(&self.env, &["localhost".to_owned()])?;
         let settings = TlsSettings {
-            keys: Some(Store::Text(keys)),
-            trust: Some(Store::Text(Secret::new(authority.trusted_pem()))),
+            keystore: Some(KeyStoreSource::Text(keys)),
+            truststore: Some(KeyStoreSource::Text(Secret::new(authority.trusted_pem()))),
             ignores_host: true,
             ..TlsSettings::default()
         };

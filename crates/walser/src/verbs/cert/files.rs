@@ -4,7 +4,7 @@ use std::path::Path;
 
 use broker::access::Secret;
 use broker::security::limits::DAY_MS;
-use broker::security::{Authority, Certificate, Folder};
+use broker::security::{Certificate, CertificateAuthority, SecurityDir};
 use env::Env;
 use serde_json::json;
 
@@ -15,8 +15,8 @@ use crate::verbs::credentials;
 
 /// The `security` directory of a node that issues its own certificate, and the certificate authority in it.
 pub(super) struct NodeSecurityFiles {
-    pub(super) security_dir: Folder,
-    pub(super) authority: Authority,
+    pub(super) security_dir: SecurityDir,
+    pub(super) authority: CertificateAuthority,
 }
 
 /// Loads the certificate authority from the `security` directory in a node's data directory. Fails if there is none.
@@ -24,8 +24,8 @@ pub(super) fn load_security_files(
     env: &Env,
     args: &DataDirArgs,
 ) -> Result<NodeSecurityFiles, Failure> {
-    let security_dir = Folder::of(&args.data_dir);
-    let authority = Authority::load(env, &security_dir)?.ok_or_else(|| {
+    let security_dir = SecurityDir::in_data_dir(&args.data_dir);
+    let authority = CertificateAuthority::load(env, &security_dir)?.ok_or_else(|| {
         Failure::not_found(format!(
             "{} has no certificate authority; name the --data-dir of a node that was started with --secure or \
              --listen. Nodes with your own certificates need none",
@@ -51,7 +51,7 @@ pub(super) fn create_secret(env: &Env, file: &Path, content: &Secret) -> Result<
 
 /// The certificates in a file. `WALSER_PASSWORD` opens a protected one.
 pub(super) fn read_certificates(env: &Env, file: &Path) -> Result<Vec<Certificate>, Failure> {
-    Ok(Certificate::in_file(env, file, &credentials::password_from_env().unwrap_or_default())?)
+    Ok(Certificate::read_all(env, file, &credentials::password_from_env().unwrap_or_default())?)
 }
 
 /// Prints a row for each certificate in `file`.

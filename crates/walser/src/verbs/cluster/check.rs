@@ -98,7 +98,7 @@ async fn check_once(args: &CheckArgs) -> Result<CheckResult, Failure> {
     // A node that waits for its cluster or has no majority responds to no other request, or only after a long wait.
     if let Some(health) = health.as_ref().filter(|health| match args.can_stop {
         Some(_) => health.is_waiting || !health.has_majority,
-        None => !health.can_judge(),
+        None => !health.has_current_view(),
     }) {
         let all_findings =
             findings::from_health(health).into_iter().map(|finding| finding.to_string());

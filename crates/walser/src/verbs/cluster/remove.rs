@@ -1,6 +1,6 @@
 //! `walser cluster remove`.
 
-use broker::{BalanceCommand, NodeId, Service};
+use broker::{BalanceCommand, NodeId, ServiceState};
 use client::Admin;
 use serde_json::json;
 
@@ -42,7 +42,7 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
 async fn nodes_to_remove(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
-    let members = admin.nodes().await?.brokers;
+    let members = admin.describe_nodes().await?.brokers;
     let mut nodes: Vec<i32> =
         members.iter().map(|(broker, _)| broker.id).filter(|id| *id >= args.node).collect();
     if nodes.len() == members.len() {
@@ -59,7 +59,7 @@ async fn remove_node(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let node = args.node;
     let admin = Admin::new(&cluster);
     let other_addresses = balance::node_addresses(&admin, Some(node)).await?;
-    let nodes = admin.nodes().await?.brokers;
+    let nodes = admin.describe_nodes().await?.brokers;
     if nodes.len() == 1 {
         return Err(Failure::usage(format!("node {node} is the only node of its cluster")));
     }
@@ -67,15 +67,16 @@ async fn remove_node(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let is_alive = nodes.iter().any(|(broker, is_alive)| broker.id == node && *is_alive);
     let is_walser = NodeClient::connect(&args.connection).await?.is_walser();
     if is_alive && is_walser && !args.force {
-        let is_member =
-            |overview: &broker::Overview| overview.nodes.iter().any(|status| status.node.0 == node);
-        let is_leaving = |overview: &broker::Overview| {
+        let is_member = |overview: &broker::BalanceOverview| {
+            overview.nodes.iter().any(|status| status.node.0 == node)
+        };
+        let is_leaving = |overview: &broker::BalanceOverview| {
             overview
                 .nodes
                 .iter()
-                .any(|status| status.node.0 == node && status.service == Service::Leaving)
+                .any(|status| status.node.0 == node && status.service == ServiceState::Leaving)
         };
-        let command = BalanceCommand::Serve(NodeId(node), Service::Leaving);
+        let command = BalanceCommand::Serve(NodeId(node), ServiceState::Leaving);
         balance::send_balancer_command(&args.connection, command).await?;
 
         if args.no_wait {
@@ -89,7 +90,7 @@ async fn remove_node(args: &RemoveNodeArgs) -> Result<(), Failure> {
         // Another node may learn of the command a moment later. So a node that is not leaving counts as a cancelled removal only once the removal has begun.
         let has_begun = std::cell::Cell::new(false);
         let start_deadline = env::clock::Deadline::after(REMOVAL_START_TIMEOUT);
-        let is_over = async |overview: &broker::Overview| {
+        let is_over = async |overview: &broker::BalanceOverview| {
             has_begun.set(has_begun.get() || is_leaving(overview) || start_deadline.has_passed());
             !is_member(overview) || (has_begun.get() && !is_leaving(overview))
         };
@@ -145,5 +146,5 @@ async fn unregister_now(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Fail
             first.id
         )));
     }
-    Ok(admin.unregister(node).await?)
+    Ok(admin.unregister_broker(node).await?)
 }

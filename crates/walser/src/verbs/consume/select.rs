@@ -90,7 +90,7 @@ pub(in crate::verbs) fn matches_grep(grep: Option<&Regex>, record: &ConsumedReco
     };
     let matches_field = |bytes: &[u8]| {
         matches_bytes(bytes)
-            || forms::json::unescaped(bytes).is_some_and(|unescaped| matches_bytes(&unescaped))
+            || forms::json::unescape(bytes).is_some_and(|unescaped| matches_bytes(&unescaped))
     };
     record.key.iter().chain(&record.value).any(|bytes| matches_field(bytes))
         || record.headers.iter().any(|RecordHeader { name, value }| {

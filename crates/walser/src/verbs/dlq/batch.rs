@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use dead_letters::{Action, Counts, DeadLetter, LetterId, REMEMBERED_MAX, SourceRecord};
-use gateway::admin::{LetterAction, SettleLetters, SettledLetters};
+use dead_letters::{
+    DeadLetter, DeadLetterId, SENT_RECORDS_MAX, SettleAction, SettlementCounts, SourcePosition,
+};
+use gateway::admin::{DeadLetterAction, SettleDeadLetters, SettledDeadLetters};
 
 use crate::cli::SettleArgs;
 use crate::failure::Failure;
@@ -16,27 +18,33 @@ const BATCH_SIZE_MAX: usize = 20_000;
 pub(super) struct SettleBatch<'a> {
     node: &'a NodeClient,
     args: &'a SettleArgs,
-    action: LetterAction,
+    action: DeadLetterAction,
     /// The dead letters of the next request, and their original records.
-    pending: BTreeMap<LetterId, SourceRecord>,
+    pending: BTreeMap<DeadLetterId, SourcePosition>,
     /// The original records that are redriven already. A record with several dead letters is sent only once.
-    redriven: HashSet<SourceRecord>,
-    pub counts: Counts,
+    redriven: HashSet<SourcePosition>,
+    pub counts: SettlementCounts,
 }
 
 impl<'a> SettleBatch<'a> {
     /// Creates an empty batch of dead letters, which `node` is to redrive or discard as `action` says.
-    pub fn new(node: &'a NodeClient, args: &'a SettleArgs, action: Action<'_>) -> SettleBatch<'a> {
+    pub fn new(
+        node: &'a NodeClient,
+        args: &'a SettleArgs,
+        action: SettleAction<'_>,
+    ) -> SettleBatch<'a> {
         let action = match action {
-            Action::Redrive { to } => LetterAction::Redrive(to.map(str::to_owned)),
-            Action::Discard => LetterAction::Discard,
+            SettleAction::Redrive { target_topic: to } => {
+                DeadLetterAction::Redrive(to.map(str::to_owned))
+            }
+            SettleAction::Discard => DeadLetterAction::Discard,
         };
         let (pending, redriven, counts) = Default::default();
         SettleBatch { node, args, action, pending, redriven, counts }
     }
 
     pub fn add(&mut self, dead_letter: &DeadLetter) {
-        self.pending.insert(dead_letter.id(), dead_letter.source_record());
+        self.pending.insert(dead_letter.id(), dead_letter.source_position());
     }
 
     pub fn pending_count(&self) -> u64 {
@@ -49,7 +57,7 @@ impl<'a> SettleBatch<'a> {
 
     /// Asks the broker to redrive or discard the pending dead letters. Those that it has no time for stay pending. The request names the records that earlier batches have redriven, so that a record with several dead letters is sent only once.
     pub async fn send(&mut self) -> Result<(), Failure> {
-        let request = SettleLetters {
+        let request = SettleDeadLetters {
             topic: self.args.target.topic.clone(),
             letters: self.pending.keys().copied().collect(),
             sent: self
@@ -62,12 +70,12 @@ impl<'a> SettleBatch<'a> {
             includes_settled: self.args.letters.include_settled,
             rate: self.args.rate,
         };
-        let SettledLetters { counts, sent, rest: unfinished, failure } =
+        let SettledDeadLetters { counts, sent, rest: unfinished, failure } =
             self.node.call_admin(request).await?;
 
         self.counts.add(counts);
         // Bounds the memory, at the price of sending such a record again.
-        if self.redriven.len() >= REMEMBERED_MAX {
+        if self.redriven.len() >= SENT_RECORDS_MAX {
             self.redriven.clear();
         }
         self.redriven.extend(sent);

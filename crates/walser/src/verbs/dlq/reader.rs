@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use client::Cluster;
-use dead_letters::{DeadLetter, PREFIX};
+use dead_letters::{DeadLetter, ERROR_HEADER_PREFIX};
 use gateway::admin::ConsumedLetters;
 
 use crate::cli::{DeadLetterFilterArgs, Position, TopicSelector};
@@ -13,7 +13,7 @@ use crate::verbs::topics::require_topic;
 
 /// A reader of those dead letters of one topic that pass the command's filters.
 pub(super) struct DeadLetterReader<'a> {
-    pub unfiltered: dead_letters::Letters,
+    pub unfiltered: dead_letters::DeadLetterReader,
     topic: String,
     filters: &'a DeadLetterFilterArgs,
     now_ms: i64,
@@ -31,9 +31,9 @@ impl<'a> DeadLetterReader<'a> {
         let topic = require_topic(cluster, &target.topic).await?.name.to_string();
         // `Some` keeps each partition's whole offset range.
         let mut unfiltered =
-            dead_letters::Letters::open(cluster, &topic, target.partition, Some).await?;
+            dead_letters::DeadLetterReader::open(cluster, &topic, target.partition, Some).await?;
         let consumed = node.call_admin_if_walser(ConsumedLetters(topic.clone())).await?;
-        unfiltered.pass_over(consumed.unwrap_or_default());
+        unfiltered.mark_consumed(consumed.unwrap_or_default());
         Ok(DeadLetterReader {
             unfiltered,
             topic,
@@ -45,7 +45,7 @@ impl<'a> DeadLetterReader<'a> {
 
     /// Returns the next dead letter that passes the filters, or `None` at the end of the topic. Warns once of records that are no dead letters.
     pub async fn next(&mut self) -> Result<Option<DeadLetter>, Failure> {
-        while let Some(record) = self.unfiltered.read().await? {
+        while let Some(record) = self.unfiltered.read_next().await? {
             match record {
                 Some(dead_letter) if passes_filters(&dead_letter, self.filters, self.now_ms) => {
                     return Ok(Some(dead_letter));
@@ -53,7 +53,9 @@ impl<'a> DeadLetterReader<'a> {
                 None if !self.has_warned => {
                     self.has_warned = true;
                     let topic = &self.topic;
-                    eprintln!("ignoring records of '{topic}' that lack the headers {PREFIX}*");
+                    eprintln!(
+                        "ignoring records of '{topic}' that lack the headers {ERROR_HEADER_PREFIX}*"
+                    );
                 }
                 _ => {}
             }
@@ -89,7 +91,7 @@ impl From<dead_letters::Error> for Failure {
     fn from(error: dead_letters::Error) -> Failure {
         match error {
             dead_letters::Error::Client(error) => error.into(),
-            dead_letters::Error::Stuck { .. } | dead_letters::Error::Late => {
+            dead_letters::Error::FetchStalled { .. } | dead_letters::Error::DeliveryTimedOut => {
                 Failure::failed(error.to_string())
             }
         }

@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use client::Cluster;
-use dead_letters::{Action, Counts, DeadLetter, Pace, Settlement, StampPolicy};
+use dead_letters::{
+    DeadLetter, RateLimiter, SettleAction, SettlementCounts, SettlementRun, StampPolicy,
+};
 use env::clock::Deadline;
 use futures_util::FutureExt;
 use gateway::admin::GetStampPolicy;
@@ -29,7 +31,7 @@ const INTERRUPTED: &str = "interrupted; run the command again to continue";
 /// One run of `redrive` or `discard`. Both settle a dead letter: it is no longer open afterwards.
 struct SettleRun<'a> {
     args: &'a SettleArgs,
-    action: Action<'a>,
+    action: SettleAction<'a>,
     dead_letters: DeadLetterReader<'a>,
     signals: StopSignals,
     /// When the progress is printed next.
@@ -37,9 +39,9 @@ struct SettleRun<'a> {
 }
 
 /// Redrives or discards the selected dead letters, and prints the totals even after a failure. A Walser broker does the work itself. For another broker, and for a dry run, this command does it.
-pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Failure> {
+pub(super) async fn run(args: &SettleArgs, action: SettleAction<'_>) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
-    if let Action::Redrive { to: Some(topic) } = action {
+    if let SettleAction::Redrive { target_topic: Some(topic) } = action {
         require_topic(&cluster, topic).await?;
     }
     let node = NodeClient::connect(&args.connection).await?;
@@ -52,10 +54,10 @@ pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Fai
         vec![run.settle_on_broker(&mut batch).await, run.print_totals(batch.counts)]
     } else {
         let policy = stamp_policy(&node, &args.connection.credentials).await?;
-        let mut settlement = Settlement::begin(&cluster, action, policy, args.dry_run).await?;
+        let mut settlement = SettlementRun::begin(&cluster, action, policy, args.dry_run).await?;
         vec![
             run.settle_locally(&cluster, &mut settlement).await,
-            settlement.save(&mut run.dead_letters.unfiltered).await.map_err(Failure::from),
+            settlement.commit(&mut run.dead_letters.unfiltered).await.map_err(Failure::from),
             run.print_totals(settlement.counts),
         ]
     };
@@ -93,7 +95,7 @@ impl SettleRun<'_> {
             }
             self.print_progress(batch.counts, batch.pending_count());
             // The broker settles one batch at a time, and another run may be waiting to send one.
-            env::clock::sleep(2 * gateway::admin::TURN_PAUSE).await;
+            env::clock::sleep(2 * gateway::admin::LEASE_RETRY_BACKOFF).await;
         }
     }
 
@@ -101,18 +103,18 @@ impl SettleRun<'_> {
     async fn settle_locally(
         &mut self,
         cluster: &Cluster,
-        settlement: &mut Settlement<'_>,
+        settlement: &mut SettlementRun<'_>,
     ) -> Result<(), Failure> {
         let mut rate_limiter =
-            Pace::new(cluster.env(), self.args.rate.filter(|_| !self.args.dry_run));
-        while self.is_below_max(settlement.taken())
+            RateLimiter::new(cluster.env(), self.args.rate.filter(|_| !self.args.dry_run));
+        while self.is_below_max(settlement.accepted_count())
             && let Some(dead_letter) = self.next_dead_letter().await?
         {
             rate_limiter.wait().await;
             // The empty callback leaves a redriven record unchanged.
-            settlement.take(dead_letter, &|_| {}).await?;
+            settlement.settle(dead_letter, &|_| {}).await?;
             if self.next_progress.has_passed() {
-                settlement.save(&mut self.dead_letters.unfiltered).await?;
+                settlement.commit(&mut self.dead_letters.unfiltered).await?;
                 self.print_progress(settlement.counts, 0);
             }
         }
@@ -133,23 +135,24 @@ impl SettleRun<'_> {
     }
 
     /// Prints the progress if that is due. `unsettled_count` dead letters are read, but not yet redriven or discarded.
-    fn print_progress(&mut self, counts: Counts, unsettled_count: u64) {
+    fn print_progress(&mut self, counts: SettlementCounts, unsettled_count: u64) {
         if self.next_progress.has_passed() {
-            let remaining = format_count(self.dead_letters.unfiltered.left() + unsettled_count);
+            let remaining =
+                format_count(self.dead_letters.unfiltered.unread_count() + unsettled_count);
             eprintln!("{}, {remaining} left to read", self.summary(counts));
             self.next_progress = Deadline::after(SAVE_INTERVAL);
         }
     }
 
-    fn summary(&self, Counts { settled, .. }: Counts) -> String {
+    fn summary(&self, SettlementCounts { settled, .. }: SettlementCounts) -> String {
         let noun = if settled == 1 { "letter" } else { "letters" };
         let would = if self.args.dry_run { "would be " } else { "" };
         format!("{} {noun} {would}{}", format_count(settled), self.action.outcome())
     }
 
     /// Prints how many dead letters were redriven or discarded. Fails if some stay open: their original record is deleted, or they lack the stamp which proves that the broker has written them.
-    fn print_totals(&self, counts: Counts) -> Result<(), Failure> {
-        let Counts { settled, skipped, unstamped } = counts;
+    fn print_totals(&self, counts: SettlementCounts) -> Result<(), Failure> {
+        let SettlementCounts { settled, skipped, unstamped } = counts;
         match self.args.connection.output {
             OutputFormat::Table => output::print(&(self.summary(counts) + "\n"))?,
             OutputFormat::Json => output::print_json(&json!({

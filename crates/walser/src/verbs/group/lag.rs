@@ -184,12 +184,12 @@ async fn list_available_offsets(
     let queries: Vec<_> = topic_partitions.map(|topic_partition| (topic_partition, spec)).collect();
     let mut offsets = PartitionValues::new();
     for chunk in queries.chunks(PARTITIONS_PER_REQUEST) {
-        let results = admin.list_offsets_now(Isolation::ReadUncommitted, chunk).await;
+        let results = admin.try_list_offsets(Isolation::ReadUncommitted, chunk).await;
         offsets.extend(
             results
                 .into_iter()
                 .flatten()
-                .filter_map(|listed| Some((listed.place, listed.offset?.0))),
+                .filter_map(|listed| Some((listed.topic_partition, listed.offset?.0))),
         );
     }
     offsets

@@ -32,12 +32,19 @@ pub(super) async fn fetch_group_offsets(
     if kind == GroupKind::Share {
         let offsets = admin.share_offsets(name).await?.into_iter();
         return Ok(offsets
-            .map(|share| (share.place, GroupPosition { offset: share.start.0, lag: share.lag }))
+            .map(|share| {
+                (
+                    share.topic_partition,
+                    GroupPosition { offset: share.start_offset.0, lag: share.lag },
+                )
+            })
             .collect());
     }
     let offsets = admin.group_offsets(name, None).await?.into_iter();
     Ok(offsets
-        .map(|committed| (committed.place, GroupPosition { offset: committed.offset.0, lag: None }))
+        .map(|committed| {
+            (committed.topic_partition, GroupPosition { offset: committed.offset.0, lag: None })
+        })
         .collect())
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::{ConsumedRecord, RecordHeader};
-use gateway::Stored;
-use gateway::finding::{FindRequest, Page, SearchQuery, SearchRange, Term};
+use gateway::StoredRecord;
+use gateway::finding::{FindRequest, SearchPage, SearchQuery, SearchRange, SearchTerm};
 use records::TimestampType;
 
 use crate::cli::connection::ConnectionArgs;
@@ -24,7 +24,7 @@ const PAGED_RECORDS_MAX: usize = 20_000;
 pub(super) async fn search_index(
     connection: &ConnectionArgs,
     ranges: &OffsetRanges,
-    term: Term,
+    term: SearchTerm,
     max: usize,
     is_match: impl Fn(&ConsumedRecord) -> bool,
 ) -> Option<Vec<ConsumedRecord>> {
@@ -40,7 +40,7 @@ pub(super) async fn search_index(
 
     let node = NodeClient::connect(connection).await.ok()?;
     let limit = max.saturating_add(1);
-    let query = SearchQuery::ever(term, limit.max(PAGE_RECORDS_MIN));
+    let query = SearchQuery::for_all_time(term, limit.max(PAGE_RECORDS_MIN));
     let mut hits = Vec::new();
     let mut hits_per_partition = BTreeMap::<i32, usize>::new();
     let mut record_budget = PAGED_RECORDS_MAX
@@ -52,7 +52,7 @@ pub(super) async fn search_index(
             sought: query.clone(),
             stretches: remaining_ranges,
         };
-        let page = node.call_admin::<Option<Page>>(request).await.ok()??;
+        let page = node.call_admin::<Option<SearchPage>>(request).await.ok()??;
         record_budget = record_budget.checked_sub(page.messages.len())?;
         for record in
             page.messages.iter().map(|stored| to_consumed_record(topic, stored)).filter(&is_match)
@@ -73,7 +73,7 @@ pub(super) async fn search_index(
 }
 
 /// Converts a message of an index look-up to the record that a consumer would get.
-fn to_consumed_record(topic: &Arc<str>, stored: &Stored) -> ConsumedRecord {
+fn to_consumed_record(topic: &Arc<str>, stored: &StoredRecord) -> ConsumedRecord {
     let entry = stored.entry();
     let record = entry.record();
     let share_bytes = |part| entry.bytes.slice_ref(part);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use env::clock::{Deadline, sleep};
-use mirror::{Check, MirrorRequest, Stage, Status};
+use mirror::{Check, MirrorRequest, MirrorStage, Status};
 use serde_json::json;
 
 use super::status::{
@@ -125,12 +125,14 @@ pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
         )?);
     }
 
-    if args.force && initial_status.stage != Stage::Promoted {
+    if args.force && initial_status.stage != MirrorStage::Promoted {
         eprint!("{plan_text}");
         confirm_change(&args.consent, "Give up what the source has beyond the copy?")?;
     } else {
         eprint!("{}", format_checklist(&checks));
-        if initial_status.stage != Stage::Promoted && checks.iter().any(|check| check.is_warning) {
+        if initial_status.stage != MirrorStage::Promoted
+            && checks.iter().any(|check| check.is_warning)
+        {
             confirm_change(
                 &args.consent,
                 "A promotion cannot be taken back. Promote all the same?",
@@ -147,13 +149,13 @@ pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
 }
 
 /// Waits up to `--wait` for a mirror's promotion to finish, and prints what it waits for. Also fails if records stayed at the source, unless the promotion was forced, or `initial_stage` shows that it had finished before this command.
-async fn wait_for_promotion(args: &PromoteArgs, initial_stage: Stage) -> Result<(), Failure> {
+async fn wait_for_promotion(args: &PromoteArgs, initial_stage: MirrorStage) -> Result<(), Failure> {
     let mirror = &args.mirror;
     let deadline = Deadline::after(args.wait);
     let mut next_report = Deadline::after(REPORT_INTERVAL);
     loop {
         let pending_text = match fetch_status(mirror).await {
-            Ok(current) if current.stage == Stage::Promoted => {
+            Ok(current) if current.stage == MirrorStage::Promoted => {
                 let count = current.partitions.len();
                 let noun_and_verb = if count == 1 { "partition takes" } else { "partitions take" };
                 let text = format!(
@@ -173,7 +175,10 @@ async fn wait_for_promotion(args: &PromoteArgs, initial_stage: Stage) -> Result<
                     &json!(current),
                     &(text + &lag_text),
                 )?;
-                return if args.force || lag_text.is_empty() || initial_stage == Stage::Promoted {
+                return if args.force
+                    || lag_text.is_empty()
+                    || initial_stage == MirrorStage::Promoted
+                {
                     Ok(())
                 } else {
                     Err(Failure::failed(
@@ -181,7 +186,7 @@ async fn wait_for_promotion(args: &PromoteArgs, initial_stage: Stage) -> Result<
                     ))
                 };
             }
-            Ok(current) if matches!(current.stage, Stage::Copying | Stage::Paused) => {
+            Ok(current) if matches!(current.stage, MirrorStage::Copying | MirrorStage::Paused) => {
                 return Err(Failure::failed("somebody has taken the promotion back"));
             }
             Ok(current) => {

@@ -82,7 +82,7 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
                 result = &mut sending => break result?,
                 () = signals.recv(), if has_warned => return Ok((records, bytes)),
                 // Keeps track of log rotation while the cluster is down.
-                () = sleep(POLL_INTERVAL) => tail.look().map_err(unreadable)?,
+                () = sleep(POLL_INTERVAL) => tail.scan_files().map_err(unreadable)?,
             };
             if warn_at.has_passed() && !has_warned {
                 has_warned = true;

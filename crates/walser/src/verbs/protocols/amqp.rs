@@ -6,7 +6,7 @@ use amqp::admin::definitions::{Arguments, BindingDefinition, ExchangeDefinition,
 use amqp::admin::import::ImportReport;
 use amqp::admin::policies::PolicyDefinition;
 use amqp::admin::request::AmqpRequest;
-use amqp::admin::{LISTED_MAX, QueueView};
+use amqp::admin::{LISTED_QUEUES_MAX, QueueView};
 use broker::topology::QueueType;
 use serde_json::{Value, json};
 
@@ -244,10 +244,10 @@ async fn fetch_all_queues(
                 scope.vhost.clone(),
                 prefix.clone(),
                 last_queue,
-                LISTED_MAX,
+                LISTED_QUEUES_MAX,
             ))
             .await?;
-        let is_last = page.len() < LISTED_MAX;
+        let is_last = page.len() < LISTED_QUEUES_MAX;
         queues.extend(page);
         if is_last {
             return Ok(queues);
@@ -399,15 +399,15 @@ async fn run_policy(verb: PolicyVerb) -> Result<(), Failure> {
                 definition: keys.into_iter().collect(),
             };
 
-            if let Ok(policy) = policy.policy() {
-                policy.unserved().for_each(|key| {
+            if let Ok(policy) = policy.to_policy() {
+                policy.unsupported_keys().for_each(|key| {
                     eprintln!(
                         "warning: the key {} has no effect",
                         output::escape_control_chars(&key)
                     );
                 });
                 for kind in [QueueType::Classic, QueueType::Quorum] {
-                    if let Some(key) = policy.lacked_key(kind) {
+                    if let Some(key) = policy.inapplicable_key(kind) {
                         eprintln!(
                             "warning: as in RabbitMQ, a policy with the key {} applies to no {} queue",
                             output::escape_control_chars(&key),
@@ -456,7 +456,7 @@ async fn purge_or_delete_queue(
     build_request: fn(String, String) -> AmqpRequest,
     outcome: &str,
 ) -> Result<(), Failure> {
-    let topic = amqp::naming::topic_of(&scope.vhost, &name);
+    let topic = amqp::naming::queue_topic_name(&scope.vhost, &name);
     let backlogs = Backlogs::fetch_for_topic(&scope.connection, &topic)
         .await
         .filter(|backlog| backlog.kind == "queue");
@@ -495,9 +495,11 @@ fn policy_matches_queue(definition: &PolicyDefinition, backlog: &insight::Backlo
         if definition.vhost == "/" { String::new() } else { format!("{}/", definition.vhost) };
     let name = backlog.reader.strip_prefix(&prefix).filter(|name| {
         backlog.kind == "queue"
-            && backlog.topic == Some(amqp::naming::topic_of(&definition.vhost, name))
+            && backlog.topic == Some(amqp::naming::queue_topic_name(&definition.vhost, name))
     });
-    name.is_some_and(|name| definition.policy().is_ok_and(|policy| policy.pattern.is_match(name)))
+    name.is_some_and(|name| {
+        definition.to_policy().is_ok_and(|policy| policy.pattern.is_match(name))
+    })
 }
 
 /// Lists the queues whose waiting messages the limits in `policies` can drop, and asks for confirmation if there are any.

@@ -6,7 +6,7 @@ mod mosquitto;
 use std::os::unix::ffi::OsStringExt;
 
 use mqtt::admin::request::MqttRequest;
-use mqtt::machine::{Branch, Census, Page, RetainedMessage, Subscription, Summary};
+use mqtt::machine::{Branch, Page, RetainedMessage, ShardStats, Subscription, Summary};
 use serde_json::{Value, json};
 
 use self::args::{ClientArgs, ListClientsArgs, MqttVerb, RetainedArgs, TreeArgs};
@@ -73,7 +73,7 @@ async fn send_change(
 /// Prints the counts of MQTT sessions, shared subscriptions and retained messages, and the mappings from MQTT topic prefixes to Kafka topics.
 async fn status(connection: &ConnectionArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(connection).await?;
-    let Census { sessions, connected, shares, retained, retained_bytes } =
+    let ShardStats { sessions, connected, shares, retained, retained_bytes } =
         node.call_admin(MqttRequest::Count).await?;
     let mut mappings = Rows::new(&["names", "topic"]);
     for (prefix, topic) in node.call_admin::<Vec<(String, String)>>(MqttRequest::Rules).await? {

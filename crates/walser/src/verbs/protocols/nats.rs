@@ -242,7 +242,7 @@ async fn call_service(
     match connection.output {
         OutputFormat::Json => {
             let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();
-            let header_map: Map<String, Value> = headers::all(&header_block)
+            let header_map: Map<String, Value> = headers::entries(&header_block)
                 .map(|(name, value)| (lossy(name), lossy(value).into()))
                 .collect();
             output::print_json(&json!({"headers": header_map, "payload": text}))?;

@@ -237,7 +237,7 @@ impl LocalCluster {
                         process.wait()?;
                         break;
                     }
-                    env::thread::rest(Duration::from_millis(20));
+                    env::thread::pause(Duration::from_millis(20));
                     waited += Duration::from_millis(20);
                 }
                 std::io::Result::Ok(())

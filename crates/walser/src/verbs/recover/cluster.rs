@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use broker::questions::Question;
-use broker::{ClusterPlan, PartitionRisk, Risk};
+use broker::questions::OperatorRequest;
+use broker::{ClusterRecoveryPlan, DataLossRisk, PartitionRisk};
 use env::clock::{Deadline, sleep};
 use serde_json::json;
 
@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Recovers a cluster that has lost the majority of its metadata quorum, on the nodes that survive. Prints the plan and asks for confirmation first, and then waits until the cluster works.
 pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(&args.connection).await?;
-    let plan: ClusterPlan = node.call_broker(&Question::PlanCluster).await?;
+    let plan: ClusterRecoveryPlan = node.call_broker(&OperatorRequest::PlanCluster).await?;
     let is_json = args.connection.output == OutputFormat::Json;
     if is_json {
         let partitions = risk_rows(&plan).to_json();
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     }
 
     let recovery =
-        Question::RecoverCluster { survivors: plan.survivors.clone(), newest: plan.newest };
+        OperatorRequest::RecoverCluster { survivors: plan.survivors.clone(), newest: plan.newest };
     match node.call_broker::<()>(&recovery).await {
         // A node that was waiting ends its connections as soon as it can start.
         Err(failure) if failure.kind != FailureKind::Unreachable => return Err(failure),
@@ -79,7 +79,7 @@ async fn wait_until_healthy(connection: &ConnectionArgs) -> Result<(), Failure> 
 }
 
 /// Builds a table for a cluster recovery: the surviving nodes that have a replica of each partition, and which records the partition may lose.
-fn risk_rows(plan: &ClusterPlan) -> Rows {
+fn risk_rows(plan: &ClusterRecoveryPlan) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "kept by", "may lose"]);
     for PartitionRisk {
         topic,
@@ -93,17 +93,17 @@ fn risk_rows(plan: &ClusterPlan) -> Rows {
     {
         let delayed_records_warning = if *delays_delivery { DELAYED_RECORDS_WARNING } else { "" };
         let risk = match risk {
-            Risk::Nothing => "nothing".to_owned(),
-            Risk::Latest => {
+            DataLossRisk::Nothing => "nothing".to_owned(),
+            DataLossRisk::Latest => {
                 format!("records from offset {surviving_end} or later, if the others went on alone")
                     + delayed_records_warning
             }
-            Risk::Behind => {
+            DataLossRisk::Behind => {
                 format!(
                     "records from offset {surviving_end} or later; no survivor is known to be in sync"
                 ) + delayed_records_warning
             }
-            Risk::Everything => "all records".to_owned(),
+            DataLossRisk::Everything => "all records".to_owned(),
         };
         rows.push([json!(topic), json!(partition), json!(surviving_replicas), json!(risk)]);
     }
@@ -111,7 +111,7 @@ fn risk_rows(plan: &ClusterPlan) -> Rows {
 }
 
 /// Formats a cluster's recovery plan for a person: the surviving and the lost nodes, the partitions, and the consequences.
-fn format_plan(plan: &ClusterPlan) -> String {
+fn format_plan(plan: &ClusterRecoveryPlan) -> String {
     let survivors = format_nodes(&plan.survivors);
     let gone = format_nodes(&plan.gone);
     let mut text =

@@ -1,7 +1,7 @@
 //! `walser topic recover`.
 
-use broker::questions::{Choice, Question};
-use broker::{NodeId, PartitionPlan, ReplicaState};
+use broker::questions::{LeaderChoice, OperatorRequest};
+use broker::{NodeId, PartitionRecoveryPlan, ReplicaState};
 use serde_json::json;
 
 use super::{DELAYED_RECORDS_WARNING, NodeClient, format_nodes};
@@ -13,8 +13,8 @@ use crate::verbs::{confirm_change, connect, topics};
 /// Runs an unclean leader election for partitions without a leader. It elects the node `--node`, or else the replica with the longest log. Prints what each partition may lose, and asks for confirmation first.
 pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(&args.connection).await?;
-    let mut plans: Vec<PartitionPlan> =
-        node.call_broker(&Question::PlanPartitions { topic: args.name.clone() }).await?;
+    let mut plans: Vec<PartitionRecoveryPlan> =
+        node.call_broker(&OperatorRequest::PlanPartitions { topic: args.name.clone() }).await?;
     plans.retain(|plan| {
         args.partition.is_none_or(|partition_index| partition_index == plan.of.partition)
     });
@@ -39,10 +39,10 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let mut failures = Vec::new();
     for plan in &plans {
         let requested_leader = args.node.map(NodeId);
-        let leader = requested_leader.or_else(|| plan.longest());
+        let leader = requested_leader.or_else(|| plan.choose_leader());
         let loss = match describe_loss(plan, leader, requested_leader) {
             Ok(loss) => {
-                elections.push((plan, Choice { of: plan.of, leader }));
+                elections.push((plan, LeaderChoice { of: plan.of, leader }));
                 Some(loss)
             }
             Err(reason) => {
@@ -92,12 +92,12 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     Failure::combine(failures)
 }
 
-fn not_recovered(plan: &PartitionPlan, reason: &str) -> Failure {
+fn not_recovered(plan: &PartitionRecoveryPlan, reason: &str) -> Failure {
     Failure::failed(format!("{}-{} is not recovered: {reason}", plan.topic, plan.of.partition))
 }
 
 /// Describes the state of each replica of a partition, in one line.
-fn describe_replicas(plan: &PartitionPlan) -> String {
+fn describe_replicas(plan: &PartitionRecoveryPlan) -> String {
     let descriptions = plan.replicas.iter().map(|(node, state)| match state {
         ReplicaState::Holds { last_epoch: ..0, log_end, .. } => {
             format!("{node}: empty at {log_end}")
@@ -115,7 +115,7 @@ fn describe_replicas(plan: &PartitionPlan) -> String {
 
 /// Describes which records an unclean election of `leader` may lose. The error says why there can be no election. Records that are known to be acknowledged are given up only if the operator has named a `requested_leader`.
 fn describe_loss(
-    plan: &PartitionPlan,
+    plan: &PartitionRecoveryPlan,
     leader: Option<NodeId>,
     requested_leader: Option<NodeId>,
 ) -> Result<String, String> {
@@ -131,7 +131,8 @@ fn describe_loss(
     }
 
     // Each responding replica comes with its last leader epoch, its log end offset and its high watermark.
-    let Some((node, epoch, log_end, _)) = plan.holders().find(|(node, ..)| Some(*node) == leader)
+    let Some((node, epoch, log_end, _)) =
+        plan.replica_offsets().find(|(node, ..)| Some(*node) == leader)
     else {
         return match leader {
             None if plan.is_abandoned() => {
@@ -146,7 +147,7 @@ fn describe_loss(
     };
 
     let delayed_records_warning = if plan.delays_delivery { DELAYED_RECORDS_WARNING } else { "" };
-    let lost_ranges = plan.given_up(node).map(|(other, offsets)| {
+    let lost_ranges = plan.records_lost_if_elected(node).map(|(other, offsets)| {
         format!("acknowledged offsets {} to {} of node {other}", offsets.start, offsets.end - 1)
     });
     match lost_ranges.collect::<Vec<_>>().join(", ") {
@@ -166,7 +167,7 @@ fn describe_loss(
         other_epoch == epoch && other_end > log_end
     };
     let longer_replicas: Vec<NodeId> =
-        plan.holders().filter(is_longer).map(|(node, ..)| node).collect();
+        plan.replica_offsets().filter(is_longer).map(|(node, ..)| node).collect();
     let unavailable = nodes_where(|state| !matches!(state, ReplicaState::Holds { .. }));
     let lost = match (longer_replicas.is_empty(), unavailable.is_empty()) {
         (false, _) => format!(

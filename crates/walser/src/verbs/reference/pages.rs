@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use broker::config::{ConfigKey, Scope, Update};
+use broker::config::{ConfigKey, Scope, UpdateMode};
 use clap::{Arg, ArgAction, Command, CommandFactory};
 
 use crate::cli::top_level::Cli;
@@ -298,8 +298,8 @@ fn write_setting(page: &mut String, key: &ConfigKey) {
 
     let update = match (key.scope, key.update) {
         (Scope::Topic | Scope::Group, _) => "",
-        (Scope::Broker, Update::Live) => ", live",
-        (Scope::Broker, Update::Restart) => ", at start",
+        (Scope::Broker, UpdateMode::Live) => ", live",
+        (Scope::Broker, UpdateMode::Restart) => ", at start",
     };
     let importance = if key.importance.name() == "high" { "; high importance" } else { "" };
     let is_cluster_wide = metadata::SHARED_SETTINGS.iter().any(|(name, _)| *name == key.name);
@@ -312,7 +312,7 @@ fn write_setting(page: &mut String, key: &ConfigKey) {
         page,
         "{}: {}; {default}{importance}{update}{cluster_wide_note}.{}\n",
         key.value_type.name(),
-        key.valid_words(),
+        key.describe_valid_values(),
         match key.differs {
             Some(difference) => format!(" {difference}."),
             None if !key.has_effect => " Stored and shown, but has no effect.".to_owned(),

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::clock::Deadline;
-use registry::{Bundle, Mark};
+use registry::{SchemaId, SchemaWithImports};
 use schemas::Schema;
 use tokio::sync::Mutex;
 
-use super::server::Server;
+use super::server::RegistryClient;
 use crate::cli::RegistryArgs;
 use crate::cli::connection::ConnectionArgs;
 use crate::failure::Failure;
@@ -24,7 +24,7 @@ const MISS_TTL: Duration = Duration::from_millis(500);
 
 /// Looks up schemas by their id or GUID in a registry, and caches them.
 pub(crate) struct SchemaCache {
-    registry: Server,
+    registry: RegistryClient,
     /// Held during a call, so that a schema is fetched once.
     entries: Mutex<CacheEntries>,
 }
@@ -34,9 +34,9 @@ pub(super) type FetchedSchema = (Option<i32>, Arc<Schema>);
 
 #[derive(Default)]
 struct CacheEntries {
-    schemas: HashMap<Mark, FetchedSchema>,
+    schemas: HashMap<SchemaId, FetchedSchema>,
     text_bytes: usize,
-    misses: HashMap<Mark, Deadline>,
+    misses: HashMap<SchemaId, Deadline>,
 }
 
 impl SchemaCache {
@@ -53,15 +53,16 @@ impl SchemaCache {
 
     /// `None` if there is no such schema, or no registry. A denied or failed call is a failure.
     #[cfg(feature = "export")]
-    pub(crate) async fn schema(&self, schema_id: Mark) -> Result<Option<Arc<Schema>>, Failure> {
+    pub(crate) async fn schema(&self, schema_id: SchemaId) -> Result<Option<Arc<Schema>>, Failure> {
         Ok(self.get_or_fetch(schema_id).await?.map(|(_, schema)| schema))
     }
 
     /// The subjects that have a schema. Empty if the registry does not tell.
     #[cfg(feature = "export")]
     pub(crate) async fn subjects_using(&self, id: i32) -> Vec<String> {
-        let call = registry::Call::Uses { id, shown: registry::Shown::All };
-        let uses: Vec<registry::Use> = Box::pin(self.registry.get(call)).await.unwrap_or_default();
+        let call = registry::RegistryCall::Uses { id, shown: registry::DeletedFilter::All };
+        let uses: Vec<registry::SubjectVersionRef> =
+            Box::pin(self.registry.get(call)).await.unwrap_or_default();
         uses.into_iter().map(|usage| usage.subject).collect()
     }
 
@@ -73,10 +74,10 @@ impl SchemaCache {
     /// Returns the schema with this id or GUID, from the cache or else from the registry. Returns `None` if there is no such schema, or no registry. A miss is cached briefly too, because binary data can look as if it had a schema id.
     pub(super) async fn get_or_fetch(
         &self,
-        schema_id: Mark,
+        schema_id: SchemaId,
     ) -> Result<Option<FetchedSchema>, Failure> {
         // No schema has a negative id.
-        if matches!(schema_id, Mark::Id(..0)) {
+        if matches!(schema_id, SchemaId::Id(..0)) {
             return Ok(None);
         }
 
@@ -88,7 +89,7 @@ impl SchemaCache {
             return Ok(None);
         }
 
-        match Box::pin(self.registry.bundle(schema_id)).await {
+        match Box::pin(self.registry.fetch_bundle(schema_id)).await {
             Ok(Some(bundle)) => cache.insert(schema_id, &bundle).map(Some),
             Err(failure) if !self.lacks_registry() => Err(failure.into()),
             _ => {
@@ -104,8 +105,12 @@ impl SchemaCache {
 
 impl CacheEntries {
     /// Parses a fetched schema, which `bundle` has together with its imports, and adds it to the cache. A full cache is emptied first.
-    fn insert(&mut self, schema_id: Mark, bundle: &Bundle) -> Result<FetchedSchema, Failure> {
-        let Bundle { definition, imports } = bundle;
+    fn insert(
+        &mut self,
+        schema_id: SchemaId,
+        bundle: &SchemaWithImports,
+    ) -> Result<FetchedSchema, Failure> {
+        let SchemaWithImports { definition, imports } = bundle;
         let schema = Schema::parse(definition.schema_type, &definition.schema, imports).map_err(
             |error| Failure::failed(format!("schema {schema_id} cannot be read: {error}")),
         )?;
@@ -117,8 +122,8 @@ impl CacheEntries {
         }
 
         let id = match schema_id {
-            Mark::Id(id) => Some(id),
-            Mark::Guid(_) => Some(definition.id).filter(|id| *id > 0),
+            SchemaId::Id(id) => Some(id),
+            SchemaId::Guid(_) => Some(definition.id).filter(|id| *id > 0),
         };
         let fetched = (id, Arc::new(schema));
         self.text_bytes += bytes;

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::io::IsTerminal;
 
 use client::ConsumedRecord;
-use registry::{Mark, Side};
+use registry::{RecordSide, SchemaId};
 use serde_json::json;
 
 use super::cache::SchemaCache;
@@ -26,8 +26,8 @@ pub(in crate::verbs) struct Decoder {
     schemas: Option<SchemaCache>,
     /// With `--decode`, a failed look-up ends the command. By default it must not keep anybody from reading.
     is_required: bool,
-    failed_ids: HashSet<Mark>,
-    warned_ids: HashSet<Mark>,
+    failed_ids: HashSet<SchemaId>,
+    warned_ids: HashSet<SchemaId>,
 }
 
 impl Decoder {
@@ -55,10 +55,10 @@ impl Decoder {
         if self.schemas.is_none() {
             return Ok(DecodedRecord::default());
         }
-        let key = self.decode_field(record, Side::Key, record.key.as_deref()).await?;
+        let key = self.decode_field(record, RecordSide::Key, record.key.as_deref()).await?;
         Ok(DecodedRecord {
             key,
-            value: self.decode_field(record, Side::Value, record.value.as_deref()).await?,
+            value: self.decode_field(record, RecordSide::Value, record.value.as_deref()).await?,
         })
     }
 
@@ -66,12 +66,13 @@ impl Decoder {
     async fn decode_field(
         &mut self,
         record: &ConsumedRecord,
-        side: Side,
+        side: RecordSide,
         bytes: Option<&[u8]>,
     ) -> Result<Option<DecodedField>, Failure> {
-        let header = record.headers.iter().rfind(|header| header.name == side.header());
-        let id_and_payload = bytes
-            .and_then(|bytes| Mark::of(bytes, header.and_then(|header| header.value.as_deref())));
+        let header = record.headers.iter().rfind(|header| header.name == side.schema_id_header());
+        let id_and_payload = bytes.and_then(|bytes| {
+            SchemaId::from_record(bytes, header.and_then(|header| header.value.as_deref()))
+        });
         let (Some(schemas), Some((schema_id, payload))) = (&self.schemas, id_and_payload) else {
             return Ok(None);
         };

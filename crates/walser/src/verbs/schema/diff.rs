@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use registry::{Format, Reference, Version, Which};
-use schemas::{Budget, Schema};
+use registry::{Format, Reference, Version, VersionSelector};
+use schemas::{Schema, WorkBudget};
 use serde_json::json;
 use similar::algorithms::{Capture, Compact, Replace, myers};
 use similar::udiff::UnifiedHunkHeader;
 
 use super::file;
-use super::server::Server;
+use super::server::RegistryClient;
 use super::subjects::{fetch_version, open_target, pretty_print};
 use crate::cli::OutputFormat;
 use crate::cli::schema::DiffArgs;
@@ -56,11 +56,13 @@ pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
         (fetch_version(registry, subject, args.old).await?, new)
     } else {
         let new = fetch_version(registry, subject, args.new).await?;
-        let is_deleted_by_version = registry.numbers(subject).await?;
+        let is_deleted_by_version = registry.list_versions(subject).await?;
         let previous =
             is_deleted_by_version.range(..new.version).rfind(|(_, is_deleted)| !**is_deleted);
-        let old =
-            args.old.or(previous.map(|(version, _)| Which::Number(*version))).ok_or_else(|| {
+        let old = args
+            .old
+            .or(previous.map(|(version, _)| VersionSelector::Number(*version)))
+            .ok_or_else(|| {
                 Failure::not_found(format!(
                     "{subject} has only one version; --file compares it with a file"
                 ))
@@ -72,7 +74,7 @@ pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
 
 /// Parses one of the two schemas with its references, and formats it for the comparison.
 async fn prepare_schema(
-    registry: &Server,
+    registry: &RegistryClient,
     args: &DiffArgs,
     name: String,
     format: Format,
@@ -80,7 +82,7 @@ async fn prepare_schema(
     references: &[Reference],
 ) -> Result<ComparedSchema, Failure> {
     let name = escape_control_chars(&name);
-    let schema = Schema::parse(format, text, &registry.imports(references).await?)
+    let schema = Schema::parse(format, text, &registry.fetch_imports(references).await?)
         .map_err(|error| Failure::usage(format!("{name} is no valid {format} schema: {error}")))?;
     let mut text =
         pretty_print(format, &if args.how.normalize { schema.normalized() } else { schema.text() });
@@ -128,7 +130,8 @@ fn print_comparison(
     let mut value = json!({"old": old.name, "new": new.name, "diff": diff});
     let mut verdicts = if diff.is_empty() { "no difference\n" } else { "\n" }.to_owned();
     for (direction, reader, writer) in [("backward", new, old), ("forward", old, new)] {
-        let incompatibilities = reader.schema.breaks(&writer.schema, &mut Budget::default());
+        let incompatibilities =
+            reader.schema.incompatibilities(&writer.schema, &mut WorkBudget::default());
         let incompatibilities =
             incompatibilities.map_err(|error| Failure::failed(error.to_string()))?;
         let messages = Vec::from_iter(incompatibilities.iter().map(ToString::to_string));

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use client::NewRecord;
-use registry::{Format, Mark, Side};
+use registry::{Format, RecordSide, SchemaId};
 use schemas::Schema;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -17,10 +17,10 @@ pub(in crate::verbs) struct Encoder(Vec<FieldEncoder>);
 
 /// Encodes either the keys or the values with one schema.
 struct FieldEncoder {
-    side: Side,
+    side: RecordSide,
     /// `SUBJECT:VERSION`
     name: String,
-    schema_id: Mark,
+    schema_id: SchemaId,
     schema: Schema,
     protobuf_message: Option<String>,
 }
@@ -35,8 +35,8 @@ impl Encoder {
 
         let mut encoders = Vec::new();
         for (side, selector, protobuf_message) in [
-            (Side::Key, &options.key_schema, options.key_message.clone()),
-            (Side::Value, &options.value_schema, options.message.clone()),
+            (RecordSide::Key, &options.key_schema, options.key_message.clone()),
+            (RecordSide::Value, &options.value_schema, options.message.clone()),
         ] {
             let Some(SubjectVersion { subject, version }) = selector else { continue };
             let registry = super::server::open_registry(&args.connection, &options.registry)?;
@@ -51,13 +51,13 @@ impl Encoder {
                 )));
             }
 
-            let imports = registry.imports(&definition.references).await?;
+            let imports = registry.fetch_imports(&definition.references).await?;
             let schema = Schema::parse(definition.schema_type, &definition.schema, &imports)
                 .map_err(|error| Failure::failed(format!("{name} cannot be read: {error}")))?;
             encoders.push(FieldEncoder {
                 side,
                 name,
-                schema_id: Mark::Id(definition.id),
+                schema_id: SchemaId::Id(definition.id),
                 schema,
                 protobuf_message,
             });
@@ -67,7 +67,7 @@ impl Encoder {
 
     /// Whether values are encoded with a schema, in which case every line of input holds JSON.
     pub(in crate::verbs) fn encodes_values(&self) -> bool {
-        self.0.iter().any(|encoder| encoder.side == Side::Value)
+        self.0.iter().any(|encoder| encoder.side == RecordSide::Value)
     }
 
     /// Replaces the JSON in the record's key and value by their schema-encoded form, with the schema id in front. With `--json`, `json_line` is the line that the record was parsed from. Its fields `key_decoded` and `value_decoded`, as `topic consume --decode` prints them, win over the plain ones.
@@ -84,7 +84,8 @@ impl Encoder {
             json_line.map(serde_json::from_str).transpose().map_err(|error| error.to_string())?;
         for encoder in &self.0 {
             let side = encoder.side.name();
-            let bytes = if encoder.side == Side::Key { &mut record.key } else { &mut record.value };
+            let bytes =
+                if encoder.side == RecordSide::Key { &mut record.key } else { &mut record.value };
             // A record without a key or a value stays so.
             let Some(raw) = bytes.as_deref() else { continue };
             let field = fields
@@ -103,16 +104,16 @@ impl Encoder {
                     let text = text?;
                     // A key is seldom typed with quotes.
                     encoder.encode_json(text).or_else(|error| match encoder.side {
-                        Side::Key => {
+                        RecordSide::Key => {
                             encoder.encode_json(&Value::from(text).to_string()).map_err(|_| error)
                         }
-                        Side::Value => Err(error),
+                        RecordSide::Value => Err(error),
                     })
                 }
             };
-            *bytes = Some(Bytes::from(encoder.schema_id.before(&payload?)));
+            *bytes = Some(Bytes::from(encoder.schema_id.prepend_to(&payload?)));
             // Removes an old schema id in a header, because consumers would prefer it to the new one in the payload.
-            record.headers.retain(|header| header.name != encoder.side.header());
+            record.headers.retain(|header| header.name != encoder.side.schema_id_header());
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use registry::{Format, Submission};
 use schemas::limits::TEXT_BYTES_MAX;
 use serde_json::Value;
 
-use super::server::Server;
+use super::server::RegistryClient;
 use crate::cli::schema::FileArgs;
 use crate::failure::Failure;
 use crate::verbs::produce::decode_text;
@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: u64 = 4 * TEXT_BYTES_MAX as u64;
 
 /// Reads a schema from `file`, and builds what the registry needs to register or check it. A reference to the latest version, which is -1 here, gets that version's number, because not every registry accepts "latest" there.
 pub(super) async fn load_schema_file(
-    registry: &Server,
+    registry: &RegistryClient,
     file: &Path,
     args: &FileArgs,
 ) -> Result<Submission, Failure> {

@@ -2,8 +2,10 @@
 //!
 //! A subject is in the mode IMPORT while it is written. After a kill it stays so, and the next run ends that.
 
-use registry::Call;
-use schema_client::import::{Contents, Plan, Step, carry_out, read, restore};
+use registry::RegistryCall;
+use schema_client::import::{
+    ImportPlan, ImportStep, RegistryContents, execute_plan, read_registry, restore_modes,
+};
 use serde_json::{Value, json};
 
 use super::server;
@@ -24,10 +26,10 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
         &crate::verbs::credentials::read_command_config(&args.target.connection.credentials)?,
         source,
     )?;
-    let source = server::Server::at(&env::Env::system(), "--from", &source)?;
+    let source = server::RegistryClient::for_url(&env::Env::system(), "--from", &source)?;
     let target = open_target(&args.target)?;
-    let (contents, last_id) = read(&source, &args.skip).await?;
-    let plan = Plan::make(&contents, &target, args.without_rules).await?;
+    let (contents, last_id) = read_registry(&source, &args.skip).await?;
+    let plan = ImportPlan::build(&contents, &target, args.without_rules).await?;
     for note in &plan.notes {
         eprintln!("{}", escape_control_chars(note));
     }
@@ -40,20 +42,20 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
 
     if !args.dry_run {
         // Walser's own registry reserves all ids of the source, because records may name ids that are not copied, or not yet.
-        if target.is_own() {
+        if target.is_walser() {
             target
-                .get::<Value>(Call::Reserve { id: last_id.max(args.last_id.unwrap_or(0)) })
+                .get::<Value>(RegistryCall::Reserve { id: last_id.max(args.last_id.unwrap_or(0)) })
                 .await?;
         }
 
         let mut signals = StopSignals::listen()?;
         let mut subjects_in_import_mode = plan.unfinished.clone();
         let import_result = tokio::select! {
-            import_result = carry_out(&plan, &target, &mut subjects_in_import_mode) => import_result.map_err(Failure::from),
+            import_result = execute_plan(&plan, &target, &mut subjects_in_import_mode) => import_result.map_err(Failure::from),
             () = signals.recv() => Err(Failure::failed("stopped")),
         };
         let mode_result = tokio::select! {
-            mode_result = restore(&plan, &target, &subjects_in_import_mode) => mode_result.map_err(Failure::from),
+            mode_result = restore_modes(&plan, &target, &subjects_in_import_mode) => mode_result.map_err(Failure::from),
             () = signals.recv() => Err(Failure::failed("stopped; subjects may still be in the mode IMPORT")),
         };
 
@@ -69,11 +71,16 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
 }
 
 /// Prints the totals of a schema import, including the changed compatibility levels. A dry run also lists each step.
-fn print_summary(args: &ImportArgs, contents: &Contents, plan: &Plan<'_>) -> Result<(), Failure> {
-    let count = |predicate: fn(&&Step<'_>) -> bool| plan.steps.iter().filter(predicate).count();
-    let copied = count(|step| matches!(step, Step::Register(_)));
-    let deleted = count(|step| matches!(step, Step::Delete(_)));
-    let levels = count(|step| matches!(step, Step::Configure(..)));
+fn print_summary(
+    args: &ImportArgs,
+    contents: &RegistryContents,
+    plan: &ImportPlan<'_>,
+) -> Result<(), Failure> {
+    let count =
+        |predicate: fn(&&ImportStep<'_>) -> bool| plan.steps.iter().filter(predicate).count();
+    let copied = count(|step| matches!(step, ImportStep::Register(_)));
+    let deleted = count(|step| matches!(step, ImportStep::Delete(_)));
+    let levels = count(|step| matches!(step, ImportStep::Configure(..)));
     let subjects = contents.configs.len();
     let versions = contents.versions.len();
     let value = json!({

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use broker::access::Secret;
-use broker::config::{Store, TlsSettings};
+use broker::config::{KeyStoreSource, TlsSettings};
 use env::Env;
 use gateway::dialing::{ClientFile, RegistryAccess};
+pub(super) use schema_client::RegistryClient;
 use schema_client::RegistryFailureKind;
-pub(super) use schema_client::Server;
 
 use crate::cli::RegistryArgs;
 use crate::cli::connection::ConnectionArgs;
@@ -20,7 +20,7 @@ use crate::verbs::credentials;
 pub(super) fn open_registry(
     connection: &ConnectionArgs,
     args: &RegistryArgs,
-) -> Result<Server, Failure> {
+) -> Result<RegistryClient, Failure> {
     let env = Env::system();
     let file = credentials::read_command_config(&connection.credentials)?;
     let access_to = |url: &str| {
@@ -32,16 +32,16 @@ pub(super) fn open_registry(
         )
     };
     if let Some(url) = args.registry.as_deref().filter(|url| !url.trim().is_empty()) {
-        return Ok(Server::at(&env, "--registry", &access_to(url)?)?);
+        return Ok(RegistryClient::for_url(&env, "--registry", &access_to(url)?)?);
     }
 
     let connection = connection.clone();
-    let built_in = Server::of_cluster(move || {
+    let built_in = RegistryClient::for_cluster(move || {
         let connection = connection.clone();
         async move { Ok(crate::verbs::connect(&connection).await?) }
     });
     Ok(match file.registry_url() {
-        Some(url) => built_in.or_at(&env, "--registry", access_to(url).map_err(Into::into)),
+        Some(url) => built_in.with_fallback(&env, "--registry", access_to(url).map_err(Into::into)),
         None => built_in,
     })
 }
@@ -58,8 +58,8 @@ pub(super) fn merge_file_credentials(
 
     let file_access = file.registry(&Env::system())?.unwrap_or_default();
     let tls = TlsSettings {
-        trust: access.tls.trust.clone().or(file_access.tls.trust.clone()),
-        keys: access.tls.keys.clone().or(file_access.tls.keys.clone()),
+        truststore: access.tls.truststore.clone().or(file_access.tls.truststore.clone()),
+        keystore: access.tls.keystore.clone().or(file_access.tls.keystore.clone()),
         ..file_access.tls.clone()
     };
     let has_credentials =
@@ -81,26 +81,30 @@ pub(super) fn registry_access(
     cert: Option<&Path>,
 ) -> RegistryAccess {
     let secret = |suffix| {
-        let value = std::env::var(schema_client::variable(option, suffix)).ok()?;
+        let value = std::env::var(schema_client::secret_env_variable(option, suffix)).ok()?;
         Some(value.trim_end_matches(['\r', '\n']))
             .filter(|value| !value.is_empty())
             .map(Secret::new)
     };
-    let store = |path: &Path| Store::File(path.to_owned(), Secret::default());
+    let store = |path: &Path| KeyStoreSource::File(path.to_owned(), Secret::default());
 
     RegistryAccess {
         url: url.to_owned(),
         user: user.map(str::to_owned),
         password: secret("PASSWORD"),
         token: secret("TOKEN"),
-        tls: TlsSettings { trust: ca.map(store), keys: cert.map(store), ..TlsSettings::default() },
+        tls: TlsSettings {
+            truststore: ca.map(store),
+            keystore: cert.map(store),
+            ..TlsSettings::default()
+        },
     }
 }
 
-impl From<schema_client::Failure> for Failure {
+impl From<schema_client::RegistryClientError> for Failure {
     /// Maps a failure of the schema registry client to an exit code. A broker's error adds its own messages.
     fn from(
-        schema_client::Failure { meaning: kind, lines: mut messages }: schema_client::Failure,
+        schema_client::RegistryClientError { kind, mut messages }: schema_client::RegistryClientError,
     ) -> Failure {
         let kind = match kind {
             RegistryFailureKind::Failed => FailureKind::Failed,
@@ -118,9 +122,9 @@ impl From<schema_client::Failure> for Failure {
     }
 }
 
-impl From<Failure> for schema_client::Failure {
+impl From<Failure> for schema_client::RegistryClientError {
     /// Converts a command's failure, such as that of connecting to the broker, for the schema registry client.
-    fn from(Failure { kind, messages }: Failure) -> schema_client::Failure {
+    fn from(Failure { kind, messages }: Failure) -> schema_client::RegistryClientError {
         let kind = match kind {
             FailureKind::Usage => RegistryFailureKind::Usage,
             FailureKind::Unreachable => RegistryFailureKind::Unreachable,
@@ -128,12 +132,12 @@ impl From<Failure> for schema_client::Failure {
             FailureKind::NotFound => RegistryFailureKind::NotFound,
             _ => RegistryFailureKind::Failed,
         };
-        schema_client::Failure { meaning: kind, lines: messages }
+        schema_client::RegistryClientError { kind, messages }
     }
 }
 
-impl From<registry::Refusal> for Failure {
-    fn from(error: registry::Refusal) -> Failure {
-        schema_client::Failure::from(error).into()
+impl From<registry::SchemaRegistryError> for Failure {
+    fn from(error: registry::SchemaRegistryError) -> Failure {
+        schema_client::RegistryClientError::from(error).into()
     }
 }

@@ -1,6 +1,6 @@
 //! `walser schema level|mode`. Each prints the effective value after its change, and where that is set.
 
-use registry::{Call, Config, Level, Mode, ModeView};
+use registry::{Config, Level, Mode, ModeView, RegistryCall};
 use serde_json::{Value, json};
 
 use super::subjects::open_target;
@@ -17,16 +17,17 @@ pub(super) async fn run_level(args: &LevelArgs) -> Result<(), Failure> {
             eprintln!("'{subject}' is taken as the name of a subject");
         }
         let config = Config { compatibility_level: args.set, normalize: None };
-        registry.get::<Value>(Call::SetConfig { subject, config }).await?;
+        registry.get::<Value>(RegistryCall::SetConfig { subject, config }).await?;
     } else if args.unset {
         // `find` accepts that there is no level to delete.
-        registry.find::<Value>(Call::DeleteConfig { subject }).await?;
+        registry.find::<Value>(RegistryCall::DeleteConfig { subject }).await?;
     } else if let Some(level) = subject.and_then(|subject| subject.parse::<Level>().ok()) {
         eprintln!("to change the registry's level, use --set {level}");
     }
 
-    let explicit_level = registry.own_config(args.subject.as_deref()).await?.compatibility_level;
-    let call = Call::Config { subject: args.subject.clone(), default_to_global: true };
+    let explicit_level =
+        registry.explicit_config(args.subject.as_deref()).await?.compatibility_level;
+    let call = RegistryCall::Config { subject: args.subject.clone(), default_to_global: true };
     let level = match explicit_level {
         Some(level) => level,
         None => registry.get::<Config>(call).await?.compatibility_level.unwrap_or_default(),
@@ -40,20 +41,20 @@ pub(super) async fn run_mode(args: &ModeArgs) -> Result<(), Failure> {
     let registry = open_target(&args.target)?;
     let subject = args.subject.clone();
     if let Some(mode) = args.set {
-        registry.get::<Value>(Call::SetMode { subject, mode, force: args.force }).await?;
+        registry.get::<Value>(RegistryCall::SetMode { subject, mode, force: args.force }).await?;
     } else if args.unset && subject.is_none() {
         // Not every registry can delete its own mode.
         registry
-            .get::<Value>(Call::SetMode { subject, mode: Mode::default(), force: false })
+            .get::<Value>(RegistryCall::SetMode { subject, mode: Mode::default(), force: false })
             .await?;
     } else if args.unset {
-        registry.find::<Value>(Call::DeleteMode { subject }).await?;
+        registry.find::<Value>(RegistryCall::DeleteMode { subject }).await?;
     } else if let Some(mode) = subject.and_then(|subject| subject.parse::<Mode>().ok()) {
         eprintln!("to change the registry's mode, use --set {mode}");
     }
 
-    let explicit_mode = registry.own_mode(args.subject.as_deref()).await?;
-    let call = Call::Mode { subject: args.subject.clone(), default_to_global: true };
+    let explicit_mode = registry.explicit_mode(args.subject.as_deref()).await?;
+    let call = RegistryCall::Mode { subject: args.subject.clone(), default_to_global: true };
     let ModeView { mode } = registry.get(call).await?;
     let origin =
         if explicit_mode == Some(mode) { ValueOrigin::SetHere } else { ValueOrigin::Default };

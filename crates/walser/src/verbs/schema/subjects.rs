@@ -1,14 +1,14 @@
 //! Looks up the subjects and versions that a command names.
 
-use registry::{Call, Code, Format, Shown, Version, Which};
+use registry::{DeletedFilter, Format, RegistryCall, RegistryErrorCode, Version, VersionSelector};
 use serde_json::Value;
 
-use super::server::Server;
+use super::server::RegistryClient;
 use crate::cli::schema::RegistryTarget;
 use crate::failure::Failure;
 use crate::verbs::suggestions;
 
-pub(super) fn open_target(target: &RegistryTarget) -> Result<Server, Failure> {
+pub(super) fn open_target(target: &RegistryTarget) -> Result<RegistryClient, Failure> {
     super::server::open_registry(&target.connection, &target.registry)
 }
 
@@ -22,17 +22,18 @@ pub(super) fn pretty_print(format: Format, text: &str) -> String {
 
 /// Fetches a version of `subject` by its number, even a soft-deleted one, or else the latest one that is not deleted.
 pub(super) async fn fetch_version(
-    registry: &Server,
+    registry: &RegistryClient,
     subject: &str,
-    which: Option<Which>,
+    which: Option<VersionSelector>,
 ) -> Result<Version, Failure> {
-    let which = which.unwrap_or(Which::Latest);
-    let visibility = if which == Which::Latest { Shown::Live } else { Shown::All };
+    let which = which.unwrap_or(VersionSelector::Latest);
+    let visibility =
+        if which == VersionSelector::Latest { DeletedFilter::Live } else { DeletedFilter::All };
     match registry
-        .call(Call::Version { subject: subject.to_owned(), which, shown: visibility })
+        .call(RegistryCall::Version { subject: subject.to_owned(), which, shown: visibility })
         .await?
     {
-        Err(error) if error.error_code == Code::NO_SUBJECT => {
+        Err(error) if error.error_code == RegistryErrorCode::NO_SUBJECT => {
             Err(unknown_subject(registry, subject).await)
         }
         response => Ok(response?),
@@ -40,9 +41,9 @@ pub(super) async fn fetch_version(
 }
 
 /// Builds the failure for a subject that does not exist. It suggests the subject of a topic with that name, one whose name only looks like `SUBJECT:VERSION`, or a similar one.
-pub(super) async fn unknown_subject(registry: &Server, subject: &str) -> Failure {
+pub(super) async fn unknown_subject(registry: &RegistryClient, subject: &str) -> Failure {
     // This is only a hint, so a failure to list the subjects does not matter.
-    let call = Call::Subjects { prefix: String::new(), shown: Shown::Live };
+    let call = RegistryCall::Subjects { prefix: String::new(), shown: DeletedFilter::Live };
     let names: Vec<String> = registry.get(call).await.unwrap_or_default();
     let names = names.iter().map(String::as_str);
     let value_subject = names.clone().find(|name| name.strip_suffix("-value") == Some(subject));

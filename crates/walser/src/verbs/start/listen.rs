@@ -3,11 +3,11 @@
 use std::net::Ipv6Addr;
 
 use broker::config::{BrokerConfig, Listener, Settings};
-use broker::security::Folder;
+use broker::security::SecurityDir;
 
 use crate::cli::StartArgs;
 use crate::failure::Failure;
-use walser::serve::Running;
+use walser::serve::RunningNode;
 
 /// Whether an argument of `--join` is a token and not an address.
 pub(super) fn is_token(text: &str) -> bool {
@@ -52,8 +52,8 @@ pub(super) fn listener_from_flags(
 }
 
 /// Formats the lines after a start that tell how clients authenticate: the generated admin password, and the CA file of the broker's own certificates. Empty if clients need neither.
-pub(super) fn format_login_help(config: &BrokerConfig, running: &Running) -> String {
-    let admin = config.security.admin().unwrap_or("NAME");
+pub(super) fn format_login_help(config: &BrokerConfig, running: &RunningNode) -> String {
+    let admin = config.security.admin_user().unwrap_or("NAME");
     let mut text = String::new();
     if let Some(password) = &running.admin_password {
         text += &format!(
@@ -66,9 +66,9 @@ pub(super) fn format_login_help(config: &BrokerConfig, running: &Running) -> Str
         .security
         .listeners
         .first()
-        .is_some_and(|listener| listener.is_managed() && listener.protocol.has_sasl())
+        .is_some_and(|listener| listener.uses_cluster_ca() && listener.protocol.has_sasl())
     {
-        let ca_file = Folder::of(&config.metadata_log_dir).trusted();
+        let ca_file = SecurityDir::in_data_dir(&config.metadata_log_dir).trusted_cas_file();
         let ca_file = ca_file.canonicalize().unwrap_or(ca_file).display().to_string();
         let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
         text += &format!(

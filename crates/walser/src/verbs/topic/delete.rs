@@ -59,7 +59,7 @@ async fn dead_letter_losses(connection: &ConnectionArgs, names: &[String]) -> Ve
             .await;
     let open_counts = open_counts.unwrap_or_default();
     let loss = |name: &String| match open_counts.get(name) {
-        _ if name == dead_letters::LEDGER => Some(format!(
+        _ if name == dead_letters::LEDGER_TOPIC => Some(format!(
             "without {name}, all redriven and discarded dead letters are open again, and a redrive repeats them"
         )),
         Some(count) => {

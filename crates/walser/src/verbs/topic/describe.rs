@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::config::acknowledgement;
+use broker::config::describe_acknowledgement;
 use client::{
     Admin, ClientError, Cluster, ConfigResource, Isolation, LogDir, OffsetSpec, Partition, Topic,
     TopicPartition,
@@ -97,7 +97,11 @@ async fn describe_topic(
     let durability = setting("durability");
     let flush_limit = |key: &str| setting(key).unwrap_or_default();
     let ack_guarantee = durability.as_deref().and_then(|durability_name| {
-        acknowledgement(durability_name, &flush_limit("flush.messages"), &flush_limit("flush.ms"))
+        describe_acknowledgement(
+            durability_name,
+            &flush_limit("flush.messages"),
+            &flush_limit("flush.ms"),
+        )
     });
     // A leader that has just moved is no reason to call its partition offline.
     let leader_deadline = env::clock::Deadline::after(LEADER_MOVE_TIMEOUT);
@@ -141,8 +145,11 @@ async fn describe_topic(
     }
 
     // If log directories cannot be listed, the reason only has less detail.
-    let dirs =
-        if not_online.is_empty() { Vec::new() } else { admin.log_dirs().await.unwrap_or_default() };
+    let dirs = if not_online.is_empty() {
+        Vec::new()
+    } else {
+        admin.describe_log_dirs().await.unwrap_or_default()
+    };
     let explain =
         |(partition, state, offset_error): (&Partition, PartitionState, Option<ClientError>)| {
             (
@@ -181,7 +188,7 @@ async fn notes_on_removed_replicas(admin: &Admin, topic: &Topic) -> Vec<(i32, St
     if topic.partitions.iter().all(|partition| partition.isr.len() == partition.replicas.len()) {
         return Vec::new();
     }
-    let Ok(cluster) = admin.nodes().await else { return Vec::new() };
+    let Ok(cluster) = admin.describe_nodes().await else { return Vec::new() };
 
     let mut notes = Vec::new();
     for partition in &topic.partitions {
@@ -219,7 +226,7 @@ async fn try_list_offsets(
         |partition: &Partition| TopicPartition::new(topic.name.clone(), partition.id);
     let queries: Vec<_> =
         topic.partitions.iter().map(|partition| (topic_partition(partition), spec)).collect();
-    let results = admin.list_offsets_now(Isolation::ReadUncommitted, &queries).await;
+    let results = admin.try_list_offsets(Isolation::ReadUncommitted, &queries).await;
     results.into_iter().map(|listed| Ok(listed?.offset.map(|offset| offset.0))).collect()
 }
 
@@ -237,7 +244,7 @@ fn explain_not_online(
         let is_this_partition = |topic_partition: &TopicPartition| {
             topic_partition.topic == topic.name && topic_partition.partition == partition.id
         };
-        dir.replicas.iter().any(|replica| is_this_partition(&replica.place))
+        dir.replicas.iter().any(|replica| is_this_partition(&replica.topic_partition))
     };
 
     // A directory that failed while running still lists its replicas. A missing one does not.
@@ -271,7 +278,7 @@ impl TopicDescription {
         let reason = |(partition, reason): &(i32, String)| json!({ "partition": partition, "reason": reason });
         let mut document = json!({
             "name": *self.topic.name,
-            "id": self.topic.id.map(log::names::id_text),
+            "id": self.topic.id.map(log::names::format_id),
             "internal": self.topic.is_internal,
             "durability": self.durability,
             "acknowledged": self.ack_guarantee,
@@ -292,7 +299,7 @@ impl TopicDescription {
     fn to_text(&self) -> String {
         let mut text = format!("topic       {}\n", self.topic.name);
         if let Some(id) = self.topic.id {
-            text.push_str(&format!("id          {}\n", log::names::id_text(id)));
+            text.push_str(&format!("id          {}\n", log::names::format_id(id)));
         }
         if let Some(durability) = &self.durability {
             text.push_str(&format!("durability  {durability}\n"));

@@ -112,7 +112,7 @@ fn a_transaction_that_its_coordinator_has_lost_holds_no_reader_back() {
 
     // One that the coordinator knows stays open.
     begin_transaction(&fleet, node);
-    env::thread::rest(std::time::Duration::from_secs(12));
+    env::thread::pause(std::time::Duration::from_secs(12));
     let topics = vec![TopicRequest { name: "t".into(), partition_indexes: vec![0] }];
     let described =
         Kafka::to(&fleet, leader(&fleet, node, "t")).call(0, &DescribeProducersRequest { topics });

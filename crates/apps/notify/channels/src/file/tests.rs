@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::Kind;
+use crate::ChannelKind;
 use crate::mock::{SECRET, load, test_env};
 
 fn file() -> String {
@@ -21,22 +21,36 @@ fn a_file_from_windows_gives_its_values_and_the_defaults() {
     let found: Vec<_> = channels
         .iter()
         .map(|it| {
-            let retries: Vec<_> = it.retries.iter().map(Duration::as_secs).collect();
-            (&*it.name, it.kind, it.parallel, it.timeout.as_millis(), retries, it.serves("school"))
+            let retries: Vec<_> = it.retry_delays.iter().map(Duration::as_secs).collect();
+            (
+                &*it.name,
+                it.kind,
+                it.concurrency,
+                it.timeout.as_millis(),
+                retries,
+                it.allows_app("school"),
+            )
         })
         .collect();
 
     let expected = [
         (
             "hook",
-            Kind::Webhook,
+            ChannelKind::Webhook,
             16,
             15_000,
             vec![5, 300, 1_800, 7_200, 18_000, 36_000, 36_000],
             true,
         ),
-        ("mail", Kind::Mail, 4, 30_000, vec![60, 300, 900, 3_600, 14_400, 28_800, 43_200], true),
-        ("we.chat", Kind::WeChat, 3, 250, vec![1, 7_200], false),
+        (
+            "mail",
+            ChannelKind::Mail,
+            4,
+            30_000,
+            vec![60, 300, 900, 3_600, 14_400, 28_800, 43_200],
+            true,
+        ),
+        ("we.chat", ChannelKind::WeChat, 3, 250, vec![1, 7_200], false),
     ];
     assert_eq!(found, expected);
     assert!(!format!("{channels:?}").contains("hunter2"));

@@ -100,7 +100,7 @@ impl Relay {
                 .await
                 .map_err(|error| describe_error("STARTTLS", &error, &[]))?;
             let stream = shared.lock().take().ok_or("STARTTLS: the connection is closed")?;
-            let stream = self.tls_env.net.shake_hands(stream, &self.address).await;
+            let stream = self.tls_env.net.run_handshake(stream, &self.address).await;
             let stream = stream.map_err(|error| format!("STARTTLS: {error}"))?;
             // A server does not greet again after the handshake, but lettre waits for a greeting.
             smtp = start_session(stream, b"220 ready\r\n", &name).await?.0;

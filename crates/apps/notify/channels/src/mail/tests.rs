@@ -15,7 +15,11 @@ const KEYS: &str = "kind = 'mail'\nfrom = 'School <no-reply@school.example>'\nus
     public_url = 'https://school.example/'\npage_url = 'https://www.school.example'\ntimeout = '2s'\n";
 
 /// Makes an attempt at a relay that answers the command `odd.0` with `odd.1`. Returns what the relay has read too.
-async fn submit(notice: &Notice, tls: Tls, odd: (&'static str, &'static str)) -> (Outcome, String) {
+async fn submit(
+    notice: &Notice,
+    tls: Tls,
+    odd: (&'static str, &'static str),
+) -> (AttemptOutcome, String) {
     let env = test_env();
     let acceptor = mock::tls_acceptor(&env);
     let (mut listener, address) = mock::listen().await;
@@ -88,7 +92,7 @@ async fn a_mail_arrives_with_each_kind_of_tls() {
         [(Tls::None, ""), (Tls::Implicit, ""), (Tls::Upgrade, "EHLO school.example\nSTARTTLS\n")]
     {
         let (outcome, transcript) = submit(&notice(), tls, ("", "")).await;
-        assert_eq!(outcome, Outcome::new(Verdict::Delivered, "SMTP 250"), "{tls:?}");
+        assert_eq!(outcome, AttemptOutcome::new(Verdict::Delivered, "SMTP 250"), "{tls:?}");
         assert_eq!(transcript, format!("{before}{expected}").replace('\n', "\r\n"));
     }
 }
@@ -142,7 +146,7 @@ async fn the_step_and_the_code_decide() {
         ((".", HANG), Verdict::RETRY, "no answer within 2s"),
         (("QUIT", HANG), Verdict::Delivered, "SMTP 250"),
     ] {
-        assert_eq!(submit(&notice(), Tls::None, odd).await.0, Outcome::new(verdict, result));
+        assert_eq!(submit(&notice(), Tls::None, odd).await.0, AttemptOutcome::new(verdict, result));
     }
 }
 

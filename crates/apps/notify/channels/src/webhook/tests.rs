@@ -43,7 +43,7 @@ async fn a_request_has_the_notice_and_a_signature_for_each_secret() {
             .await;
     let hook = hook(&env, &format!("https://{address}?key=1"), "ca_file = 'ca.pem'");
     let outcome = tokio::spawn(async move { hook.attempt(&notice()).await }).await.unwrap();
-    assert_eq!(outcome, Outcome::new(Verdict::Delivered, "HTTP 200"));
+    assert_eq!(outcome, AttemptOutcome::new(Verdict::Delivered, "HTTP 200"));
 
     let request = requests.lock()[0].clone();
     let id = request.header("webhook-id");

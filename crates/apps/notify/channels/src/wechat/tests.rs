@@ -30,7 +30,7 @@ async fn start(env: &Env, script: Vec<String>) -> (Arc<Channel>, Arc<Mutex<Vec<R
 async fn check(script: Vec<String>, expected: Verdict) -> Vec<Request> {
     let count = script.len();
     let (channel, requests) = start(&test_env(), script).await;
-    let Outcome { verdict, result } = channel.attempt(&notice()).await;
+    let AttemptOutcome { verdict, result } = channel.attempt(&notice()).await;
     assert_eq!((verdict, requests.lock().len()), (expected, count), "{result}");
     assert!(result.len() <= 200 && !result.contains(char::is_control), "{result}");
     assert!(!result.contains("hunter2") && !result.contains("://"), "{result}");

@@ -12,14 +12,14 @@ const USERS: [&str; 3] = ["u", "v", "w"];
 /// What to do, for which user, a number for details, and whether the leader dies meanwhile.
 type Event = (u8, usize, u8, bool);
 
-fn ask_of((kind, _, detail, _): Event, key: &str, now: i64) -> Ask {
+fn ask_of((kind, _, detail, _): Event, key: &str, now: i64) -> UserOperation {
     let item = [None, Some("x")][usize::from(detail % 2)];
     match kind {
         0..=2 => answer(ONCE, item, (true, false)),
-        3..=5 => Ask::Send(draft(ONCE, item, key, now + i64::from(detail % 5))),
-        6 => Ask::Cancel(Cancellation { template: ONCE, item: item.map(str::to_owned) }),
-        7 => Ask::Switch(detail % 4 > 0),
-        _ => Ask::MarkRead(Vec::new(), now),
+        3..=5 => UserOperation::Send(draft(ONCE, item, key, now + i64::from(detail % 5))),
+        6 => UserOperation::Cancel(Cancellation { template: ONCE, item: item.map(str::to_owned) }),
+        7 => UserOperation::SetEnabled(detail % 4 > 0),
+        _ => UserOperation::MarkRead(Vec::new(), now),
     }
 }
 
@@ -36,19 +36,19 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
                 from: String::new(),
                 scan: Scan::Broadcast(draft(ONCE, Some("x"), &key, bench.now + 2)),
             },
-            10 => Request::Take(AttemptOptions {
+            10 => Request::BeginAttempts(AttemptOptions {
                 channel: "c".into(),
                 count: 2,
                 lease_ms: 3,
                 retries: 1,
-                is_once: detail % 2 == 0,
+                is_at_most_once: detail % 2 == 0,
                 ticket: 1,
             }),
             _ => Request::User {
                 app: APP,
-                key: key_of("a", USERS[user]),
-                number: (1 << 32) + number as u64,
-                ask: ask_of(event, &key, bench.now),
+                key: user_key("a", USERS[user]),
+                request_id: (1 << 32) + number as u64,
+                operation: ask_of(event, &key, bench.now),
             },
         };
 
@@ -59,10 +59,9 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
             let is_border = |at: &usize| {
                 parts_users
                     || *at == start
-                    || bench
-                        .log
-                        .get(*at)
-                        .is_none_or(|it| user_of(&it.0) != user_of(&bench.log[at - 1].0))
+                    || bench.log.get(*at).is_none_or(|it| {
+                        user_of_record(&it.0) != user_of_record(&bench.log[at - 1].0)
+                    })
             };
 
             let borders = Vec::from_iter((start..=bench.log.len()).filter(is_border));

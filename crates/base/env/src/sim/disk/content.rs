@@ -50,15 +50,13 @@ impl FileContent {
     }
 
     /// The disk space that the file uses.
-    #[deprecated = "RN:pub:6339455:used:used_bytes"]
-    pub fn used(&self) -> usize {
+    pub fn used_bytes(&self) -> usize {
         self.current.len().max(self.allocated)
     }
 
     /// The disk space that the file would use with a length of `len`.
-    #[deprecated = "RN:pub:6036998:used_with:used_bytes_with_len"]
-    pub fn used_with(&self, len: usize) -> usize {
-        self.used().max(len)
+    pub fn used_bytes_with_len(&self, len: usize) -> usize {
+        self.used_bytes().max(len)
     }
 
     pub fn allocate(&mut self, end: usize) {
@@ -82,8 +80,7 @@ impl FileContent {
     }
 
     /// The number of bytes in the simulated page cache from `position` on, up to the first missing page, and at most `len`.
-    #[deprecated = "RN:pub:2942416:in_memory:cached_len"]
-    pub fn in_memory(&self, position: u64, len: usize) -> usize {
+    pub fn cached_len(&self, position: u64, len: usize) -> usize {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let first_uncached = self.uncached_pages.range(position / PAGE_BYTES..).next();
         let cached =
@@ -92,8 +89,7 @@ impl FileContent {
     }
 
     /// Marks the pages of a range as being in memory.
-    #[deprecated = "RN:pub:9215753:warm:mark_cached"]
-    pub fn warm(&mut self, position: u64, len: usize) {
+    pub fn mark_cached(&mut self, position: u64, len: usize) {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let end = position.saturating_add(len);
         self.uncached_pages
@@ -113,8 +109,7 @@ impl FileContent {
     }
 
     /// The number of changes so far. A sync that starts now covers exactly these.
-    #[deprecated = "RN:pub:2793337:changes:change_count"]
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.finished_change_count + self.unsynced.len() as u64
     }
 
@@ -150,7 +145,7 @@ impl FileContent {
         self.allocated = 0;
         if let Some(rng) = rng {
             for change in unsynced {
-                match (change, rng.roll() % 4) {
+                match (change, rng.next_u64() % 4) {
                     // One change in four is lost, and one write in four is torn.
                     (_, 0) => {}
                     (ContentChange::SetLen(len), _) => self.durable.resize(len, 0),
@@ -169,7 +164,7 @@ impl FileContent {
     /// Simulates a torn write: each sector of it becomes durable or not at random. The file may have grown even if the last sector is lost.
     fn apply_torn_write(&mut self, position: usize, bytes: &[u8], rng: &mut CrashRandom) {
         let end = position + bytes.len();
-        if rng.coin() && self.durable.len() < end {
+        if rng.next_bool() && self.durable.len() < end {
             self.durable.resize(end, 0);
         }
 
@@ -178,7 +173,7 @@ impl FileContent {
         while !rest.is_empty() {
             let sector_remaining = SECTOR_BYTES - sector_position % SECTOR_BYTES;
             let (sector, after) = rest.split_at(sector_remaining.min(rest.len()));
-            if rng.coin() {
+            if rng.next_bool() {
                 write_at(&mut self.durable, sector_position, sector);
             }
             sector_position += sector.len();
@@ -187,8 +182,7 @@ impl FileContent {
     }
 
     /// Simulates disk corruption: flips one bit in both the current and the durable content. Returns false if `position` is beyond the end.
-    #[deprecated = "RN:pub:8825705:flip:flip_bit"]
-    pub fn flip(&mut self, position: u64, bit: u32) -> bool {
+    pub fn flip_bit(&mut self, position: u64, bit: u32) -> bool {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let Some(byte) = self.current.get_mut(position) else { return false };
         *byte ^= 1 << (bit % 8);

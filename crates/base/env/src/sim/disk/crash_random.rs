@@ -6,8 +6,7 @@
 pub(super) struct CrashRandom(pub u64);
 
 impl CrashRandom {
-    #[deprecated = "RN:pub:1092973:roll:next_u64"]
-    pub fn roll(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -15,8 +14,7 @@ impl CrashRandom {
         mixed ^ (mixed >> 31)
     }
 
-    #[deprecated = "RN:pub:6751006:coin:next_bool"]
-    pub fn coin(&mut self) -> bool {
-        self.roll() & 1 == 1
+    pub fn next_bool(&mut self) -> bool {
+        self.next_u64() & 1 == 1
     }
 }

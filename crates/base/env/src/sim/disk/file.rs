@@ -17,8 +17,7 @@ use crate::sim::clock::SimClock;
 #[derive(Debug)]
 pub(super) struct SimFile {
     pub state: Arc<Mutex<DiskState>>,
-    #[deprecated = "RN:pub:7779229:stall:sync_stall"]
-    pub stall: Arc<Stall>,
+    pub sync_stall: Arc<Stall>,
     pub read_stall: Arc<Stall>,
     pub generation: u64,
     pub inode: Inode,
@@ -73,7 +72,7 @@ impl File for SimFile {
 
         let len = bytes.len();
         let misses_cache =
-            |state: &mut DiskState| Ok(state.content(self.inode)?.in_memory(position, len) < len);
+            |state: &mut DiskState| Ok(state.content(self.inode)?.cached_len(position, len) < len);
         if self.with_state(misses_cache)? {
             self.read_stall.wait(&self.path);
         }
@@ -85,7 +84,7 @@ impl File for SimFile {
             let read_max = state.faults.read_bytes_max.unwrap_or(usize::MAX);
             let bytes = bytes.get_mut(..len.min(read_max)).unwrap_or_default();
             let content = state.content(self.inode)?;
-            content.warm(position, bytes.len());
+            content.mark_cached(position, bytes.len());
             Ok(content.read(bytes, position))
         })
     }
@@ -95,7 +94,7 @@ impl File for SimFile {
         self.with_state(|state| {
             let read_max = state.faults.read_bytes_max.unwrap_or(usize::MAX);
             let content = state.content(self.inode)?;
-            let cached_len = content.in_memory(position, bytes.len());
+            let cached_len = content.cached_len(position, bytes.len());
             if cached_len == 0 && !bytes.is_empty() {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
@@ -116,10 +115,10 @@ impl File for SimFile {
         }
 
         self.with_state(|state| {
-            let fails = state.change()? != ChangeOutcome::Done
+            let fails = state.begin_change()? != ChangeOutcome::Done
                 || state.faults.write_fails()
                 || state.faults.is_broken(&self.path);
-            let is_full = !state.has_room(self.inode, position + bytes.len() as u64)?;
+            let is_full = !state.has_space_for(self.inode, position + bytes.len() as u64)?;
             if fails || is_full {
                 bytes.truncate(bytes.len() / 2);
             }
@@ -137,11 +136,12 @@ impl File for SimFile {
 
     /// Makes the writes from before this call durable. A test can delay the sync, fail it, or make it report success without any effect.
     fn sync_data(&self) -> io::Result<()> {
-        let change_count = self.with_state(|state| Ok(state.content(self.inode)?.changes()))?;
-        self.stall.wait(&self.path);
+        let change_count =
+            self.with_state(|state| Ok(state.content(self.inode)?.change_count()))?;
+        self.sync_stall.wait(&self.path);
         self.with_state(|state| {
-            let is_skipped = state.lie.is_some_and(|lie| lie.applies_to_file(&self.path));
-            if state.sync(&self.path)? == ChangeOutcome::Fails {
+            let is_skipped = state.skipped_syncs.is_some_and(|lie| lie.applies_to_file(&self.path));
+            if state.begin_sync(&self.path)? == ChangeOutcome::Fails {
                 // As on Linux, data whose write-back has failed never becomes durable.
                 state.content(self.inode)?.forget_unsynced(change_count);
                 return Err(io_error());
@@ -157,7 +157,7 @@ impl File for SimFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
         self.with_state(|state| {
-            state.atomic_change_to(&self.path)?;
+            state.begin_atomic_change_at(&self.path)?;
             let content = state.content(self.inode)?;
             content.set_len(usize::try_from(len).map_err(io::Error::other)?);
             content.modified_ms = self.clock.wall_ms();
@@ -170,7 +170,7 @@ impl File for SimFile {
         self.check_writable()?;
         self.with_state(|state| {
             let end = position + len;
-            if !state.has_room(self.inode, end)? {
+            if !state.has_space_for(self.inode, end)? {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             state.content(self.inode)?.allocate(usize::try_from(end).map_err(io::Error::other)?);

@@ -185,8 +185,7 @@ impl Namespace {
     }
 
     /// The number of changes so far. A sync that starts now covers exactly these.
-    #[deprecated = "RN:pub:5385056:changes:change_count"]
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.change_count
     }
 
@@ -227,7 +226,7 @@ impl Namespace {
         let unsynced = std::mem::take(&mut self.unsynced);
         if let Some(rng) = rng {
             for (_, name_change) in unsynced {
-                if rng.coin() {
+                if rng.next_bool() {
                     apply_change(&mut self.durable, &name_change);
                 }
             }

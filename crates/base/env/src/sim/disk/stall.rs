@@ -50,14 +50,12 @@ impl Stall {
         }
     }
 
-    #[deprecated = "RN:pub:974198:set:set_blocked"]
-    pub fn set(&self, on: bool) {
+    pub fn set_blocked(&self, on: bool) {
         self.state.lock().is_blocked = on;
         self.changed.notify_all();
     }
 
-    #[deprecated = "RN:pub:6024295:plan:plan_delay"]
-    pub fn plan(&self, nth: u64, meanwhile: StallCallback) {
+    pub fn plan_delay(&self, nth: u64, meanwhile: StallCallback) {
         self.state.lock().planned_delay = Some((nth, meanwhile));
     }
 }

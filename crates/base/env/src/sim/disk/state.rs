@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::content::FileContent;
-use super::faults::{InjectedFaults, Lie};
+use super::faults::{InjectedFaults, SkippedSyncs};
 use super::names::{Entry, Inode, NameChange, Namespace};
 
 /// The outcome of a change.
@@ -26,18 +26,14 @@ pub(super) struct DiskState {
     pub generation: u64,
     pub last_inode: Inode,
     pub files: BTreeMap<Inode, FileContent>,
-    #[deprecated = "RN:pub:9698622:names:namespace"]
-    pub names: Namespace,
+    pub namespace: Namespace,
     pub locks: BTreeSet<PathBuf>,
     /// Directories kept open for `sync_all`.
-    #[deprecated = "RN:pub:2485867:watched:watched_dirs"]
-    pub watched: BTreeSet<PathBuf>,
+    pub watched_dirs: BTreeSet<PathBuf>,
     pub faults: InjectedFaults,
-    #[deprecated = "RN:pub:6764657:lie:skipped_syncs"]
-    pub lie: Option<Lie>,
+    pub skipped_syncs: Option<SkippedSyncs>,
     /// The number of changes requested so far, including rejected ones.
-    #[deprecated = "RN:pub:1077283:changes:change_count"]
-    pub changes: u64,
+    pub change_count: u64,
 }
 
 pub(super) fn io_error() -> io::Error {
@@ -46,20 +42,19 @@ pub(super) fn io_error() -> io::Error {
 
 impl DiskState {
     /// Counts a write, sync or directory change of the simulated disk, and returns its outcome under the faults that a test has injected. Fails if the simulated machine has already stopped.
-    #[deprecated = "RN:pub:2064237:change:begin_change"]
-    pub fn change(&mut self) -> io::Result<ChangeOutcome> {
-        self.changes += 1;
+    pub fn begin_change(&mut self) -> io::Result<ChangeOutcome> {
+        self.change_count += 1;
         // Simulate another program that takes all free space.
-        if self.faults.fill_at.is_some_and(|fill_at| self.changes >= fill_at) {
+        if self.faults.fill_at.is_some_and(|fill_at| self.change_count >= fill_at) {
             self.faults.fill_at = None;
-            self.faults.space = Some(self.used());
+            self.faults.capacity_bytes = Some(self.used_bytes());
         }
 
         match self.faults.stop_at {
-            Some(stop_at) if self.changes > stop_at => {
+            Some(stop_at) if self.change_count > stop_at => {
                 return Err(io::Error::other("the machine has stopped"));
             }
-            Some(stop_at) if self.changes == stop_at => return Ok(ChangeOutcome::Stops),
+            Some(stop_at) if self.change_count == stop_at => return Ok(ChangeOutcome::Stops),
             _ => {}
         }
         Ok(if self.faults.change_fails() { ChangeOutcome::Fails } else { ChangeOutcome::Done })
@@ -67,20 +62,18 @@ impl DiskState {
 
     /// Counts a change that happens completely or not at all.
     fn begin_atomic_change(&mut self) -> io::Result<()> {
-        if self.change()? == ChangeOutcome::Done { Ok(()) } else { Err(io_error()) }
+        if self.begin_change()? == ChangeOutcome::Done { Ok(()) } else { Err(io_error()) }
     }
 
     /// Like `begin_atomic_change`, and also fails below a broken directory.
-    #[deprecated = "RN:pub:9452636:atomic_change_to:begin_atomic_change_at"]
-    pub fn atomic_change_to(&mut self, path: &Path) -> io::Result<()> {
+    pub fn begin_atomic_change_at(&mut self, path: &Path) -> io::Result<()> {
         self.begin_atomic_change()?;
         if self.faults.is_broken(path) { Err(io_error()) } else { Ok(()) }
     }
 
     /// Counts a sync of the simulated disk, and returns its outcome under the faults that a test has injected. If the machine stops during it, the simulated crash decides what becomes durable.
-    #[deprecated = "RN:pub:6035800:sync:begin_sync"]
-    pub fn sync(&mut self, path: &Path) -> io::Result<ChangeOutcome> {
-        match self.change()? {
+    pub fn begin_sync(&mut self, path: &Path) -> io::Result<ChangeOutcome> {
+        match self.begin_change()? {
             ChangeOutcome::Stops => Err(io_error()),
             ChangeOutcome::Done if self.faults.sync_fails() || self.faults.is_broken(path) => {
                 Ok(ChangeOutcome::Fails)
@@ -89,23 +82,22 @@ impl DiskState {
         }
     }
 
-    #[deprecated = "RN:pub:4915107:used:used_bytes"]
-    pub fn used(&self) -> u64 {
-        let linked_inodes = self.names.inodes();
+    pub fn used_bytes(&self) -> u64 {
+        let linked_inodes = self.namespace.inodes();
         let files = self.files.iter().filter(|(inode, _)| linked_inodes.contains(inode));
-        files.map(|(_, file)| file.used() as u64).sum()
+        files.map(|(_, file)| file.used_bytes() as u64).sum()
     }
 
     /// Whether the simulated disk has enough free space for a file to grow to `end` bytes. It always has, unless a test has limited its capacity.
-    #[deprecated = "RN:pub:6194673:has_room:has_space_for"]
-    pub fn has_room(&mut self, inode: Inode, end: u64) -> io::Result<bool> {
-        if self.faults.space.is_none() {
+    pub fn has_space_for(&mut self, inode: Inode, end: u64) -> io::Result<bool> {
+        if self.faults.capacity_bytes.is_none() {
             return Ok(true);
         }
         let content = self.content(inode)?;
-        let growth = content.used_with(usize::try_from(end).unwrap_or(usize::MAX)) - content.used();
+        let growth = content.used_bytes_with_len(usize::try_from(end).unwrap_or(usize::MAX))
+            - content.used_bytes();
         // A write within the space that the file already has succeeds even on a full disk.
-        Ok(growth == 0 || !self.faults.full_with(self.used() + growth as u64))
+        Ok(growth == 0 || !self.faults.exceeds_capacity(self.used_bytes() + growth as u64))
     }
 
     pub fn content(&mut self, inode: Inode) -> io::Result<&mut FileContent> {
@@ -113,7 +105,7 @@ impl DiskState {
     }
 
     pub fn file_at(&self, path: &Path) -> io::Result<Inode> {
-        match self.names.get(path) {
+        match self.namespace.get(path) {
             Some(Entry::File(inode)) => Ok(inode),
             Some(Entry::Dir) => Err(io::ErrorKind::IsADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
@@ -121,17 +113,16 @@ impl DiskState {
     }
 
     /// Creates an empty file on the simulated disk and returns its inode. Fails if the parent is missing, an injected fault is due or the disk is full.
-    #[deprecated = "RN:pub:5358033:create:create_file"]
-    pub fn create(&mut self, path: &Path) -> io::Result<Inode> {
-        self.names.check_parent(path)?;
-        self.atomic_change_to(path)?;
-        if self.faults.space.is_some_and(|capacity| self.used() >= capacity) {
+    pub fn create_file(&mut self, path: &Path) -> io::Result<Inode> {
+        self.namespace.check_parent(path)?;
+        self.begin_atomic_change_at(path)?;
+        if self.faults.capacity_bytes.is_some_and(|capacity| self.used_bytes() >= capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.last_inode += 1;
         let inode = self.last_inode;
         self.files.insert(inode, FileContent::default());
-        self.names.apply(NameChange::Create(path.to_owned(), Entry::File(inode)));
+        self.namespace.apply(NameChange::Create(path.to_owned(), Entry::File(inode)));
         Ok(inode)
     }
 }

@@ -212,12 +212,12 @@ fn any_change_can_fail() {
 fn lying_syncs_lose_data() {
     for (lie, left) in [
         (None, (Some("a"), Some("b"))),
-        (Some(Lie::Files(".a")), (Some(""), Some("b"))),
-        (Some(Lie::Directories), (None, None)),
+        (Some(SkippedSyncs::Files(".a")), (Some(""), Some("b"))),
+        (Some(SkippedSyncs::Directories), (None, None)),
     ] {
         let disk = disk_with_dir();
         if let Some(lie) = lie {
-            disk.lie(lie);
+            disk.skip_syncs(lie);
         }
         write(&disk, "/d/1.a", "a").sync_data().unwrap();
         write(&disk, "/d/1.b", "b").sync_data().unwrap();
@@ -236,7 +236,7 @@ fn read_in_memory_at_does_not_read_cold_pages() {
     let mut look = |position| file.read_in_memory_at(&mut byte, position).map_err(|e| e.kind());
     assert_eq!(look(9_999), Ok(1), "written data is in memory");
 
-    disk.forget_pages();
+    disk.drop_page_cache();
     assert_eq!(look(0), Err(io::ErrorKind::WouldBlock));
     file.read_at(&mut [0; 10], 5_000).unwrap();
     assert_eq!(look(4_095), Err(io::ErrorKind::WouldBlock));
@@ -252,7 +252,7 @@ fn reads_from_the_disk_can_stall_and_fail() {
     let disk = disk_with_dir();
     let file = write(&disk, "/d/a", "cold");
     let other = write(&disk, "/d/b", "warm");
-    disk.forget_pages();
+    disk.drop_page_cache();
     other.read_at(&mut [0], 0).unwrap();
     disk.fail_reads(true);
     assert!(file.read_at(&mut [0], 0).is_err());
@@ -310,7 +310,7 @@ fn sync_excludes_writes_made_during_it() {
 fn delayed_read_does_not_block_writes() {
     let disk = disk_with_dir();
     let file = write(&disk, "/d/a", "old");
-    disk.forget_pages();
+    disk.drop_page_cache();
     let late = file.clone();
     disk.stall_read(1, Box::new(move |_| late.write_all_at(&[IoSlice::new(b"new")], 0).unwrap()));
     let mut bytes = [0; 3];

@@ -13,8 +13,7 @@ use crate::{names, torn};
 
 impl EntryChain {
     /// Saves a copy of the broken entry at which the write-ahead journal ends, if there is one, and of whatever follows it in its file. It counts as a torn write but may be damage, so an operator can still recover records that were only there.
-    #[deprecated = "RN:pub:274665:keep_torn_end:save_torn_tail"]
-    pub fn keep_torn_end(
+    pub fn save_torn_tail(
         &self,
         disk: &dyn Disk,
         journal_dir: &Path,
@@ -63,7 +62,7 @@ impl JournalFile {
 
         // The sequence number itself may be damaged.
         let is_header = EntryHeader::parse(&header_bytes)
-            .is_some_and(|header| header.directory == directory_id);
+            .is_some_and(|header| header.directory_id == directory_id);
         Ok(is_header && self.read_entry(position, directory_id, |_| true)?.is_none())
     }
 
@@ -94,7 +93,7 @@ impl JournalFile {
             if let Some(header) = EntryHeader::parse(&header_bytes)
                 && (page_position == position || header.sequence >= sequence)
             {
-                end_position = end_position.max(page_position + header.footprint());
+                end_position = end_position.max(page_position + header.padded_len());
             }
             page_position += ALIGNMENT;
         }

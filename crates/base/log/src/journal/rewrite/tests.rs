@@ -18,7 +18,11 @@ fn partitions() -> (Vec<PartitionReplay>, Vec<u8>) {
             PartitionReplay::new(Path::new(DATA), key, "t", &DirTopicIds::default());
         let mut add = |base, position, begin: usize, len| {
             let batches = begin..begin + len;
-            partition.add(SegmentWrite { base: Offset(base), position, batches });
+            partition.add(SegmentWrite {
+                base_offset: Offset(base),
+                position,
+                batch_range: batches,
+            });
         };
         add(0, 0, n, 10);
         add(0, 10, 300 + n, 5);
@@ -37,7 +41,7 @@ fn partitions() -> (Vec<PartitionReplay>, Vec<u8>) {
 /// Writes with this many threads and few open files, and returns the content of all segments.
 fn written(threads: usize) -> (Vec<Vec<u8>>, WriteStats) {
     let sim = Sim::new(1);
-    sim.disk.limit_handles(20);
+    sim.disk.limit_open_files(20);
     let disk: &dyn Disk = &*sim.disk;
     disk.create_dir_all(Path::new(DATA)).unwrap();
 
@@ -65,7 +69,7 @@ fn several_threads_write_the_same_as_one() {
         let after_gap = [vec![0], part(2100 + n, 1)].concat();
         assert_eq!(files[1], [over, after_gap].concat(), "an intact write after a gap is kept");
     }
-    assert_eq!(done, WriteStats { bytes: 200 * 50, skipped: false });
+    assert_eq!(done, WriteStats { bytes: 200 * 50, has_skipped_writes: false });
     assert_eq!(written(4), (files, done));
 }
 
@@ -80,7 +84,11 @@ fn the_first_topic_to_write_owns_a_directory() {
             let mut partition =
                 PartitionReplay::new(Path::new(DATA), key, "t", &DirTopicIds::default());
             let batches = position..position + 1;
-            partition.add(SegmentWrite { base: Offset::ZERO, position: 0, batches });
+            partition.add(SegmentWrite {
+                base_offset: Offset::ZERO,
+                position: 0,
+                batch_range: batches,
+            });
             partition
         };
 
@@ -92,7 +100,7 @@ fn the_first_topic_to_write_owns_a_directory() {
 
         let bytes: Vec<u8> = (0..200).collect();
         let done = write_pending(disk, threads, &mut both, &bytes).unwrap();
-        assert_eq!(done, WriteStats { bytes: 100, skipped: true });
+        assert_eq!(done, WriteStats { bytes: 100, has_skipped_writes: true });
 
         for (n, pair) in both.chunks(2).enumerate() {
             assert_eq!(
@@ -135,11 +143,11 @@ fn owners_of_directories_are_found_without_writing() {
     }
 
     disk.create_dir_all(&dir.join("t-2")).unwrap();
-    let before = sim.disk.changes();
+    let before = sim.disk.change_count();
     let topics = [(0, "t"), (1, "t"), (2, "t"), (3, "t"), (0, "../t")];
     let partitions = || topics.iter().map(|(number, topic)| ((ours, *number), (*topic).to_owned()));
-    let owners = DirTopicIds::find(disk, dir, partitions());
-    assert_eq!(sim.disk.changes(), before);
+    let owners = DirTopicIds::read(disk, dir, partitions());
+    assert_eq!(sim.disk.change_count(), before);
 
     for owners in [owners, DirTopicIds::default()] {
         let state = |(key, topic): (TopicIdPartition, String)| {

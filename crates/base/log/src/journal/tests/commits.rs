@@ -12,11 +12,11 @@ fn one_commit_makes_all_partitions_durable() {
         append(log, &format!("second of {n}"));
     }
     dir.commit_journal().unwrap();
-    let before = sim.disk.changes();
+    let before = sim.disk.change_count();
     for log in &logs {
         assert_eq!(log.commit().unwrap(), Offset(2));
     }
-    assert_eq!(sim.disk.changes(), before, "the first commit carried all of them");
+    assert_eq!(sim.disk.change_count(), before, "the first commit carried all of them");
     for log in &logs {
         append(log, "lost");
     }
@@ -156,7 +156,7 @@ fn repeated_requests_on_a_full_disk_do_not_pile_up() {
     let waiting = || joined.journal.pending.lock().body.len();
     for _ in 0..100 {
         assert!(log.persist_checkpoint_offsets().unwrap_err().is_full());
-        assert!(joined.forget(Offset(0)).unwrap_err().is_full());
+        assert!(joined.forget_segments_below(Offset(0)).unwrap_err().is_full());
     }
 
     assert!(waiting() < 100, "{} bytes wait", waiting());
@@ -172,13 +172,13 @@ fn a_lack_of_file_descriptors_does_not_fence_the_log_directory() {
     let (sim, dir, log) = started();
     append(&log, "kept");
     // The journal has no file yet.
-    sim.disk.limit_handles(0);
+    sim.disk.limit_open_files(0);
     dir.commit_journal().unwrap_err();
 
     // The sync of the file system has a descriptor of its own.
     dir.flush_page_cache().unwrap();
-    assert!(dir.fenced().is_none(), "{:?}", dir.fenced());
-    sim.disk.limit_handles(100);
+    assert!(dir.fatal_error().is_none(), "{:?}", dir.fatal_error());
+    sim.disk.limit_open_files(100);
     assert_eq!(log.commit().unwrap(), Offset(1));
 
     crash(&sim, (log, dir));
@@ -198,15 +198,15 @@ fn a_file_whose_directory_could_not_be_synced_is_used_by_the_next_commit() {
         append(&log, "kept");
 
         let mut most = 0;
-        sim.disk.limit_handles(most);
+        sim.disk.limit_open_files(most);
         while dir.commit_journal().is_err() {
-            assert!(dir.fenced().is_none(), "{:?}", dir.fenced());
+            assert!(dir.fatal_error().is_none(), "{:?}", dir.fatal_error());
             created_in_vain += usize::from(disk.exists(&first_file()));
             most += 3;
-            sim.disk.limit_handles(most);
+            sim.disk.limit_open_files(most);
         }
 
-        sim.disk.limit_handles(1000);
+        sim.disk.limit_open_files(1000);
         append(&log, "more");
         dir.commit_journal().unwrap();
         crash(&sim, (log, dir, others));

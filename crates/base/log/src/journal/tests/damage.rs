@@ -148,7 +148,8 @@ fn mark_previous_as_under_way(disk: &SimDisk, entry: u64) {
     let file = disk.open(&first_file(), OpenMode::Write).unwrap();
     let mut page = vec![0; 4096];
     file.read_exact_at(&mut page, entry * 4096).unwrap();
-    let header = entry::EntryHeader { behind: 1, ..entry::EntryHeader::parse(&page).unwrap() };
+    let header =
+        entry::EntryHeader { in_flight_before: 1, ..entry::EntryHeader::parse(&page).unwrap() };
     let body = &page[HEADER_LEN..usize::try_from(header.len).unwrap()];
     file.write_all_at(&[IoSlice::new(&header.encode(&[body]))], entry * 4096).unwrap();
 }

@@ -90,8 +90,8 @@ fn damage_to_the_last_large_append_is_quarantined_and_can_be_repaired() {
     let log = opened(&sim);
     assert_eq!(damaged(&log), [(1, 2)], "an acknowledged record was cut off as a torn write");
 
-    let mut repair = crate::Repair::of(log.damages().remove(0));
-    assert_eq!(log.repair(&mut repair, intact).unwrap(), crate::RepairOutcome::Wholly);
+    let mut repair = crate::RangeRepair::new(log.damaged_ranges().remove(0));
+    assert_eq!(log.repair(&mut repair, intact).unwrap(), crate::RepairOutcome::Complete);
     assert_eq!(records(&log), [large(), large()]);
 }
 

@@ -12,7 +12,7 @@ fn started_with_large_files() -> (Sim, LogDir, Arc<Log>) {
 }
 
 fn is_short(log: &Log) -> bool {
-    journal_of(log).usage().is_short
+    journal_of(log).usage().needs_zero_fill
 }
 
 fn len(sim: &Sim, path: &Path) -> u64 {
@@ -119,7 +119,7 @@ fn a_full_disk_only_ends_the_filling() {
     sim.disk.limit_space(1 << 20);
     journal_of(&log)
         .free_space
-        .note_exhausted(&LogError::Full { path: first_file(), doing: "write" });
+        .record_disk_full(&LogError::Full { path: first_file(), doing: "write" });
     assert!(!is_short(&log), "no zeros are written on a full disk");
 
     journal_of(&log).free_space.measure();

@@ -1,10 +1,10 @@
 //! Several commits that are under way at once.
 
 use super::*;
-use crate::journal::group::Commit;
+use crate::journal::group::JournalCommit;
 
 /// Commits "first", and then begins a commit for each value.
-fn begin<const N: usize>(log: &Log, values: [&str; N]) -> [Commit; N] {
+fn begin<const N: usize>(log: &Log, values: [&str; N]) -> [JournalCommit; N] {
     commit(log, "first");
     values.map(|value| {
         append(log, value);
@@ -13,7 +13,7 @@ fn begin<const N: usize>(log: &Log, values: [&str; N]) -> [Commit; N] {
 }
 
 /// Returns the durable end.
-fn finish(log: &Log, commit: Commit) -> Offset {
+fn finish(log: &Log, commit: JournalCommit) -> Offset {
     journal_of(log).finish_commit(commit).unwrap();
     log.advance_durable_end();
     log.durable_end()
@@ -58,7 +58,7 @@ fn an_entry_after_a_torn_one_does_not_return_when_its_file_is_reused() {
     let journal_dir = Path::new(DATA).join(DIR_NAME);
     let chain =
         EntryChain::read(&*sim.disk, &journal_dir, directory, journal_start(&sim.disk)..0).unwrap();
-    assert_eq!(chain.next, 3, "the orphan had that number");
+    assert_eq!(chain.next_sequence, 3, "the orphan had that number");
     assert_eq!(records(&opened(&sim)), ["first"]);
 }
 
@@ -74,7 +74,7 @@ fn entries_are_written_again_from_one_that_found_the_disk_full() {
     assert!(journal_of(&log).finish_commit(b).unwrap_err().is_full());
     assert_eq!(finish(&log, a), Offset(2));
 
-    sim.disk.free_space();
+    sim.disk.remove_space_limit();
     dir.commit_journal().unwrap();
     crash(&sim, (dir, log));
     assert_eq!(records(&opened(&sim)), ["first", "a", "b", "c"]);
@@ -91,7 +91,7 @@ fn the_first_entry_of_a_file_is_also_repeated_alone() {
     sim.disk.limit_space(0);
     assert!(dir.commit_journal().unwrap_err().is_full());
 
-    sim.disk.free_space();
+    sim.disk.remove_space_limit();
     let _repeated = journal_of(&log).begin_commit().unwrap().unwrap();
     journal_of(&log).queue_forget_partitions(&[(Uuid::nil(), 0)]);
     assert!(journal_of(&log).begin_commit().unwrap().is_none());
@@ -102,7 +102,7 @@ fn a_commit_without_a_descriptor_waits_for_the_one_under_way() {
     let (sim, dir, log) = started();
     let [a] = begin(&log, ["a"]);
     append(&log, "b");
-    sim.disk.limit_handles(0);
+    sim.disk.limit_open_files(0);
     assert!(journal_of(&log).begin_commit().unwrap().is_none());
 
     finish(&log, a);

@@ -4,8 +4,8 @@ use super::*;
 
 /// Runs two rounds in which nothing is committed.
 fn prove(dir: &LogDir) {
-    dir.prove().unwrap();
-    dir.prove().unwrap();
+    dir.write_proof_if_due().unwrap();
+    dir.write_proof_if_due().unwrap();
     assert!(!dir.is_proof_missing());
 }
 
@@ -74,7 +74,7 @@ fn entries_without_batches_are_proven_too() {
     crash(&sim, (log, dir));
     let copy = sim.disk.duplicate();
     let opened = open(&sim);
-    assert!(!opened.is_unrecovered(Uuid::from_u128(1), 0), "the proof revives no partition");
+    assert!(!opened.needs_recovery(Uuid::from_u128(1), 0), "the proof revives no partition");
 
     drop(opened);
     flip(&copy, 1);
@@ -85,9 +85,9 @@ fn entries_without_batches_are_proven_too() {
 fn no_proof_entry_is_written_without_a_commit() {
     let (sim, dir, log) = started();
     let quiet = |dir: &LogDir, what: &str| {
-        let before = sim.disk.changes();
-        (0..30).for_each(|_| dir.prove().unwrap());
-        assert_eq!(sim.disk.changes(), before, "{what}");
+        let before = sim.disk.change_count();
+        (0..30).for_each(|_| dir.write_proof_if_due().unwrap());
+        assert_eq!(sim.disk.change_count(), before, "{what}");
     };
     quiet(&dir, "a log directory that was just opened");
     append(&log, "a");
@@ -115,7 +115,7 @@ fn a_busy_journal_still_marks_idle_partitions() {
     commit(&other, "lost");
     for n in 0..20 {
         commit(&busy, &n.to_string());
-        dir.prove().unwrap();
+        dir.write_proof_if_due().unwrap();
     }
 
     crash(&sim, (busy, other, dir));
@@ -131,7 +131,7 @@ fn appends_that_bypassed_the_journal_are_marked_too() {
     let (sim, dir, log) = started();
     append(&log, &"x".repeat(3000));
     log.sync_unjournaled().unwrap();
-    dir.prove().unwrap();
+    dir.write_proof_if_due().unwrap();
     assert!(
         !dir.is_proof_missing(),
         "the first round marks them, although the journal is not idle"
@@ -140,7 +140,7 @@ fn appends_that_bypassed_the_journal_are_marked_too() {
     crash(&sim, (log, dir));
     assert!(sim.disk.flip_bit(&segment(), 100, 3));
     let log = opened(&sim);
-    log.scrub(&crate::FullSpeed).unwrap();
+    log.scrub(&crate::Unthrottled).unwrap();
     assert_eq!((log.log_end(), damaged(&log)), (Offset(1), vec![(0, 1)]), "nothing was truncated");
 }
 

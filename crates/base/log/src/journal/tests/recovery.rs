@@ -59,13 +59,13 @@ fn a_replay_makes_records_durable_that_were_only_in_the_page_cache() {
     log.sync().unwrap();
     append(&log, &"b".repeat(3000));
 
-    let before = sim.disk.changes();
+    let before = sim.disk.change_count();
     drop((log, dir));
     sim.disk.crash(CrashLoss::Nothing);
     let dir = open(&sim);
     let log = topic(&dir, 1);
     assert_eq!(records(&log).len(), 2);
-    assert!(sim.disk.changes() > before, "nothing was rewritten");
+    assert!(sim.disk.change_count() > before, "nothing was rewritten");
 
     crash(&sim, (log, dir));
     assert_eq!(records(&opened(&sim)).len(), 2);
@@ -108,5 +108,5 @@ fn a_replayed_write_shows_that_a_log_is_no_longer_at_rest() {
     let log = opened(&sim);
     commit(&log, "b");
     crash(&sim, log);
-    assert!(open(&sim).is_unrecovered(Uuid::from_u128(1), 0));
+    assert!(open(&sim).needs_recovery(Uuid::from_u128(1), 0));
 }

@@ -10,9 +10,9 @@ use super::*;
 use crate::catalogue::CheckpointOffsets;
 use crate::names;
 use crate::testing::{Bench, TOPIC};
-use crate::throttle::FullSpeed;
-use crate::{Cleanup, CompactionConfig, LogConfig, LogDir};
-use crate::{Repair, RepairOutcome};
+use crate::throttle::Unthrottled;
+use crate::{CleanupPolicy, CompactionConfig, LogConfig, LogDir};
+use crate::{RangeRepair, RepairOutcome};
 
 const PARTITION_DIR: &str = "/data/t-0";
 /// The size of each batch.
@@ -50,7 +50,7 @@ fn set_len(sim: &Sim, segment: i64, len: u64) {
 }
 
 fn damaged(log: &Log) -> Vec<(i64, i64)> {
-    log.damages().iter().map(|range| (range.first.0, range.end.0)).collect()
+    log.damaged_ranges().iter().map(|range| (range.start_offset.0, range.end_offset.0)).collect()
 }
 
 /// The records that a reader gets if it continues after each damaged range. Checks that the size of
@@ -73,12 +73,12 @@ fn readable(log: &Log) -> Vec<i64> {
                         }
                     }
 
-                    assert!(slice.next > at);
-                    at = slice.next;
+                    assert!(slice.next_offset > at);
+                    at = slice.next_offset;
                 }
                 Err(ReadError::Quarantined { from, damage, .. }) => {
                     assert_eq!(from, at);
-                    at = damage.end;
+                    at = damage.end_offset;
                 }
                 Err(error) => panic!("{at}: {error}"),
             }
@@ -102,12 +102,12 @@ fn a_scrub_finds_damage_anywhere_and_reports_it_once() {
         for record in 0..10 {
             let bench = filled();
             flip(&bench.sim, record, byte);
-            let done = bench.log.scrub(&FullSpeed).unwrap();
-            let expected = ScrubReport { segments: 3, bytes: 10 * BATCH, found: 1 };
+            let done = bench.log.scrub(&Unthrottled).unwrap();
+            let expected = ScrubReport { segments: 3, bytes: 10 * BATCH, new_damaged_ranges: 1 };
             assert_eq!(done, expected, "byte {byte} of {record}");
             assert_eq!(damaged(&bench.log), [(record, record + 1)], "byte {byte} of {record}");
             assert_eq!(readable(&bench.log), without(record..record + 1));
-            assert_eq!(bench.log.scrub(&FullSpeed).unwrap().found, 0);
+            assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
 
             // The same holds after a restart, clean or not.
             let sim = bench.sim.clone();
@@ -131,16 +131,16 @@ fn a_scrub_finds_damage_anywhere_and_reports_it_once() {
 fn a_read_that_finds_damage_schedules_an_examination() {
     let bench = filled();
     flip(&bench.sim, 5, 16);
-    assert_eq!(bench.log.read(Offset(4), Offset(7), 100, true).unwrap().next, Offset(5));
+    assert_eq!(bench.log.read(Offset(4), Offset(7), 100, true).unwrap().next_offset, Offset(5));
     let error = bench.log.read(Offset(5), Offset(7), 100, true).unwrap_err();
     assert!(error.is_damage(), "{error}");
     assert!(damaged(&bench.log).is_empty(), "the reader does not examine the segment itself");
-    assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1);
+    assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 1);
     assert_eq!(damaged(&bench.log), [(5, 6)]);
-    assert_eq!(bench.dir.examine_suspects(&FullSpeed), 0, "it is examined only once");
+    assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 0, "it is examined only once");
 
     let slice = bench.log.read(Offset(4), Offset(10), usize::MAX, true).unwrap();
-    assert_eq!(slice.next, Offset(5), "a read stops before the damage");
+    assert_eq!(slice.next_offset, Offset(5), "a read stops before the damage");
     let error = bench.log.read(Offset(5), Offset(10), usize::MAX, true).unwrap_err().to_string();
     assert!(error.contains("/data/t-0") && error.contains("go on from 6"), "{error}");
     assert_eq!(readable(&bench.log), without(5..6));
@@ -172,9 +172,9 @@ fn recovery_continues_after_damage() {
             assert_eq!(bench.log.log_end(), Offset(10), "nothing was truncated");
             assert_eq!(damaged(&bench.log), [(last.start, last.end)], "{record} {byte} {clean}");
             assert_eq!(readable(&bench.log), without(last));
-            assert_eq!(bench.append(&["10"]).first, Offset(10));
+            assert_eq!(bench.append(&["10"]).first_offset, Offset(10));
             assert_eq!(readable(&bench.log).last(), Some(&10));
-            assert_eq!(bench.log.scrub(&FullSpeed).unwrap().found, 0);
+            assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
         }
     }
 }
@@ -182,7 +182,7 @@ fn recovery_continues_after_damage() {
 /// After a gap, the offsets of a damaged batch are unknown, and may reach past the durable end.
 #[test]
 fn a_damaged_header_before_a_gap_leaves_the_later_batches_readable() {
-    let cleanup = Cleanup { delete: false, compact: true };
+    let cleanup = CleanupPolicy { delete: false, compact: true };
     let config = LogConfig { cleanup, uses_journal: false, ..LogConfig::default() };
     let durable_to =
         |end| CheckpointOffsets { durable_end: Offset(end), ..CheckpointOffsets::default() };
@@ -192,7 +192,7 @@ fn a_damaged_header_before_a_gap_leaves_the_later_batches_readable() {
         for base in [0, 3, 6, 9] {
             bench.copy(base, 0, &[&base.to_string()]).unwrap();
             if base == 3 {
-                bench.log.journal.as_ref().unwrap().mark(durable_to(4)).unwrap();
+                bench.log.journal.as_ref().unwrap().commit_offsets(durable_to(4)).unwrap();
             }
         }
         bench.log.sync().unwrap();
@@ -203,7 +203,7 @@ fn a_damaged_header_before_a_gap_leaves_the_later_batches_readable() {
         assert!(sim.disk.flip_bit(&path(0), BATCH + byte, 3));
 
         let bench = Bench::on(sim, config.clone());
-        bench.log.scrub(&FullSpeed).unwrap();
+        bench.log.scrub(&Unthrottled).unwrap();
         assert_eq!(damaged(&bench.log), [(1, 6)], "byte {byte}");
         assert_eq!(readable(&bench.log), [0, 6, 9], "byte {byte}");
     }
@@ -223,14 +223,16 @@ fn extra_bytes_at_the_end_of_a_segment_are_not_served() {
     file.sync_data().unwrap();
 
     let bench = Bench::on(sim, config());
-    bench.log.scrub(&FullSpeed).unwrap();
-    let damages = bench.log.damages();
-    let places: Vec<_> =
-        damages.iter().map(|range| (range.segment.0, range.first.0, range.end.0)).collect();
+    bench.log.scrub(&Unthrottled).unwrap();
+    let damages = bench.log.damaged_ranges();
+    let places: Vec<_> = damages
+        .iter()
+        .map(|range| (range.segment_base_offset.0, range.start_offset.0, range.end_offset.0))
+        .collect();
     assert_eq!(places, [(4, 8, 8)], "the range has bytes but no offsets");
 
     let slice = bench.log.read(Offset(5), Offset::MAX, usize::MAX, true).unwrap();
-    assert_eq!((slice.next, slice.len()), (Offset(8), 3 * 72));
+    assert_eq!((slice.next_offset, slice.len()), (Offset(8), 3 * 72));
     assert_eq!(readable(&bench.log), without(0..0));
 }
 
@@ -247,9 +249,9 @@ fn offsets_of_a_lost_durable_end_are_not_reused() {
             let bench = Bench::on(sim.clone(), config());
             assert_eq!(damaged(&bench.log), [(first, 10)], "{len} bytes left");
             assert_eq!(bench.log.log_end(), Offset(10 + round));
-            assert_eq!(bench.append(&[&(10 + round).to_string()]).first, Offset(10 + round));
+            assert_eq!(bench.append(&[&(10 + round).to_string()]).first_offset, Offset(10 + round));
             bench.log.sync().unwrap();
-            assert_eq!(bench.log.scrub(&FullSpeed).unwrap().found, 0);
+            assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
             drop(bench);
             sim.disk.crash(CrashLoss::Everything);
         }
@@ -271,11 +273,11 @@ fn a_missing_segment_leaves_the_others_readable() {
 
         let bench = Bench::on(sim, config());
         assert_eq!((bench.log.log_start(), bench.log.log_end()), (Offset(0), Offset(10)));
-        let found = bench.log.scrub(&FullSpeed).unwrap().found;
+        let found = bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges;
         assert!(found == 1 || !damaged(&bench.log).is_empty());
         assert_eq!(damaged(&bench.log), [(gone.start, gone.end)]);
         assert_eq!(readable(&bench.log), without(gone));
-        assert_eq!(bench.append(&["10"]).first, Offset(10));
+        assert_eq!(bench.append(&["10"]).first_offset, Offset(10));
     }
 }
 
@@ -299,7 +301,7 @@ fn a_damaged_list_of_damage_is_rebuilt() {
     let bench = filled();
     flip(&bench.sim, 2, 66);
     flip(&bench.sim, 9, 66);
-    bench.log.scrub(&FullSpeed).unwrap();
+    bench.log.scrub(&Unthrottled).unwrap();
 
     let sim = bench.sim.clone();
     drop(bench);
@@ -317,7 +319,7 @@ fn retention_removes_the_damage_of_deleted_segments() {
     let bench = filled();
     flip(&bench.sim, 2, 66);
     flip(&bench.sim, 5, 66);
-    bench.log.scrub(&FullSpeed).unwrap();
+    bench.log.scrub(&Unthrottled).unwrap();
     assert_eq!(damaged(&bench.log), [(2, 3), (5, 6)]);
 
     bench.log.set_config(LogConfig { retention_bytes: Some(6 * BATCH), ..config() });
@@ -349,9 +351,9 @@ fn deleted_segments_that_a_crash_restores_are_not_damage() {
     let snapshot = Path::new(PARTITION_DIR).join(names::segment_file(Offset(8), names::SNAPSHOT));
     (&*sim.disk as &dyn env::Disk).remove_file(&snapshot).unwrap();
     let bench = Bench::on(sim, config());
-    let bases: Vec<i64> = bench.log.segments.load().iter().map(|one| one.base.0).collect();
+    let bases: Vec<i64> = bench.log.segments.load().iter().map(|one| one.base_offset.0).collect();
     assert_eq!(bases, [0, 8]);
-    assert_eq!(bench.log.scrub(&FullSpeed).unwrap().found, 0);
+    assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
     assert_eq!(readable(&bench.log), [9]);
 }
 
@@ -360,12 +362,12 @@ fn a_truncation_forgets_damage_after_the_new_end() {
     for (to, end, left) in [(9, 9, 1), (6, 6, 1), (5, 5, 0), (3, 3, 0)] {
         let bench = filled();
         flip(&bench.sim, 5, 66);
-        bench.log.scrub(&FullSpeed).unwrap();
+        bench.log.scrub(&Unthrottled).unwrap();
         bench.log.truncate_to(Offset(to)).unwrap();
         assert_eq!((bench.log.log_end(), damaged(&bench.log).len()), (Offset(end), left), "{to}");
 
         for n in end..12 {
-            assert_eq!(bench.append(&[&n.to_string()]).first, Offset(n));
+            assert_eq!(bench.append(&[&n.to_string()]).first_offset, Offset(n));
         }
 
         let lost = if left > 0 { 5..6 } else { 0..0 };
@@ -384,12 +386,12 @@ fn a_truncation_forgets_damage_after_the_new_end() {
     flip(&bench.sim, 5, 66);
     flip(&bench.sim, 6, 66);
     flip(&bench.sim, 7, 66);
-    bench.log.scrub(&FullSpeed).unwrap();
+    bench.log.scrub(&Unthrottled).unwrap();
     assert_eq!(damaged(&bench.log), [(5, 8)]);
 
     bench.log.truncate_to(Offset(7)).unwrap();
     assert_eq!((bench.log.log_end(), damaged(&bench.log)), (Offset(5), Vec::new()));
-    assert_eq!(bench.append(&["5"]).first, Offset(5));
+    assert_eq!(bench.append(&["5"]).first_offset, Offset(5));
     assert_eq!(readable(&bench.log), [0, 1, 2, 3, 4, 5]);
 }
 
@@ -399,21 +401,22 @@ fn a_truncation_forgets_damage_after_the_new_end() {
 fn compaction_leaves_a_damaged_segment_alone() {
     let bench = filled();
     flip(&bench.sim, 5, 66);
-    bench.log.scrub(&FullSpeed).unwrap();
-    let cleanup = crate::Cleanup { compact: true, delete: false };
+    bench.log.scrub(&Unthrottled).unwrap();
+    let cleanup = crate::CleanupPolicy { compact: true, delete: false };
     bench.log.set_config(LogConfig { cleanup, ..config() });
-    let done = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &FullSpeed).unwrap();
+    let done = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &Unthrottled).unwrap();
     assert_eq!(done.map(|done| done.segments_before), Some(1));
     assert_eq!(readable(&bench.log), [4, 6, 7, 8, 9]);
-    assert_eq!(bench.log.scrub(&FullSpeed).unwrap().found, 0);
+    assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
 }
 
 #[test]
 fn concurrent_writes_are_not_taken_for_damage() {
     let bench = filled();
     std::thread::scope(|scope| {
-        let scrubs = scope
-            .spawn(|| (0..200).map(|_| bench.log.scrub(&FullSpeed).unwrap().found).sum::<u64>());
+        let scrubs = scope.spawn(|| {
+            (0..200).map(|_| bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges).sum::<u64>()
+        });
         for n in 0..300 {
             bench.append(&["x"]);
             if n % 7 == 0 {
@@ -437,7 +440,7 @@ fn damage_is_not_served_once_it_is_reported() {
     let looked = seen.clone();
     // Read while the list of damaged ranges is being written.
     bench.sim.disk.stall_sync(1, Box::new(move |_| looked.set(readable(&log)).unwrap()));
-    bench.log.scrub(&FullSpeed).unwrap();
+    bench.log.scrub(&Unthrottled).unwrap();
     assert_eq!(seen.get(), Some(&without(5..6)));
 }
 
@@ -446,14 +449,14 @@ fn checked(log: &Log, bytes_max: usize) -> Vec<u8> {
     let mut at = log.log_start();
     let mut found = Vec::new();
     while let Ok(Some(slice)) =
-        log.try_read(at..log.log_end(), (bytes_max, true), crate::Wait::ForDisk)
+        log.try_read(at..log.log_end(), (bytes_max, true), crate::DiskWait::Allowed)
     {
         if slice.is_empty() {
             assert_eq!(at, log.log_end(), "a read returns nothing, and does not say why");
             break;
         }
         found.extend(slice.load().unwrap());
-        at = slice.next;
+        at = slice.next_offset;
     }
     found
 }
@@ -466,7 +469,7 @@ fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
         let intact = bench.bytes();
         flip(&bench.sim, record, byte);
         if byte % 2 == 1 {
-            bench.sim.disk.forget_pages();
+            bench.sim.disk.drop_page_cache();
         }
 
         for bytes_max in [1, usize::MAX] {
@@ -474,12 +477,12 @@ fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
             assert!(served == intact[..usize::try_from(record).unwrap() * 72], "{case}");
         }
 
-        assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1, "{case}");
-        let damage = bench.log.damages().remove(0);
-        let range = usize::try_from(damage.first.0).unwrap() * 72
-            ..usize::try_from(damage.end.0).unwrap() * 72;
-        let repaired = bench.log.repair(&mut Repair::of(damage), &intact[range]);
-        assert_eq!(repaired.unwrap(), RepairOutcome::Wholly, "{case}");
+        assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 1, "{case}");
+        let damage = bench.log.damaged_ranges().remove(0);
+        let range = usize::try_from(damage.start_offset.0).unwrap() * 72
+            ..usize::try_from(damage.end_offset.0).unwrap() * 72;
+        let repaired = bench.log.repair(&mut RangeRepair::new(damage), &intact[range]);
+        assert_eq!(repaired.unwrap(), RepairOutcome::Complete, "{case}");
 
         bench.sim.disk.crash(CrashLoss::Everything);
         let sim = bench.sim.clone();
@@ -500,7 +503,7 @@ fn a_wrong_leader_epoch_is_found_in_the_only_batch_of_a_segment() {
     bench.log.sync().unwrap();
     flip(&bench.sim, 12, 15);
     assert!(bench.log.read(Offset(12), Offset::MAX, 1, true).unwrap_err().is_damage());
-    assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1);
+    assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 1);
     assert_eq!(damaged(&bench.log), [(12, 13)]);
 }
 
@@ -530,9 +533,9 @@ fn a_repair_takes_only_the_batches_that_were_there() {
     let intact = bench.bytes();
     flip(&bench.sim, 5, 66);
     flip(&bench.sim, 6, 66);
-    bench.log.scrub(&FullSpeed).unwrap();
+    bench.log.scrub(&Unthrottled).unwrap();
 
-    let mut repair = Repair::of(bench.log.damages().remove(0));
+    let mut repair = RangeRepair::new(bench.log.damaged_ranges().remove(0));
     let mut step = |bytes: &[u8]| bench.log.repair(&mut repair, bytes).unwrap();
     let other_epoch = bench.copied(5, 1, &["5"]);
     let other_size = bench.copied(5, 0, &["55", "66"]);
@@ -544,13 +547,13 @@ fn a_repair_takes_only_the_batches_that_were_there() {
         &other_size,
         &[],
     ] {
-        assert_eq!(step(wrong), RepairOutcome::Misfit);
+        assert_eq!(step(wrong), RepairOutcome::Rejected);
     }
 
-    assert_eq!(step(&intact[5 * 72..6 * 72]), RepairOutcome::Partly);
+    assert_eq!(step(&intact[5 * 72..6 * 72]), RepairOutcome::Incomplete);
     assert_eq!(readable(&bench.log), without(5..7));
-    assert_eq!(step(&intact[6 * 72..7 * 72]), RepairOutcome::Wholly);
-    assert_eq!(step(&intact[6 * 72..7 * 72]), RepairOutcome::Gone);
+    assert_eq!(step(&intact[6 * 72..7 * 72]), RepairOutcome::Complete);
+    assert_eq!(step(&intact[6 * 72..7 * 72]), RepairOutcome::RangeGone);
     assert_eq!(readable(&bench.log), without(0..0));
 }
 
@@ -558,19 +561,19 @@ fn a_repair_takes_only_the_batches_that_were_there() {
 fn an_earlier_batch_of_the_same_size_repairs_nothing() {
     let bench = filled();
     flip(&bench.sim, 5, 66);
-    bench.log.scrub(&FullSpeed).unwrap();
+    bench.log.scrub(&Unthrottled).unwrap();
     // As if compaction had removed offset 5 here, and the damaged batch were offset 6.
-    let damage = Damage { end: Offset(7), ..bench.log.damages().remove(0) };
+    let damage = DamagedRange { end_offset: Offset(7), ..bench.log.damaged_ranges().remove(0) };
     let mut quarantine = crate::quarantine::Quarantine::default();
     quarantine.add(&damage);
     bench.log.quarantine.store(Some(std::sync::Arc::new(quarantine)));
-    let repaired = bench.log.repair(&mut Repair::of(damage), &bench.copied(5, 0, &["5"]));
-    assert_eq!(repaired.unwrap(), RepairOutcome::Misfit);
+    let repaired = bench.log.repair(&mut RangeRepair::new(damage), &bench.copied(5, 0, &["5"]));
+    assert_eq!(repaired.unwrap(), RepairOutcome::Rejected);
 }
 
 #[test]
 fn damage_at_the_durable_end_spares_the_batches_after_a_gap() {
-    let cleanup = Cleanup { delete: false, compact: true };
+    let cleanup = CleanupPolicy { delete: false, compact: true };
     let config = || LogConfig { cleanup, ..config() };
     let bench = Bench::new(config());
     bench.copy(0, 0, &["0"]).unwrap();
@@ -583,7 +586,7 @@ fn damage_at_the_durable_end_spares_the_batches_after_a_gap() {
         recovery_point: Offset(1),
         durable_end: Offset(2),
     };
-    bench.log.journal.as_ref().unwrap().mark(marks).unwrap();
+    bench.log.journal.as_ref().unwrap().commit_offsets(marks).unwrap();
     let sim = bench.sim.clone();
     drop(bench);
     sim.disk.crash(CrashLoss::Nothing);
@@ -615,7 +618,7 @@ fn a_lookup_by_time_skips_no_damaged_record() {
 
         let find = || bench.log.offset_for_time(times[1], Offset::MAX);
         assert!(matches!(find(), Err(LogError::Damaged { .. })), "byte {byte}: {:?}", find());
-        bench.dir.examine_suspects(&FullSpeed);
+        bench.dir.scrub_suspect_segments(&Unthrottled);
         assert_eq!(find().unwrap().unwrap().offset, Offset(1), "byte {byte}");
     }
 }

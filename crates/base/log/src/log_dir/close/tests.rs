@@ -9,7 +9,7 @@ use records::{BatchBuilder, Codec, LeaderEpoch, Offset, ProducerEpoch, ProducerI
 use uuid::Uuid;
 
 use super::*;
-use crate::{DurableListener, LogConfig, Origin};
+use crate::{AppendOrigin, DurableListener, LogConfig};
 
 const DATA: &str = "/data";
 const TOPIC: Uuid = Uuid::from_u128(9);
@@ -29,7 +29,8 @@ fn append(sim: &Sim, log: &Log) {
 fn append_in(sim: &Sim, log: &Log, epoch: i32) {
     let mut batch = BatchBuilder::new(Codec::None);
     batch.push(Timestamp(sim.env().clock.wall_ms()), None, Some(b"v"), &[]);
-    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(epoch), Origin::Client).unwrap();
+    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(epoch), AppendOrigin::Client)
+        .unwrap();
 }
 
 /// Creates `count` partitions with one record each, which is durable only in the journal.
@@ -48,7 +49,7 @@ fn check_whole(sim: &Sim, count: usize, end: Offset, story: &str) {
     let dir = open(sim);
     for partition in 0..i32::try_from(count).unwrap() {
         let log = log(&dir, partition);
-        let known = (log.log_end(), log.damages().len());
+        let known = (log.log_end(), log.damaged_ranges().len());
         assert_eq!(known, (end, 0), "{partition} of {count} {story}");
     }
 }
@@ -58,9 +59,9 @@ fn check_whole(sim: &Sim, count: usize, end: Offset, story: &str) {
 struct Order(Mutex<Vec<Arc<str>>>);
 
 impl DurableListener for Order {
-    fn durable(&self, _end: Offset) {}
-    fn failed(&self, _error: &LogError) {}
-    fn rested(&self, log: &Log) {
+    fn on_durable(&self, _end: Offset) {}
+    fn on_sync_failed(&self, _error: &LogError) {}
+    fn on_idle_close(&self, log: &Log) {
         self.0.lock().push(log.dir().to_string_lossy().into());
     }
 }
@@ -93,7 +94,7 @@ fn an_idle_log_takes_appends_until_it_is_synced() {
     for count in [1, INDIVIDUAL_SYNCS_MAX + 1] {
         for nth in 1.. {
             let (sim, dir) = journaled(count);
-            dir.rest_unused();
+            dir.close_idle_logs();
 
             let other = dir.clone();
             let idle = dir.open_logs().remove(0);
@@ -110,7 +111,7 @@ fn an_idle_log_takes_appends_until_it_is_synced() {
                     }
                 }),
             );
-            dir.rest_unused();
+            dir.close_idle_logs();
 
             let ends = Vec::from_iter(dir.open_logs().iter().map(|log| log.log_end()));
             let Some(was_blocked) = *was_blocked.lock() else {
@@ -136,17 +137,17 @@ fn logs_can_be_opened_while_others_are_being_closed() {
     let count = i32::try_from(2 * IDLE_CLOSE_BATCH_MIN + 10).unwrap();
     (0..count).for_each(|partition| append(&sim, &log(&dir, partition)));
     dir.commit_journal().unwrap();
-    dir.rest_unused();
+    dir.close_idle_logs();
     assert_eq!(dir.open_logs().len(), 2 * IDLE_CLOSE_BATCH_MIN + 10, "they were just used");
 
     // While the first batch is being closed, use a log of a later batch.
     let other = dir.clone();
     sim.disk.stall_sync(1, Box::new(move |_| append(&Sim::new(1), &log(&other, count - 1))));
-    dir.rest_unused();
+    dir.close_idle_logs();
     let left = dir.open_logs();
     assert_eq!(left.len(), 1, "the log that was used in the meantime stays open");
     assert_eq!(left[0].log_end(), Offset(2));
-    dir.rest_unused();
+    dir.close_idle_logs();
     assert_eq!(dir.open_logs().len(), 0);
 }
 
@@ -167,19 +168,19 @@ fn a_checkpoint_during_a_close_does_not_release_the_journal() {
             disk.crash(CrashLoss::Everything);
         }),
     );
-    dir.rest_again(&closing);
+    dir.close_log(&closing);
     drop((closing, dir));
 
     let log = log(&open(&sim), 0);
-    assert_eq!((log.log_end(), log.damages().len()), (Offset(1), 0));
+    assert_eq!((log.log_end(), log.damaged_ranges().len()), (Offset(1), 0));
 }
 
 type Close = fn(&LogDir);
 
 /// Few logs and many, closed because they are idle, and without the sync ahead that idle logs get.
 const CLOSES: [(usize, Close); 4] = [
-    (1, LogDir::rest_unused),
-    (INDIVIDUAL_SYNCS_MAX + 1, LogDir::rest_unused),
+    (1, LogDir::close_idle_logs),
+    (INDIVIDUAL_SYNCS_MAX + 1, LogDir::close_idle_logs),
     (1, |dir| dir.close_and_unload(dir.open_logs_with_keys())),
     (INDIVIDUAL_SYNCS_MAX + 1, |dir| dir.close_and_unload(dir.open_logs_with_keys())),
 ];
@@ -189,7 +190,7 @@ const CLOSES: [(usize, Close); 4] = [
 fn a_log_that_cannot_be_closed_is_synced_by_the_next_checkpoint() {
     for (count, close) in CLOSES {
         let (sim, dir) = journaled(count);
-        dir.rest_unused();
+        dir.close_idle_logs();
         // There is no space for index files.
         sim.disk.limit_space(0);
         close(&dir);
@@ -207,10 +208,10 @@ fn a_log_that_cannot_be_closed_is_synced_by_the_next_checkpoint() {
 fn a_close_that_fences_the_directory_keeps_the_journal() {
     for (count, close) in CLOSES {
         let (sim, dir) = journaled(count);
-        dir.rest_unused();
+        dir.close_idle_logs();
         sim.disk.fail_sync(1);
         close(&dir);
-        assert!(dir.fenced().is_some());
+        assert!(dir.fatal_error().is_some());
         // Periodic work continues. It may fail, but must not lose anything.
         let _ = dir.checkpoint();
         let _ = dir.close();
@@ -265,12 +266,16 @@ fn a_sync_without_free_descriptors_is_completed_by_the_next() {
         let held: Vec<_> = (0..300 - count - opened)
             .map_while(|_| sim.disk.open(&path, env::disk::OpenMode::Read).ok())
             .collect();
-        sim.disk.limit_handles(300 / 5 * 3);
+        sim.disk.limit_open_files(300 / 5 * 3);
 
         let failed = dir.checkpoint().is_err();
-        assert!(dir.fenced().is_none(), "{count} logs, {opened} files: {:?}", dir.fenced());
+        assert!(
+            dir.fatal_error().is_none(),
+            "{count} logs, {opened} files: {:?}",
+            dir.fatal_error()
+        );
         drop(held);
-        sim.disk.limit_handles(1000);
+        sim.disk.limit_open_files(1000);
         dir.checkpoint().unwrap();
         drop((logs, dir));
         sim.disk.crash(CrashLoss::Everything);
@@ -326,7 +331,7 @@ fn closing_a_log_removes_the_files_of_deleted_segments() {
     assert!(!left().is_empty(), "the files are removed after a delay");
 
     // Close one log alone, and all others together.
-    dir.rest_again(&logs[0]);
+    dir.close_log(&logs[0]);
     drop(logs);
     dir.close().unwrap();
     assert_eq!(left(), Vec::<String>::new());
@@ -350,7 +355,7 @@ fn a_catalogue_that_keeps_the_journal_overrides_its_older_marks() {
     // Another truncation is newer than the catalogue.
     append(&sim, &log);
     log.sync().unwrap();
-    let marks = |dir: &LogDir| dir.logs.lock().catalogue.get((TOPIC, 0)).unwrap().marks;
+    let marks = |dir: &LogDir| dir.logs.lock().catalogue.get((TOPIC, 0)).unwrap().offsets;
     let restarted = |sim: &Sim| {
         let copy = Sim { disk: Arc::new(sim.disk.duplicate()), ..Sim::new(2) };
         copy.disk.crash(CrashLoss::Nothing);
@@ -372,7 +377,7 @@ fn logs_closed_before_a_failure_can_still_be_read() {
         let (sim, dir) = journaled(2);
         sim.disk.fail_write(nth);
         dir.close_and_unload(dir.open_logs_with_keys());
-        if dir.fenced().is_none() {
+        if dir.fatal_error().is_none() {
             break;
         }
 
@@ -419,7 +424,7 @@ fn closing_a_small_log_writes_no_files() {
                 batch.push(Timestamp(sim.env().clock.wall_ms()), None, Some(&[7; 200]), &[]);
                 let batch = batch.build().unwrap();
                 let epoch = LeaderEpoch(sequence / 2);
-                open_log(dir, n).append_as_leader(&batch, epoch, Origin::Client).unwrap();
+                open_log(dir, n).append_as_leader(&batch, epoch, AppendOrigin::Client).unwrap();
             }
             sim.clock.advance(std::time::Duration::from_secs(1));
             sequence += 1;
@@ -465,11 +470,11 @@ fn a_stop_without_new_records_writes_nothing() {
 
         for epoch in 1..3 {
             let dir = open(&sim);
-            let before = sim.disk.changes();
+            let before = sim.disk.change_count();
             each(&dir, &|log| log.begin_epoch(LeaderEpoch(epoch)).unwrap());
             dir.close().unwrap();
             // The stop removes `.in-use`, and syncs the directory.
-            assert_eq!(sim.disk.changes() - before, 2, "{count} logs, epoch {epoch}");
+            assert_eq!(sim.disk.change_count() - before, 2, "{count} logs, epoch {epoch}");
         }
 
         let dir = open(&sim);
@@ -482,7 +487,7 @@ fn a_stop_without_new_records_writes_nothing() {
         drop(dir);
         sim.disk.crash(CrashLoss::Everything);
         each(&open(&sim), &|log| {
-            let known: Vec<_> = (0..2).map(|offset| log.epoch_of(Offset(offset))).collect();
+            let known: Vec<_> = (0..2).map(|offset| log.epoch_for_offset(Offset(offset))).collect();
             assert_eq!(known, [Some(LeaderEpoch(0)), Some(LeaderEpoch(3))]);
         });
     }
@@ -492,7 +497,7 @@ fn a_stop_without_new_records_writes_nothing() {
 fn no_more_logs_are_opened_while_room_is_being_made() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    sim.disk.limit_handles(60);
+    sim.disk.limit_open_files(60);
     (0..60).for_each(|partition| append(&sim, &log(&dir, partition)));
     sim.disk.stall_syncs(true);
 
@@ -502,7 +507,7 @@ fn no_more_logs_are_opened_while_room_is_being_made() {
             env::thread::yield_now();
         }
         scope.spawn(|| (61..70).for_each(|partition| drop(log(&dir, partition))));
-        env::thread::rest(std::time::Duration::from_millis(200));
+        env::thread::pause(std::time::Duration::from_millis(200));
         let opened = dir.open_count();
         sim.disk.stall_syncs(false);
         opened
@@ -533,10 +538,10 @@ fn a_crash_is_noticed_when_only_a_reopened_relaxed_log_has_changed() {
         let dir = open(&sim);
         assert!(!dir.was_clean());
         assert_eq!(
-            dir.is_unrecovered(TOPIC, 0),
+            dir.needs_recovery(TOPIC, 0),
             keeps_record,
             "the reopened log, with rolls: {rolls}"
         );
-        assert!(dir.resting(TOPIC, 1).is_some(), "the other log needs no recovery");
+        assert!(dir.closed_log_state(TOPIC, 1).is_some(), "the other log needs no recovery");
     }
 }

@@ -14,7 +14,7 @@ fn bench() -> Bench {
     bench.append_times(2, &"x".repeat(90));
     bench.log.sync().unwrap();
     let sizes: Vec<u32> =
-        bench.log.segments.load().iter().map(|segment| segment.extent().size).collect();
+        bench.log.segments.load().iter().map(|segment| segment.end().size).collect();
     assert!(sizes.len() == 2 && sizes.iter().all(|size| (150..200).contains(size)), "{sizes:?}");
     bench
 }
@@ -22,7 +22,7 @@ fn bench() -> Bench {
 fn delete(bench: Bench) -> (Sim, Arc<LogDir>) {
     let Bench { sim, dir, log } = bench;
     drop(log);
-    dir.delete_all("t", TOPIC, &[0]).unwrap();
+    dir.delete_partitions("t", TOPIC, &[0]).unwrap();
     (sim, dir)
 }
 
@@ -37,25 +37,25 @@ fn files_of_a_deleted_partition_shrink_before_they_are_removed() {
     let (sim, dir) = delete(bench());
     assert!(!sim.disk.exists(Path::new("/data/t-0")));
     assert_eq!(doomed(&sim).len(), 1, "the deletion itself removes no files");
-    let before = sim.disk.changes();
-    dir.remove_deleted().unwrap();
+    let before = sim.disk.change_count();
+    dir.remove_deleted_files().unwrap();
     assert_eq!(doomed(&sim), [] as [&Path; 0]);
     // Three steps and the removal for each of two files, and the removal of the directory.
-    assert_eq!(sim.disk.changes() - before, 9);
-    dir.remove_deleted().unwrap();
-    assert_eq!(sim.disk.changes() - before, 9, "nothing is left to remove");
+    assert_eq!(sim.disk.change_count() - before, 9);
+    dir.remove_deleted_files().unwrap();
+    assert_eq!(sim.disk.change_count() - before, 9, "nothing is left to remove");
 }
 
 #[test]
 fn files_of_a_partition_at_rest_shrink_too() {
     let bench = bench();
-    bench.dir.rest_unused();
-    bench.dir.rest_unused();
+    bench.dir.close_idle_logs();
+    bench.dir.close_idle_logs();
     assert!(bench.log.is_closed());
     let (sim, dir) = delete(bench);
-    let before = sim.disk.changes();
-    dir.remove_deleted().unwrap();
-    assert_eq!(sim.disk.changes() - before, 9);
+    let before = sim.disk.change_count();
+    dir.remove_deleted_files().unwrap();
+    assert_eq!(sim.disk.change_count() - before, 9);
 }
 
 /// A reader that got a slice before the deletion can finish reading it.
@@ -64,15 +64,15 @@ fn a_file_that_is_being_read_is_not_truncated() {
     for from in [0, 1] {
         let bench = bench();
         let read =
-            bench.log.try_read(Offset(from)..Offset(from + 1), (1, true), crate::Wait::ForDisk);
+            bench.log.try_read(Offset(from)..Offset(from + 1), (1, true), crate::DiskWait::Allowed);
         let slice = read.unwrap().unwrap();
         let whole = slice.load().unwrap();
         let (sim, dir) = delete(bench);
-        let before = sim.disk.changes();
-        dir.remove_deleted().unwrap();
+        let before = sim.disk.change_count();
+        dir.remove_deleted_files().unwrap();
         assert_eq!(slice.load().unwrap(), whole, "from offset {from}");
         // The file that is being read is removed together with the directory.
-        assert_eq!(sim.disk.changes() - before, 5);
+        assert_eq!(sim.disk.change_count() - before, 5);
     }
 }
 
@@ -82,7 +82,7 @@ fn a_deleted_log_can_still_read_its_active_segment() {
     let bench = bench();
     let log = bench.log.clone();
     let (sim, dir) = delete(bench);
-    dir.remove_deleted().unwrap();
+    dir.remove_deleted_files().unwrap();
     assert!(doomed(&sim).is_empty());
     let slice = log.read(Offset(1), Offset(2), 1, true).unwrap();
     assert_eq!(slice.load().unwrap().len(), 163);
@@ -98,18 +98,18 @@ fn files_are_left_to_the_next_start_after_a_close_or_failure() {
             dir.close().unwrap();
         }
 
-        let before = sim.disk.changes();
-        dir.remove_deleted().unwrap();
-        assert_eq!((sim.disk.changes(), doomed(&sim).len()), (before, 1));
+        let before = sim.disk.change_count();
+        dir.remove_deleted_files().unwrap();
+        assert_eq!((sim.disk.change_count(), doomed(&sim).len()), (before, 1));
 
         drop(dir);
         let dir = LogDir::open(&sim.env(), Path::new("/data"), 1).unwrap();
         assert_eq!(doomed(&sim).len(), 1, "the start itself removes no files");
 
-        let before = sim.disk.changes();
-        dir.remove_deleted().unwrap();
+        let before = sim.disk.change_count();
+        dir.remove_deleted_files().unwrap();
         assert!(doomed(&sim).is_empty());
-        assert_eq!(sim.disk.changes() - before, 9, "the files shrink first");
+        assert_eq!(sim.disk.change_count() - before, 9, "the files shrink first");
     }
 }
 
@@ -135,11 +135,11 @@ fn the_next_start_finishes_a_removal_that_a_crash_interrupted() {
     for changes in 1..=9 {
         let (sim, dir) = delete(bench());
         sim.disk.stop_at(changes);
-        dir.remove_deleted().unwrap_err();
+        dir.remove_deleted_files().unwrap_err();
         drop(dir);
         sim.disk.crash(CrashLoss::Random(changes));
         let dir = LogDir::open(&sim.env(), Path::new("/data"), 1).unwrap();
-        dir.remove_deleted().unwrap();
+        dir.remove_deleted_files().unwrap();
         assert!(doomed(&sim).is_empty(), "stopped at {changes}");
         assert!(!sim.disk.exists(Path::new("/data/t-0")), "stopped at {changes}");
     }
@@ -150,10 +150,10 @@ fn the_next_start_finishes_a_removal_that_a_crash_interrupted() {
 fn a_second_removal_does_not_wait_for_the_first() {
     let (sim, dir) = delete(bench());
     let other = dir.deleted.removal_lock.lock();
-    dir.remove_deleted().unwrap();
+    dir.remove_deleted_files().unwrap();
     assert_eq!(doomed(&sim).len(), 1);
     drop(other);
-    dir.remove_deleted().unwrap();
+    dir.remove_deleted_files().unwrap();
     assert!(doomed(&sim).is_empty());
 }
 
@@ -161,7 +161,7 @@ fn a_second_removal_does_not_wait_for_the_first() {
 #[test]
 fn a_deleted_log_never_reads_the_files_of_a_new_topic_with_its_name() {
     let Bench { sim, dir, log } = bench();
-    dir.delete_all("t", TOPIC, &[0]).unwrap();
+    dir.delete_partitions("t", TOPIC, &[0]).unwrap();
     let config = LogConfig { segment_bytes: 200, ..LogConfig::default() };
     let next = dir.open_log("t", 0, Uuid::from_u128(78), config).unwrap();
     let next = Bench { sim, dir, log: next };
@@ -171,6 +171,6 @@ fn a_deleted_log_never_reads_the_files_of_a_new_topic_with_its_name() {
     let text = String::from_utf8_lossy(&first().unwrap()).into_owned();
     assert!(text.contains("xxx") && !text.contains("yyy"), "{text:?}");
 
-    next.dir.remove_deleted().unwrap();
+    next.dir.remove_deleted_files().unwrap();
     first().unwrap_err();
 }

@@ -8,7 +8,7 @@ use env::sim::{CrashLoss, Sim, SimDisk};
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 use uuid::Uuid;
 
-use crate::{JournalConfig, Log, LogConfig, LogDir, LogError, Origin};
+use crate::{AppendOrigin, JournalConfig, Log, LogConfig, LogDir, LogError};
 
 const PARTITIONS: [(&str, u128); 4] = [("journaled", 1), ("synced", 2), ("rests", 3), ("large", 4)];
 
@@ -33,7 +33,7 @@ fn append(log: &Log, value: &[u8]) {
     let mut batch = BatchBuilder::new(Codec::None);
     batch.push(Timestamp(1), None, Some(value), &[]);
     let batch = batch.build().unwrap();
-    log.append_as_leader(&batch, LeaderEpoch(0), Origin::Client).unwrap();
+    log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client).unwrap();
     log.commit().unwrap();
 }
 
@@ -68,17 +68,17 @@ fn check_all(dir: &LogDir, more: i64, story: &str) {
         let slice = log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap();
         let bytes = slice.load().unwrap();
         assert_eq!(records::batches(&bytes).count(), usize::try_from(3 + more).unwrap());
-        assert!(log.damages().is_empty(), "{story}: {topic}");
+        assert!(log.damaged_ranges().is_empty(), "{story}: {topic}");
     }
 }
 
 /// Counts the disk changes of a start and of the first use of every partition.
 fn changes_of_a_start(killed: &SimDisk) -> u64 {
     let sim = machine(killed.duplicate());
-    let before = sim.disk.changes();
+    let before = sim.disk.change_count();
     let dir = open(&sim);
     check_all(&dir, 0, "with free space");
-    sim.disk.changes() - before
+    sim.disk.change_count() - before
 }
 
 fn fill_at_each_change(loss: CrashLoss) {
@@ -95,7 +95,7 @@ fn fill_at_each_change(loss: CrashLoss) {
             }
         }
         let _ = dir.checkpoint();
-        assert!(dir.fenced().is_none(), "{story}: {:?}", dir.fenced());
+        assert!(dir.fatal_error().is_none(), "{story}: {:?}", dir.fatal_error());
 
         // Kill the process on the full disk, and start it again with free space.
         let again = machine(sim.disk.duplicate());
@@ -103,7 +103,7 @@ fn fill_at_each_change(loss: CrashLoss) {
         check_all(&open(&again), 0, &format!("{story}, again"));
 
         // Alternatively, free space without a restart.
-        sim.disk.free_space();
+        sim.disk.remove_space_limit();
         dir.measure_space();
         check_all(&dir, 0, &story);
         PARTITIONS.iter().for_each(|(topic, _)| append(&open_log(&dir, topic).unwrap(), b"more"));
@@ -131,7 +131,7 @@ fn deletion_works_if_the_disk_was_full_before_the_start() {
         sim.disk.limit_space(0);
         let dir = open(&sim);
         dir.delete_partition("large", 0).unwrap();
-        assert!(dir.fenced().is_none());
+        assert!(dir.fatal_error().is_none());
 
         match open_log(&dir, "journaled") {
             Ok(_) => {}
@@ -139,7 +139,7 @@ fn deletion_works_if_the_disk_was_full_before_the_start() {
             Err(error) => assert!(error.is_full() && loss == CrashLoss::Everything, "{error}"),
         }
 
-        sim.disk.free_space();
+        sim.disk.remove_space_limit();
         dir.measure_space();
         append(&open_log(&dir, "journaled").unwrap(), b"more");
         drop(dir);

@@ -11,7 +11,7 @@ use super::*;
 use crate::catalogue::Catalogue;
 use crate::journal::JournalConfig;
 use crate::testing::{Bench, TOPIC};
-use crate::{LogConfig, LogDir, Origin};
+use crate::{AppendOrigin, LogConfig, LogDir};
 
 /// Older versions wrote the file for logs with this many epochs.
 const MANY: i32 = 12;
@@ -23,7 +23,7 @@ const FILE: &str = "/data/t-0/leader-epoch-checkpoint";
 fn start(sim: Sim) -> Bench {
     let journal = JournalConfig {
         partition_bytes_max: 200,
-        unmarked_bytes_max: 1,
+        unrecorded_bytes_max: 1,
         ..JournalConfig::default()
     };
     let dir = LogDir::open_with(&sim.env(), Path::new("/data"), 1, None, journal).unwrap();
@@ -50,7 +50,7 @@ fn append(bench: &Bench, epoch: i32) {
 
 fn append_value(bench: &Bench, epoch: i32, value: &str) {
     let batch = bench.builder(&[value]).build().unwrap();
-    bench.log.append_as_leader(&batch, LeaderEpoch(epoch), Origin::Client).unwrap();
+    bench.log.append_as_leader(&batch, LeaderEpoch(epoch), AppendOrigin::Client).unwrap();
     bench.log.commit().unwrap();
 }
 
@@ -83,7 +83,7 @@ fn file_epochs(sim: &Sim, epochs: &[(i32, i64)]) {
     catalogue.entry((TOPIC, 0), "t").epochs = None;
     disk.replace(path, &catalogue.encode()).unwrap();
     let epochs = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
-    let epochs = Epochs::from_stored(&epochs.collect::<Vec<_>>()).unwrap();
+    let epochs = LeaderEpochCache::from_stored(&epochs.collect::<Vec<_>>()).unwrap();
     disk.replace(Path::new(FILE), epochs.encode().as_bytes()).unwrap();
 }
 

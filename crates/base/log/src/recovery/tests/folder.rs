@@ -11,8 +11,8 @@ use uuid::Uuid;
 use crate::catalogue::Catalogue;
 use crate::testing::produce;
 use crate::{
-    Candidate, Cleaner, Cleanup, CompactionConfig, FullSpeed, JournalConfig, Log, LogConfig,
-    LogDir, Producers, names,
+    Cleaner, CleanerCandidate, CleanupPolicy, CompactionConfig, JournalConfig, Log, LogConfig,
+    LogDir, ProducerStates, Unthrottled, names,
 };
 
 pub const DATA: &str = "/data";
@@ -42,7 +42,7 @@ pub fn open(dir: &LogDir, topic: &str) -> Result<Arc<Log>, crate::LogError> {
         index_interval_bytes: 160,
         checkpoint_index_bytes: 0,
         retention_ms: None,
-        cleanup: Cleanup { delete: !compact, compact },
+        cleanup: CleanupPolicy { delete: !compact, compact },
         min_cleanable_dirty_ratio: 0.0,
         delete_retention_ms: 0,
         file_delete_delay_ms: 0,
@@ -80,7 +80,7 @@ fn end(log: &Log, producer: i64, committed: bool) {
     // A marker with the time of the clock would make every segment young.
     let time = Timestamp(BEGIN + log.log_end().0 * 100);
     let batch = BatchBuilder::end_txn(end, producer_id, epoch, time).unwrap();
-    log.append_as_leader(&batch, self::epoch(log), crate::Origin::Coordinator).unwrap();
+    log.append_as_leader(&batch, self::epoch(log), crate::AppendOrigin::Coordinator).unwrap();
     log.commit().unwrap();
 }
 
@@ -89,8 +89,14 @@ pub fn compact(sim: &Sim, cleaner: &Cleaner, log: &Arc<Log>) {
     for _ in 0..2 {
         (0..6).for_each(|_| write(log, None, "filler", Some("v")));
         let (topic, log, limit) = ("table".into(), log.clone(), log.log_end());
-        let candidate = Candidate { topic, partition: 0, log, limit, is_sealed_early: false };
-        cleaner.round(vec![candidate], &CompactionConfig::default(), &FullSpeed);
+        let candidate = CleanerCandidate {
+            topic,
+            partition: 0,
+            log,
+            high_watermark: limit,
+            rolls_early: false,
+        };
+        cleaner.compact_next(vec![candidate], &CompactionConfig::default(), &Unthrottled);
         sim.clock.advance(Duration::from_millis(1));
     }
 }
@@ -121,7 +127,7 @@ pub fn written(how: End) -> Sim {
     }
     events.advance_log_start(Offset(12)).unwrap();
     events.apply_retention().unwrap();
-    while events.index_keys(&FullSpeed).unwrap() {}
+    while events.index_keys(&Unthrottled).unwrap() {}
 
     // Compaction removes a transaction that a snapshot has as open.
     write(&table, Some(10), "key0", Some("aborted"));
@@ -131,9 +137,12 @@ pub fn written(how: End) -> Sim {
     sim.clock.advance(Duration::from_millis(table.config().producer_id_expiration_ms));
     table.expire_producers();
     (0..2).for_each(|_| compact(&sim, &Cleaner::open(&env, &dir), &table));
-    let snapshot = env.disk.read(&table.segments.load()[1].sibling(names::SNAPSHOT), u64::MAX);
-    assert!(Producers::decode(&snapshot.unwrap(), 0).unwrap().first_open_transaction().is_some());
-    assert_eq!(table.aborted(Offset::ZERO, table.log_end()).unwrap(), []);
+    let snapshot =
+        env.disk.read(&table.segments.load()[1].path_with_extension(names::SNAPSHOT), u64::MAX);
+    assert!(
+        ProducerStates::decode(&snapshot.unwrap(), 0).unwrap().first_open_transaction().is_some()
+    );
+    assert_eq!(table.aborted_transactions(Offset::ZERO, table.log_end()).unwrap(), []);
     dir.checkpoint().unwrap();
     for key in 0..9 {
         write(&table, None, &format!("more{key}"), None);
@@ -143,9 +152,9 @@ pub fn written(how: End) -> Sim {
     (0..14).for_each(|_| write(&older, None, "a", Some("v")));
     dir.checkpoint().unwrap();
     // Otherwise a replay of the whole journal would repair the batch.
-    damaged.journal.as_ref().unwrap().forget(damaged.log_end()).unwrap();
+    damaged.journal.as_ref().unwrap().forget_segments_below(damaged.log_end()).unwrap();
     assert!(sim.disk.flip_bit(&damaged.segments.load()[0].path(), 135, 1));
-    assert_eq!(damaged.scrub(&FullSpeed).unwrap().found, 1);
+    assert_eq!(damaged.scrub(&Unthrottled).unwrap().new_damaged_ranges, 1);
     dir.save_high_watermarks(|saved| saved.offsets.extend([((id("events"), 0), HIGH_WATERMARK)]))
         .unwrap();
     dir.checkpoint().unwrap();

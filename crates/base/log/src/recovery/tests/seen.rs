@@ -23,7 +23,7 @@ pub fn all(sim: &Sim) -> Vec<String> {
     see("opened", &logs.each_ref().map(|log| log.as_ref().map(|it| it.log_start()..it.log_end())));
     let [Ok(events), Ok(table), Ok(damaged), Ok(older)] = logs else { return lines };
 
-    let damages = damaged.damages().into_iter().map(|it| it.first..it.end);
+    let damages = damaged.damaged_ranges().into_iter().map(|it| it.start_offset..it.end_offset);
     see("quarantined", &damages.collect::<Vec<_>>());
     for log in [&events, &older] {
         see("epochs", &log.epochs.read().entries());
@@ -62,23 +62,23 @@ fn record(batch: &Batch<'_>) -> Option<(i64, String, bool)> {
 /// What a consumer with `read_committed` gets.
 fn committed(log: &Log) -> Seen<Vec<(i64, String, bool)>> {
     let mut at = log.log_start();
-    let end = log.last_stable(log.log_end());
+    let end = log.last_stable_offset(log.log_end());
     let mut found = Vec::new();
     while at < end {
         let slice = log.read(at, end, 200, true)?;
-        let aborted = log.aborted(at, slice.next)?;
+        let aborted = log.aborted_transactions(at, slice.next_offset)?;
         for batch in batches(&slice.load()?) {
             let batch = batch?;
             let header = batch.header;
             let is_aborted = aborted.iter().any(|it| {
                 Some(it.producer_id) == header.producer_id
-                    && (it.first..it.last).contains(&header.base_offset)
+                    && (it.first_offset..it.marker_offset).contains(&header.base_offset)
             });
             found.extend(record(&batch).filter(|_| !is_aborted && !header.attributes.is_control()));
         }
 
-        assert!(slice.next > at, "a read at {at} returns nothing");
-        at = slice.next;
+        assert!(slice.next_offset > at, "a read at {at} returns nothing");
+        at = slice.next_offset;
     }
     Ok(found)
 }
@@ -95,7 +95,7 @@ fn by_time(log: &Log) -> Seen<Vec<Option<i64>>> {
 fn by_key(log: &Log) -> Seen<BTreeSet<i64>> {
     let all = log.log_start()..log.log_end();
     let mut found = BTreeSet::new();
-    for range in log.look_up(b"a", &all, 0..=i64::MAX, Direction::Forward) {
+    for range in log.look_up_key(b"a", &all, 0..=i64::MAX, Direction::Forward) {
         let bytes = log.read(range.start, range.end, usize::MAX, true)?.load()?;
         let records = batches(&bytes).filter_map(|batch| record(&batch.ok()?));
         found.extend(records.filter(|(_, key, _)| key == "a").map(|(offset, ..)| offset));
@@ -112,7 +112,7 @@ fn expired(sim: &Sim, log: &Log) -> Seen<Vec<i64>> {
             retention_ms: Some((now - time).unsigned_abs()),
             ..(*config).clone()
         });
-        Ok(log.expired(Offset::MAX)?.0.0)
+        Ok(log.preview_retention(Offset::MAX)?.0.0)
     };
     times(log).map(up_to).collect()
 }
@@ -125,7 +125,7 @@ fn repeated(log: &Log) -> Seen<Vec<(i64, bool)>> {
     let again = |batch: Batch<'_>| {
         let sent = [&[0; 8], &batch.bytes[8..]].concat();
         let info = produce(log, &sent, log.latest_epoch().unwrap_or_default())?;
-        Ok((info.first.0, info.duplicate))
+        Ok((info.first_offset.0, info.is_duplicate))
     };
     idempotent.map(again).collect()
 }

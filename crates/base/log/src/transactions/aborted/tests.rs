@@ -4,8 +4,12 @@ use super::*;
 
 fn entry(producer: i64, first: i64, last: i64, stable: i64) -> TxnIndexEntry {
     let producer_id = ProducerId(producer);
-    let transaction = AbortedTransaction { producer_id, first: Offset(first), last: Offset(last) };
-    TxnIndexEntry { transaction, stable: Offset(stable) }
+    let transaction = AbortedTransaction {
+        producer_id,
+        first_offset: Offset(first),
+        marker_offset: Offset(last),
+    };
+    TxnIndexEntry { transaction, last_stable_offset: Offset(stable) }
 }
 
 /// Producer 2 begins before producer 1 and ends after it.
@@ -51,7 +55,7 @@ fn a_search_finds_what_overlaps_and_ends_early() {
     let check = |from, to, expected: &[(i64, i64)], is_over| {
         let mut found = Vec::new();
         let ended = collect_aborted(&sample(), Offset(from), Offset(to), &mut found);
-        let found: Vec<_> = found.iter().map(|it| (it.producer_id.0, it.first.0)).collect();
+        let found: Vec<_> = found.iter().map(|it| (it.producer_id.0, it.first_offset.0)).collect();
         assert_eq!((&*found, ended), (expected, is_over), "{from}..{to}");
     };
 

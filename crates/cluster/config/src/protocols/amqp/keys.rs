@@ -1,7 +1,7 @@
 //! The settings of AMQP and STOMP.
 
 use crate::key::ConfigKey;
-use crate::key::Valid::{Any, Range};
+use crate::key::ValidValues::{Any, Range};
 use crate::key::ValueType::{Boolean, Int, List, Long};
 
 const NO_AMQP: &str = "Kafka serves no AMQP or STOMP clients";

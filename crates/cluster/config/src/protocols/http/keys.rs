@@ -1,7 +1,7 @@
 //! The settings of the HTTP front end.
 
 use crate::key::ConfigKey;
-use crate::key::Valid::{Any, Directory, Range};
+use crate::key::ValidValues::{Any, Directory, Range};
 use crate::key::ValueType::{Int, List, String as Text};
 
 const NO_HTTP: &str = "Kafka serves no HTTP";

@@ -1,7 +1,7 @@
 //! The settings of MQTT.
 
 use crate::key::ConfigKey;
-use crate::key::Valid::{Any, Range};
+use crate::key::ValidValues::{Any, Range};
 use crate::key::ValueType::{Boolean, Int, List, Long, String as Text};
 
 const NO_MQTT: &str = "Kafka serves no MQTT clients";

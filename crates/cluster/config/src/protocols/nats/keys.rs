@@ -1,7 +1,7 @@
 //! The settings of NATS and of services.
 
 use crate::key::ConfigKey;
-use crate::key::Valid::{Any, Range};
+use crate::key::ValidValues::{Any, Range};
 use crate::key::ValueType::{Int, List, Long, String as Text};
 
 const NO_NATS: &str = "Kafka serves no NATS clients";

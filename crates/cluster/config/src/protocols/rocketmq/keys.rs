@@ -1,7 +1,7 @@
 //! The settings of the RocketMQ front end, and the defaults of its groups.
 
 use crate::key::ConfigKey;
-use crate::key::Valid::{Any, OneOf, Range};
+use crate::key::ValidValues::{Any, OneOf, Range};
 use crate::key::ValueType::{Boolean, Int, List, String as Text};
 
 const NO_ROCKETMQ: &str = "Kafka serves no RocketMQ clients";

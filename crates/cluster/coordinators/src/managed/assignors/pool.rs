@@ -2,25 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use crate::managed::member::{ManagedMember, Source, Unit, Units};
+use crate::managed::member::{AssignmentUnit, AssignmentUnits, ManagedMember, UnitSource};
 
 /// Topics that have the same subscribers. Most groups have one pool.
 pub(crate) struct TopicPool {
     /// The subscribers, as sorted indexes into the assignor's members.
     pub(crate) member_indexes: Vec<usize>,
     /// The topics, each with its number of partitions.
-    pub(crate) sources: Vec<(Source, i32)>,
+    pub(crate) sources: Vec<(UnitSource, i32)>,
 }
 
 impl TopicPool {
-    pub(super) fn units(&self) -> Vec<Unit> {
+    pub(super) fn units(&self) -> Vec<AssignmentUnit> {
         self.sources.iter().flat_map(|(source, count)| source.clone().units(0..*count)).collect()
     }
 
     /// For each unit, a subscriber that had it before.
     pub(super) fn previous_owners(
         &self,
-        units: &[Unit],
+        units: &[AssignmentUnit],
         previous: &PreviousTargets<'_>,
     ) -> Vec<Option<usize>> {
         units.iter().map(|unit| self.previous_holders(unit, previous).next()).collect()
@@ -29,7 +29,7 @@ impl TopicPool {
     /// The indexes of this pool's subscribers that had `unit` (a partition or task) in their previous target assignment.
     pub(super) fn previous_holders(
         &self,
-        unit: &Unit,
+        unit: &AssignmentUnit,
         previous: &PreviousTargets<'_>,
     ) -> impl Iterator<Item = usize> {
         let member_indexes = previous.get(unit).into_iter().flatten().copied();
@@ -39,7 +39,7 @@ impl TopicPool {
 }
 
 /// The indexes of the members that have each unit in their previous target.
-pub(super) type PreviousTargets<'a> = BTreeMap<&'a Unit, Vec<usize>>;
+pub(super) type PreviousTargets<'a> = BTreeMap<&'a AssignmentUnit, Vec<usize>>;
 
 pub(super) fn index_previous_targets<'a>(members: &[&'a ManagedMember]) -> PreviousTargets<'a> {
     let mut previous = PreviousTargets::new();
@@ -57,7 +57,11 @@ pub(super) fn add_loads(loads: &mut [usize], owners: &[Option<usize>]) {
 }
 
 /// Adds each unit (a partition or task) to the target assignment of its owner, which is an index into `targets`.
-pub(super) fn add_to_targets(targets: &mut [Units], units: &[Unit], owners: &[Option<usize>]) {
+pub(super) fn add_to_targets(
+    targets: &mut [AssignmentUnits],
+    units: &[AssignmentUnit],
+    owners: &[Option<usize>],
+) {
     for (unit, owner) in units.iter().zip(owners) {
         if let Some(member_index) = *owner {
             targets[member_index].insert(unit.clone());

@@ -6,42 +6,42 @@
 use super::balance;
 use super::pool::{PreviousTargets, TopicPool, add_loads, add_to_targets, index_previous_targets};
 use crate::limits;
-use crate::managed::cluster::Rules;
-use crate::managed::member::{ManagedMember, Source, Unit, Units};
+use crate::managed::cluster::ManagedGroupConfig;
+use crate::managed::member::{AssignmentUnit, AssignmentUnits, ManagedMember, UnitSource};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The subtopologies in the active role, each with its number of tasks.
 #[derive(Default)]
 pub(in crate::managed) struct Tasks {
-    pub(in crate::managed) stateful: Vec<(Source, i32)>,
-    pub(in crate::managed) stateless: Vec<(Source, i32)>,
+    pub(in crate::managed) stateful: Vec<(UnitSource, i32)>,
+    pub(in crate::managed) stateless: Vec<(UnitSource, i32)>,
 }
 
 struct StickyAssignment<'a> {
     members: &'a [&'a ManagedMember],
     previous: PreviousTargets<'a>,
     /// The indexes of the members that report local state of each task, the most advanced first.
-    reported_state: BTreeMap<&'a Unit, BTreeSet<(Reverse<i64>, usize)>>,
+    reported_state: BTreeMap<&'a AssignmentUnit, BTreeSet<(Reverse<i64>, usize)>>,
     /// The indexes of the members of each process.
     members_by_process: BTreeMap<&'a str, Vec<usize>>,
     loads: Vec<usize>,
-    targets: Vec<Units>,
+    targets: Vec<AssignmentUnits>,
 }
 
 /// The `sticky` assignor of streams groups. It balances the stateful tasks, then the stateless ones, then the standby copies, and prefers members that have a task's state. Returns the assignment of each of `members`.
 pub(in crate::managed) fn assign_sticky(
     members: &[&ManagedMember],
     tasks: &Tasks,
-    config: &Rules,
-) -> Vec<Units> {
+    config: &ManagedGroupConfig,
+) -> Vec<AssignmentUnits> {
     let mut plan = StickyAssignment {
         members,
         previous: index_previous_targets(members),
         reported_state: BTreeMap::new(),
         members_by_process: BTreeMap::new(),
         loads: vec![0; members.len()],
-        targets: vec![Units::new(); members.len()],
+        targets: vec![AssignmentUnits::new(); members.len()],
     };
 
     for (member_index, member) in members.iter().enumerate() {
@@ -63,8 +63,8 @@ impl<'a> StickyAssignment<'a> {
     }
 
     /// The indexes of the members that have local state of a task, the best candidate first.
-    fn members_with_state(&self, task: &Unit) -> Vec<usize> {
-        let roles = [task.in_role(Source::Standby), Some(task.clone())];
+    fn members_with_state(&self, task: &AssignmentUnit) -> Vec<usize> {
+        let roles = [task.in_role(UnitSource::Standby), Some(task.clone())];
         let previous_holders =
             roles.iter().flatten().filter_map(|unit| self.previous.get(unit)).flatten();
         let reported = self
@@ -77,7 +77,10 @@ impl<'a> StickyAssignment<'a> {
     }
 
     /// Assigns the active tasks of `subtopologies`, each given with its number of tasks. A task stays with its previous owner unless that member is overloaded, and otherwise prefers a member or process that has its state. Returns each task with its owner's index.
-    fn assign_active_tasks(&mut self, subtopologies: &[(Source, i32)]) -> Vec<(Unit, usize)> {
+    fn assign_active_tasks(
+        &mut self,
+        subtopologies: &[(UnitSource, i32)],
+    ) -> Vec<(AssignmentUnit, usize)> {
         let pool = TopicPool {
             member_indexes: (0..self.members.len()).collect(),
             sources: subtopologies.to_vec(),
@@ -124,7 +127,11 @@ impl<'a> StickyAssignment<'a> {
     }
 
     /// Assigns the standby copies of stateful tasks, each given with the index of its active owner. A copy prefers a member that has the task's state, and then the member with the lowest load. No process gets two copies of a task.
-    fn assign_standby_tasks(&mut self, mut tasks: Vec<(Unit, usize)>, config: &Rules) {
+    fn assign_standby_tasks(
+        &mut self,
+        mut tasks: Vec<(AssignmentUnit, usize)>,
+        config: &ManagedGroupConfig,
+    ) {
         let copies = config.standby_replicas.min(self.members_by_process.len().saturating_sub(1));
         let quota = self.fair_load_max(tasks.len() * copies);
         // The members (threads) of each process by load, and the least loaded member of each process.
@@ -172,7 +179,7 @@ impl<'a> StickyAssignment<'a> {
                 self.loads[member_index] += 1;
                 threads.insert((self.loads[member_index], member_index));
                 lightest.extend(threads.first());
-                self.targets[member_index].extend(task.in_role(Source::Standby));
+                self.targets[member_index].extend(task.in_role(UnitSource::Standby));
                 holders.push(member_index);
             }
         }

@@ -3,7 +3,7 @@
 
 use crate::CoordinatorRecord;
 use crate::managed::group::ManagedGroup;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::managed::schema::RecordKey;
 
 fn records_of_kafka() -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
@@ -19,7 +19,7 @@ fn records_of_kafka() -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
 
 #[test]
 fn records_of_kafka_are_read_and_written_back_unchanged() {
-    for kind in [Kind::Consumer, Kind::Share, Kind::Streams] {
+    for kind in [GroupType::Consumer, GroupType::Share, GroupType::Streams] {
         let mut group = None;
         let mut expected = Vec::new();
         for (key, value) in records_of_kafka() {

@@ -6,19 +6,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use records::Offset;
-use records::delivery::Progress;
+use records::delivery::RecordDeliveryState;
 
 use super::super::in_flight::{DeliveryState, InFlightRange};
 use super::super::limits::DIRECT_RECORDS_MAX;
-use super::super::terms::Holder;
-use super::{Queue, is_acquired_by};
+use super::super::terms::ConsumerId;
+use super::{SharePartition, is_acquired_by};
 
-impl Queue {
+impl SharePartition {
     /// The first record at or after `from` that nobody has and that is not done, with its deliveries so far. The log may
     /// not have it yet.
     #[must_use]
-    #[deprecated = "RN:pub:2221277:head:first_available"]
-    pub fn head(&self, from: Offset) -> (Offset, i16) {
+    pub fn first_available(&self, from: Offset) -> (Offset, i16) {
         let ready = self.in_flight.available_from(from).next();
         ready.map_or((self.end_offset.max(from), 0), |run| {
             (run.offsets.start.max(from), run.delivery_count)
@@ -27,16 +26,14 @@ impl Queue {
 
     /// Whether the record at `offset` can become in-flight without exceeding the limit on in-flight records.
     #[must_use]
-    #[deprecated = "RN:pub:7106039:reaches:can_track"]
-    pub fn reaches(&self, offset: Offset) -> bool {
+    pub fn can_track(&self, offset: Offset) -> bool {
         offset < self.end_offset
             || offset - self.end_offset < DIRECT_RECORDS_MAX - self.in_flight.count()
     }
 
     /// Starts to track all records below `end` that were never delivered, as available ones. Returns false, and changes nothing, if that would exceed the limit on in-flight records.
-    #[deprecated = "RN:pub:5540128:open_until:track_until"]
-    pub fn open_until(&mut self, end: Offset) -> bool {
-        let is_within_limit = self.reaches(end - 1);
+    pub fn track_until(&mut self, end: Offset) -> bool {
+        let is_within_limit = self.can_track(end - 1);
         if is_within_limit && end > self.end_offset {
             self.in_flight.insert(InFlightRange {
                 offsets: self.end_offset..end,
@@ -49,11 +46,10 @@ impl Queue {
     }
 
     /// Acquires the record at `offset` for the consumer `holder` with a lock that never expires, and counts the delivery. Returns false if the record is not available, or would exceed the limit on in-flight records.
-    #[deprecated = "RN:pub:5043953:hold:acquire_record"]
-    pub fn hold(&mut self, offset: Offset, holder: &Holder) -> bool {
+    pub fn acquire_record(&mut self, offset: Offset, holder: &ConsumerId) -> bool {
         let offsets = offset..offset.next();
-        let (first_available, deliveries) = self.head(offset);
-        if first_available != offset || !self.reaches(offset) {
+        let (first_available, deliveries) = self.first_available(offset);
+        if first_available != offset || !self.can_track(offset) {
             return false;
         }
 
@@ -61,7 +57,7 @@ impl Queue {
             self.in_flight.take(&offsets);
         } else {
             // The records that this skips become available.
-            self.open_until(offset);
+            self.track_until(offset);
             self.end_offset = offsets.end;
         }
 
@@ -76,7 +72,7 @@ impl Queue {
 
     /// Whether the consumer `holder` has acquired the record at `offset`.
     #[must_use]
-    pub fn is_held_by(&self, offset: Offset, holder: &Holder) -> bool {
+    pub fn is_held_by(&self, offset: Offset, holder: &ConsumerId) -> bool {
         self.in_flight
             .ranges_from(offset)
             .next()
@@ -84,20 +80,23 @@ impl Queue {
     }
 
     /// Marks records as done, even if another consumer has acquired them. Does nothing if they are beyond the limit on in-flight records.
-    #[deprecated = "RN:pub:7804001:finish:mark_done"]
-    pub fn finish(&mut self, offsets: Range<Offset>) {
-        if !self.open_until(offsets.end) {
+    pub fn mark_done(&mut self, offsets: Range<Offset>) {
+        if !self.track_until(offsets.end) {
             return;
         }
         for range in self.in_flight.take(&offsets) {
-            self.record_progress(range.offsets, Progress::Done);
+            self.record_progress(range.offsets, RecordDeliveryState::Done);
         }
     }
 
     /// Makes the records among `offsets` that `holder` has acquired available again. With `counts_as_delivery`, their last delivery is
     /// stored as failed. Otherwise it is taken off their delivery count.
-    #[deprecated = "RN:pub:4706738:put_back:release_records"]
-    pub fn put_back(&mut self, holder: &Holder, offsets: Range<Offset>, counts_as_delivery: bool) {
+    pub fn release_records(
+        &mut self,
+        holder: &ConsumerId,
+        offsets: Range<Offset>,
+        counts_as_delivery: bool,
+    ) {
         let acquired = self
             .in_flight
             .ranges_from(offsets.start)
@@ -110,7 +109,7 @@ impl Queue {
                 let deliveries = if counts_as_delivery {
                     self.record_progress(
                         range.offsets.clone(),
-                        Progress::Failed(range.delivery_count, None),
+                        RecordDeliveryState::Failed(range.delivery_count, None),
                     );
                     range.delivery_count
                 } else {
@@ -125,10 +124,9 @@ impl Queue {
         }
     }
 
-    /// How many records below [`Queue::end_offset`] wait for a consumer, and how many are held.
+    /// How many records below [`SharePartition::end_offset`] wait for a consumer, and how many are held.
     #[must_use]
-    #[deprecated = "RN:pub:7033137:open_counts:in_flight_counts"]
-    pub fn open_counts(&self) -> (i64, i64) {
+    pub fn in_flight_counts(&self) -> (i64, i64) {
         (self.in_flight.count() - self.in_flight.acquired_count(), self.in_flight.acquired_count())
     }
 }

@@ -7,28 +7,34 @@
 use std::time::Duration;
 
 use records::Offset;
-use records::delivery::Progress;
+use records::delivery::RecordDeliveryState;
 
-use super::{Queue, is_acquired_by};
+use super::{SharePartition, is_acquired_by};
 use crate::queue::in_flight::{DeliveryState, InFlightRange};
-use crate::queue::key_order::Line;
+use crate::queue::key_order::OrderingKeyHash;
 use crate::queue::terms::{
-    Allowance, Extension, Holder, Lease, NotHeld, RELEASED_TOKEN, Rules, Verdict,
+    AcknowledgeType, ConsumerId, FetchBudget, Lease, LeaseExtension, NotAcquired, QueueConfig,
+    RELEASED_TOKEN,
 };
 
-impl Queue {
+impl SharePartition {
     /// The record that the driver has to lease or skip next, if the log has one there. That is the first available record, or an earlier one whose ordering key this leader has not read yet.
     #[must_use]
-    #[deprecated = "RN:pub:8876641:candidate:next_lease_candidate"]
-    pub fn candidate(&self, config: &Rules) -> Option<Offset> {
+    pub fn next_lease_candidate(&self, config: &QueueConfig) -> Option<Offset> {
         let is_strict = true;
-        let next = self.next(Offset::ZERO, &Allowance::new(1, is_strict), config)?;
+        let next =
+            self.next_acquirable_offset(Offset::ZERO, &FetchBudget::new(1, is_strict), config)?;
         Some(self.key_order.unknown_keys.first().map_or(next, |unread| next.min(*unread)))
     }
 
-    /// Leases the [`Queue::candidate`] to a consumer, and returns its delivery count. `key_hash` is the hash of its ordering key. `None` if the record has to wait for an earlier one with that key, or if an earlier leader leased it and only its key was missing.
-    pub fn lease(&mut self, key_hash: Option<Line>, lease: &Lease, config: &Rules) -> Option<i16> {
-        let offset = self.candidate(config)?;
+    /// Leases the [`SharePartition::next_lease_candidate`] to a consumer, and returns its delivery count. `key_hash` is the hash of its ordering key. `None` if the record has to wait for an earlier one with that key, or if an earlier leader leased it and only its key was missing.
+    pub fn lease(
+        &mut self,
+        key_hash: Option<OrderingKeyHash>,
+        lease: &Lease,
+        config: &QueueConfig,
+    ) -> Option<i16> {
+        let offset = self.next_lease_candidate(config)?;
         if let Some(key_hash) = key_hash {
             self.key_order.insert(offset, key_hash);
         }
@@ -72,39 +78,40 @@ impl Queue {
         }
 
         let stored_lease = config.stored_hold(lease.token, lease.until);
-        self.unstored_changes
-            .add(range.offsets.clone(), Progress::Failed(range.delivery_count, Some(stored_lease)));
+        self.unstored_changes.add(
+            range.offsets.clone(),
+            RecordDeliveryState::Failed(range.delivery_count, Some(stored_lease)),
+        );
         self.in_flight.insert(range);
         Some(delivery_count)
     }
 
     /// Gives the record that is leased under `token` the new deadline `until`. Every extension except a renewal increments the token. The call may be repeated, because its response can get lost.
-    #[deprecated = "RN:pub:4539835:extend:extend_lease"]
-    pub fn extend(
+    pub fn extend_lease(
         &mut self,
         (offset, token): (Offset, i64),
-        (extension, until): (Extension, Duration),
-        config: &Rules,
-    ) -> Result<(), NotHeld> {
+        (extension, until): (LeaseExtension, Duration),
+        config: &QueueConfig,
+    ) -> Result<(), NotAcquired> {
         let next_token = match extension {
-            Extension::Renew => token,
-            Extension::Replace | Extension::Suspend => token.saturating_add(1),
+            LeaseExtension::Renew => token,
+            LeaseExtension::Replace | LeaseExtension::Suspend => token.saturating_add(1),
         };
-        let range = self.range_at(offset).ok_or(NotHeld(offset))?;
+        let range = self.range_at(offset).ok_or(NotAcquired(offset))?;
         let next_holder = Lease::holder_of(next_token);
         if !is_acquired_by(&Lease::holder_of(token), range) {
             let is_repeated = is_acquired_by(&next_holder, range);
-            return if is_repeated { Ok(()) } else { Err(NotHeld(offset)) };
+            return if is_repeated { Ok(()) } else { Err(NotAcquired(offset)) };
         }
 
         let offsets = offset..offset.next();
         let mut deliveries = range.delivery_count;
         self.record_progress(
             offsets.clone(),
-            Progress::Failed(deliveries, Some(config.stored_hold(next_token, until))),
+            RecordDeliveryState::Failed(deliveries, Some(config.stored_hold(next_token, until))),
         );
         // A suspended delivery does not count under this leader.
-        if extension == Extension::Suspend {
+        if extension == LeaseExtension::Suspend {
             deliveries = (deliveries - 1).max(0);
         }
 
@@ -118,15 +125,14 @@ impl Queue {
     }
 
     /// Acknowledges the record that is leased under `token`. If it is to be delivered again, also stores that the lease has ended.
-    #[deprecated = "RN:pub:9843699:settle_lease:acknowledge_lease"]
-    pub fn settle_lease(
+    pub fn acknowledge_lease(
         &mut self,
         (offset, token): (Offset, i64),
-        ack_type: Verdict,
-        (now, config): (Duration, &Rules),
-    ) -> Result<(), NotHeld> {
+        ack_type: AcknowledgeType,
+        (now, config): (Duration, &QueueConfig),
+    ) -> Result<(), NotAcquired> {
         let offsets = offset..offset.next();
-        self.settle(&Lease::holder_of(token), &[(offsets.clone(), ack_type)], (now, config))?;
+        self.acknowledge(&Lease::holder_of(token), &[(offsets.clone(), ack_type)], (now, config))?;
 
         let (deliveries, until) = match self.range_at(offset) {
             Some(&InFlightRange {
@@ -144,14 +150,17 @@ impl Queue {
         // Stored progress only advances, so a wait without this token would not replace the stored lease.
         self.record_progress(
             offsets,
-            Progress::Failed(deliveries, Some(config.stored_hold(RELEASED_TOKEN, until))),
+            RecordDeliveryState::Failed(
+                deliveries,
+                Some(config.stored_hold(RELEASED_TOKEN, until)),
+            ),
         );
         Ok(())
     }
 
     /// The offsets of the records that `holder` has leased, with their delivery counts.
     #[must_use]
-    pub fn leased_to(&self, holder: &Holder) -> Vec<(Offset, i16)> {
+    pub fn leased_to(&self, holder: &ConsumerId) -> Vec<(Offset, i16)> {
         let ranges =
             self.in_flight.ranges_from(Offset::ZERO).filter(|range| is_acquired_by(holder, range));
         ranges

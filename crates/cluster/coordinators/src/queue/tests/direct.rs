@@ -6,7 +6,7 @@ use records::Offset;
 
 use super::RULES;
 use crate::queue::limits::DIRECT_RECORDS_MAX;
-use crate::queue::{Holder, Queue};
+use crate::queue::{ConsumerId, SharePartition};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
@@ -15,13 +15,13 @@ enum State {
     Done,
 }
 
-fn empty() -> Queue {
-    Queue::restore(Offset::ZERO, &[], Duration::ZERO, &RULES)
+fn empty() -> SharePartition {
+    SharePartition::restore(Offset::ZERO, &[], Duration::ZERO, &RULES)
 }
 
 #[test]
 fn only_finished_records_are_done_also_for_the_next_leader() {
-    let holders: [Holder; 2] = ["a".into(), "b".into()];
+    let holders: [ConsumerId; 2] = ["a".into(), "b".into()];
     for seed in 1..300_u64 {
         let mut random = seed;
         let mut below = |limit: usize| {
@@ -43,11 +43,11 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
 
             match (below(6), model[from]) {
                 (0, _) => {
-                    queue.finish(offsets);
+                    queue.mark_done(offsets);
                     model[places].fill(State::Done);
                 }
                 (1 | 2, _) => {
-                    queue.put_back(&holders[who], offsets, counts);
+                    queue.release_records(&holders[who], offsets, counts);
                     for state in &mut model[places] {
                         if let State::Held(by, count) = *state
                             && by == who
@@ -57,23 +57,29 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
                     }
                 }
                 (_, State::Ready(count)) => {
-                    assert!(queue.hold(offset(from), &holders[who]), "seed {seed}, step {step}");
+                    assert!(
+                        queue.acquire_record(offset(from), &holders[who]),
+                        "seed {seed}, step {step}"
+                    );
                     model[from] = State::Held(who, count + 1);
                 }
-                _ => assert!(!queue.hold(offset(from), &holders[who]), "seed {seed}, step {step}"),
+                _ => assert!(
+                    !queue.acquire_record(offset(from), &holders[who]),
+                    "seed {seed}, step {step}"
+                ),
             }
 
             let head = (from..).find_map(|at| {
                 if let State::Ready(count) = model[at] { Some((offset(at), count)) } else { None }
             });
-            assert_eq!(Some(queue.head(offset(from))), head, "seed {seed}, step {step}");
+            assert_eq!(Some(queue.first_available(offset(from))), head, "seed {seed}, step {step}");
         }
 
         let (start, ranges) = queue.take_changes();
-        let next = Queue::restore(start, &ranges, Duration::ZERO, &RULES);
+        let next = SharePartition::restore(start, &ranges, Duration::ZERO, &RULES);
         for (at, state) in model.iter().enumerate() {
             assert_eq!(
-                next.head(offset(at)).0 != offset(at),
+                next.first_available(offset(at)).0 != offset(at),
                 *state == State::Done,
                 "seed {seed}, record {at}"
             );
@@ -86,19 +92,19 @@ fn no_number_of_deliveries_ends_a_record() {
     let mut queue = empty();
     let holder = "a".into();
     for _ in 0..40_000 {
-        assert!(queue.hold(Offset::ZERO, &holder));
-        queue.put_back(&holder, Offset::ZERO..Offset::MAX, true);
+        assert!(queue.acquire_record(Offset::ZERO, &holder));
+        queue.release_records(&holder, Offset::ZERO..Offset::MAX, true);
     }
-    assert_eq!(queue.head(Offset::ZERO), (Offset::ZERO, i16::MAX));
+    assert_eq!(queue.first_available(Offset::ZERO), (Offset::ZERO, i16::MAX));
 }
 
 #[test]
 fn a_claim_cannot_pass_the_limit_on_open_records() {
     let mut queue = empty();
     let holder = "a".into();
-    assert!(!queue.hold(Offset(DIRECT_RECORDS_MAX), &holder));
-    queue.finish(Offset(DIRECT_RECORDS_MAX)..Offset(DIRECT_RECORDS_MAX + 1));
-    assert_eq!(queue.end(), Offset::ZERO);
-    assert!(queue.hold(Offset(DIRECT_RECORDS_MAX - 1), &holder));
-    assert_eq!(queue.open_counts(), (DIRECT_RECORDS_MAX - 1, 1));
+    assert!(!queue.acquire_record(Offset(DIRECT_RECORDS_MAX), &holder));
+    queue.mark_done(Offset(DIRECT_RECORDS_MAX)..Offset(DIRECT_RECORDS_MAX + 1));
+    assert_eq!(queue.end_offset(), Offset::ZERO);
+    assert!(queue.acquire_record(Offset(DIRECT_RECORDS_MAX - 1), &holder));
+    assert_eq!(queue.in_flight_counts(), (DIRECT_RECORDS_MAX - 1, 1));
 }

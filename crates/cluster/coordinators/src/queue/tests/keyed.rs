@@ -3,10 +3,10 @@
 use proptest::prelude::*;
 use records::Offset;
 use records::delivery::StateOperation::{Delete, Open, Reset, Summarize, Write};
-use records::delivery::{Progress, QueueId, QueueState, StateRange};
+use records::delivery::{QueueId, QueueState, RecordDeliveryState, StateRange};
 
 use super::{ID, Store};
-use crate::queue::keyed::{KeyIndex, name};
+use crate::queue::keyed::{KeyIndex, queue_name};
 
 proptest! {
     #[test]
@@ -18,12 +18,12 @@ proptest! {
         let mut index = KeyIndex::default();
         for (at, key) in records() {
             index.extend([(at, key.as_bytes())].into_iter(), at.next());
-            index.limit(spans_max);
+            index.shrink_to(spans_max);
             prop_assert!(index.span_count() <= spans_max);
         }
         for ((from, _), key) in records().zip(keys.iter().rev()) {
             let truth = records().find(|it| it.0 >= from && it.1 == key).map(|it| it.0);
-            let found = index.next(key, from);
+            let found = index.next_candidate_offset(key, from);
             prop_assert!(truth.is_none() || (Some(from)..=truth).contains(&found));
             prop_assert!(found == truth || spans_max < keys.len());
         }
@@ -34,22 +34,27 @@ proptest! {
 fn the_state_of_a_key_ends_with_its_records_or_with_its_group() {
     let mut store = Store { partitions: 2, ..Store::new() };
     let queues = [("g", "old", 0), ("g", "open", 0), ("g", "old", 1), ("g2", "old", 0)].map(
-        |(group, key, partition)| (name(group, key), QueueState::of(QueueId { partition, ..ID })),
+        |(group, key, partition)| {
+            (queue_name(group, key), QueueState::empty(QueueId { partition, ..ID }))
+        },
     );
     for (name, queue) in &queues {
         assert_eq!(store.ask_as(name, Open, queue.clone()).unwrap().start, Some(Offset::ZERO));
-        store.ask_as(name, Write, queue.clone().starting_at(5)).unwrap();
+        store.ask_as(name, Write, queue.clone().with_encoded_start_offset(5)).unwrap();
     }
 
-    let ranges = vec![StateRange { offsets: Offset(6)..Offset(11), progress: Progress::Done }];
-    store.ask_as(&queues[1].0, Write, QueueState { ranges, ..QueueState::of(ID) }).unwrap();
+    let ranges =
+        vec![StateRange { offsets: Offset(6)..Offset(11), progress: RecordDeliveryState::Done }];
+    store.ask_as(&queues[1].0, Write, QueueState { ranges, ..QueueState::empty(ID) }).unwrap();
     let kept = |store: &mut Store| {
         store.crash();
         queues.clone().map(|(name, it)| store.ask_as(&name, Summarize, it).unwrap().start.is_some())
     };
-    store.ask_as(&name("g", ""), Reset, QueueState::of(ID).starting_at(10)).unwrap();
+    store
+        .ask_as(&queue_name("g", ""), Reset, QueueState::empty(ID).with_encoded_start_offset(10))
+        .unwrap();
     assert_eq!(kept(&mut store), [false, true, true, true]);
 
-    store.ask(Delete, QueueState::of(ID)).unwrap();
+    store.ask(Delete, QueueState::empty(ID)).unwrap();
     assert_eq!(kept(&mut store), [false, false, true, true]);
 }

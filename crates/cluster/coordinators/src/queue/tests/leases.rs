@@ -8,16 +8,19 @@ use records::Offset;
 use records::delivery::{QueueState, StateOperation};
 
 use super::{ID, RULES, Store};
-use crate::queue::{Extension, Lease, NotHeld, Queue, Rules, Verdict};
+use crate::queue::{
+    AcknowledgeType, Lease, LeaseExtension, NotAcquired, QueueConfig, SharePartition,
+};
 
-const PATIENT: Rules = Rules { deliveries_max: i16::MAX, ..RULES };
+const PATIENT: QueueConfig = QueueConfig { deliveries_max: i16::MAX, ..RULES };
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Leases at most `max` records from a log with these keys. Key 0 has no line.
-fn answer(queue: &mut Queue, keys: &[u64], lease: &Lease, max: usize) -> Vec<usize> {
+fn answer(queue: &mut SharePartition, keys: &[u64], lease: &Lease, max: usize) -> Vec<usize> {
     let mut got = Vec::new();
     while got.len() < max
-        && let Some(at) = queue.candidate(&PATIENT).map(|at| usize::try_from(at.0).unwrap())
+        && let Some(at) =
+            queue.next_lease_candidate(&PATIENT).map(|at| usize::try_from(at.0).unwrap())
         && let Some(&key) = keys.get(at)
     {
         got.extend(queue.lease((key > 0).then_some(key), lease, &PATIENT).map(|_| at));
@@ -25,28 +28,31 @@ fn answer(queue: &mut Queue, keys: &[u64], lease: &Lease, max: usize) -> Vec<usi
     got
 }
 
-fn accept(queue: &mut Queue, token: i64, at: usize) -> Result<(), NotHeld> {
+fn accept(queue: &mut SharePartition, token: i64, at: usize) -> Result<(), NotAcquired> {
     let at = Offset(at.try_into().unwrap());
-    queue.settle(
+    queue.acknowledge(
         &Lease::holder_of(token),
-        &[(at..at.next(), Verdict::Accept)],
+        &[(at..at.next(), AcknowledgeType::Accept)],
         (Duration::ZERO, &PATIENT),
     )
 }
 
 /// Stores the queue's changes, and returns the queue of the next leader.
-fn fail_over(queue: &mut Queue, store: &mut Store, rules: &Rules) -> Queue {
+fn fail_over(queue: &mut SharePartition, store: &mut Store, rules: &QueueConfig) -> SharePartition {
     let (start, ranges) = queue.take_changes();
     store.open(0).unwrap();
     store
-        .ask(StateOperation::Write, QueueState { start: Some(start), ranges, ..QueueState::of(ID) })
+        .ask(
+            StateOperation::Write,
+            QueueState { start: Some(start), ranges, ..QueueState::empty(ID) },
+        )
         .unwrap();
     store.crash();
-    Queue::restore(start, &store.open(0).unwrap().ranges, Duration::ZERO, rules)
+    SharePartition::restore(start, &store.open(0).unwrap().ranges, Duration::ZERO, rules)
 }
 
-fn empty() -> (Queue, Store) {
-    (Queue::restore(Offset::ZERO, &[], Duration::ZERO, &PATIENT), Store::new())
+fn empty() -> (SharePartition, Store) {
+    (SharePartition::restore(Offset::ZERO, &[], Duration::ZERO, &PATIENT), Store::new())
 }
 
 proptest! {
@@ -100,17 +106,18 @@ proptest! {
 fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
     let (mut queue, mut store) = empty();
     assert_eq!(answer(&mut queue, &[1, 1], &Lease::new(10, MINUTE, true), 9), [0, 1]);
-    let extend =
-        |queue: &mut Queue, why| queue.extend((Offset::ZERO, 10), (why, 9 * MINUTE), &PATIENT);
-    extend(&mut queue, Extension::Replace).unwrap();
+    let extend = |queue: &mut SharePartition, why| {
+        queue.extend_lease((Offset::ZERO, 10), (why, 9 * MINUTE), &PATIENT)
+    };
+    extend(&mut queue, LeaseExtension::Replace).unwrap();
 
     // The clock of the next leader began two minutes later.
-    let later = Rules { origin: PATIENT.origin.plus_ms(120_000), ..PATIENT };
+    let later = QueueConfig { clock_origin: PATIENT.clock_origin.plus_ms(120_000), ..PATIENT };
     let mut queue = fail_over(&mut queue, &mut store, &later);
     queue.tick(Duration::ZERO, &later);
-    assert_eq!(extend(&mut queue, Extension::Replace), Ok(()));
-    assert_eq!(extend(&mut queue, Extension::Renew), Err(NotHeld(Offset::ZERO)));
-    assert_eq!(accept(&mut queue, 10, 0), Err(NotHeld(Offset::ZERO)));
+    assert_eq!(extend(&mut queue, LeaseExtension::Replace), Ok(()));
+    assert_eq!(extend(&mut queue, LeaseExtension::Renew), Err(NotAcquired(Offset::ZERO)));
+    assert_eq!(accept(&mut queue, 10, 0), Err(NotAcquired(Offset::ZERO)));
 
     let next = Lease::new(20, 60 * MINUTE, true);
     assert_eq!(answer(&mut queue, &[1, 1, 2], &next, 9), [2]);
@@ -125,9 +132,11 @@ fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
 fn a_suspended_delivery_does_not_count() {
     let (mut queue, _) = empty();
     for token in 1..9 {
-        assert_eq!(queue.candidate(&RULES), Some(Offset::ZERO));
+        assert_eq!(queue.next_lease_candidate(&RULES), Some(Offset::ZERO));
         assert_eq!(queue.lease(None, &Lease::new(token, MINUTE, false), &RULES), Some(1));
-        queue.extend((Offset::ZERO, token), (Extension::Suspend, MINUTE), &RULES).unwrap();
+        queue
+            .extend_lease((Offset::ZERO, token), (LeaseExtension::Suspend, MINUTE), &RULES)
+            .unwrap();
         queue.tick(MINUTE, &RULES);
     }
 }

@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use records::Offset;
-use records::delivery::{Progress, QueueState, StateOperation};
+use records::delivery::{QueueState, RecordDeliveryState, StateOperation};
 
 use super::{ID, RULES, Store};
-use crate::queue::{Allowance, Holder, Queue, Rules, Verdict};
+use crate::queue::{AcknowledgeType, ConsumerId, FetchBudget, QueueConfig, SharePartition};
 
 const BATCH: i64 = 4;
 const LOG_END: i64 = 120;
@@ -31,7 +31,7 @@ enum Bug {
 /// What is known about a record.
 #[derive(Default)]
 struct Seen {
-    held: Option<(Holder, Duration)>,
+    held: Option<(ConsumerId, Duration)>,
     not_before: Duration,
     count: i16,
     /// The failed deliveries and the final verdict that this leader knows of, and those that are confirmed.
@@ -44,7 +44,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn fail(&mut self, now: Duration, rules: &Rules) {
+    fn fail(&mut self, now: Duration, rules: &QueueConfig) {
         let is_last = self.count >= rules.deliveries_max;
         (self.held, self.known) = (None, (self.count, is_last));
         self.not_before = now + rules.backoff * (1 << (self.count - 1));
@@ -55,10 +55,10 @@ impl Seen {
 struct World {
     random: u64,
     bug: Option<Bug>,
-    rules: Rules,
+    rules: QueueConfig,
     now: Duration,
     store: Store,
-    queue: Queue,
+    queue: SharePartition,
     /// The epochs of the leader.
     opened: QueueState,
     late: Vec<QueueState>,
@@ -83,23 +83,27 @@ impl World {
     }
 
     /// The rules that the engine gets.
-    fn given(&self) -> Rules {
+    fn given(&self) -> QueueConfig {
         match self.bug {
-            Some(Bug::LocksEndEarly) => Rules { lock: self.rules.lock / 3, ..self.rules },
-            Some(Bug::NoBackoff) => Rules { backoff: Duration::ZERO, ..self.rules },
+            Some(Bug::LocksEndEarly) => {
+                QueueConfig { lock_duration: self.rules.lock_duration / 3, ..self.rules }
+            }
+            Some(Bug::NoBackoff) => QueueConfig { backoff: Duration::ZERO, ..self.rules },
             _ => self.rules,
         }
     }
 
-    fn fetch(&mut self, who: &Holder) -> Checked {
+    fn fetch(&mut self, who: &ConsumerId) -> Checked {
         let limit = 1 + self.below(6);
         let is_strict = self.below(2) == 0;
-        let mut allowance = Allowance::new(limit, is_strict);
+        let mut allowance = FetchBudget::new(limit, is_strict);
         let rules = self.given();
         let mut cursor = Offset::ZERO;
         let mut got = Vec::new();
-        while let Some(from) =
-            self.queue.next(cursor, &allowance, &rules).filter(|it| it.0 < LOG_END)
+        while let Some(from) = self
+            .queue
+            .next_acquirable_offset(cursor, &allowance, &rules)
+            .filter(|it| it.0 < LOG_END)
         {
             cursor = Offset((from.0 / BATCH + 1) * BATCH);
             if self.seen.contains_key(&from.0) {
@@ -119,32 +123,39 @@ impl World {
             ensure(self.now >= seen.not_before, "retried early")?;
             ensure(seen.known.0 < count && count <= seen.count + 1, "wrong count")?;
             ensure(count < rules.deliveries_max || total == 1, "last delivery in company")?;
-            seen.held = Some((who.clone(), self.now + self.rules.lock));
+            seen.held = Some((who.clone(), self.now + self.rules.lock_duration));
             seen.count = count;
         }
 
         let held: i64 = self.seen.values().map(|seen| i64::from(seen.held.is_some())).sum();
-        ensure(held <= rules.held_max, "too many locks")
+        ensure(held <= rules.acquired_max, "too many locks")
     }
 
-    fn holds(&self, who: &Holder, at: i64) -> bool {
+    fn holds(&self, who: &ConsumerId, at: i64) -> bool {
         self.seen.get(&at).and_then(|seen| seen.held.as_ref()).is_some_and(|held| held.0 == *who)
     }
 
-    fn settle(&mut self, who: &Holder, offsets: Range<i64>, verdict: Verdict) -> Checked {
+    fn settle(
+        &mut self,
+        who: &ConsumerId,
+        offsets: Range<i64>,
+        verdict: AcknowledgeType,
+    ) -> Checked {
         let settlement = (Offset(offsets.start)..Offset(offsets.end), verdict);
-        let counts = self.queue.settle(who, &[settlement], (self.now, &self.given())).is_ok();
+        let counts = self.queue.acknowledge(who, &[settlement], (self.now, &self.given())).is_ok();
         ensure(counts == offsets.clone().all(|at| self.holds(who, at)), "wrong answer")?;
         for (_, seen) in self.seen.range_mut(offsets).filter(|_| counts) {
             match verdict {
-                Verdict::Renew => seen.held = Some((who.clone(), self.now + self.rules.lock)),
-                Verdict::Release => seen.fail(self.now, &self.rules),
-                Verdict::Accept => {
+                AcknowledgeType::Renew => {
+                    seen.held = Some((who.clone(), self.now + self.rules.lock_duration))
+                }
+                AcknowledgeType::Release => seen.fail(self.now, &self.rules),
+                AcknowledgeType::Accept => {
                     seen.held = None;
                     seen.known.1 = true;
                     seen.is_accepted = true;
                 }
-                Verdict::Reject => {
+                AcknowledgeType::Reject => {
                     seen.held = None;
                     seen.known.1 = true;
                     seen.may_die = true;
@@ -154,7 +165,7 @@ impl World {
         Ok(())
     }
 
-    fn lose_locks(&mut self, which: impl Fn(&(Holder, Duration)) -> bool) {
+    fn lose_locks(&mut self, which: impl Fn(&(ConsumerId, Duration)) -> bool) {
         let lost = self.seen.values_mut().filter(|seen| seen.held.as_ref().is_some_and(&which));
         lost.for_each(|seen| seen.fail(self.now, &self.rules));
     }
@@ -179,7 +190,7 @@ impl World {
         }
 
         if self.bug != Some(Bug::FailedWritesAreForgotten) {
-            self.queue.keep_changes(&change.ranges);
+            self.queue.restore_changes(&change.ranges);
         }
         self.late.push(change);
     }
@@ -188,13 +199,13 @@ impl World {
         if self.bug != Some(Bug::LetterBeforeTheWrite) {
             self.write(false);
         }
-        for dead in self.queue.dead().collect::<Vec<_>>() {
+        for dead in self.queue.dead_ranges().collect::<Vec<_>>() {
             for (_, seen) in self.seen.range_mut(each(&dead.offsets)).filter(|_| !fails) {
                 ensure(seen.may_die, "a healthy record was given up")?;
                 seen.has_letter = true;
             }
             if !fails || self.bug == Some(Bug::DoneBeforeTheLetter) {
-                self.queue.dead_lettered(&dead.offsets);
+                self.queue.mark_dead_lettered(&dead.offsets);
             }
         }
         Ok(())
@@ -204,18 +215,20 @@ impl World {
         self.opened = self.store.open(self.opened.leader_epoch.0 + 1).unwrap();
         for range in &mut self.opened.ranges {
             range.progress = match (self.bug, range.progress) {
-                (Some(Bug::CountsAreNotRestored), Progress::Failed(_, hold)) => {
-                    Progress::Failed(0, hold)
+                (Some(Bug::CountsAreNotRestored), RecordDeliveryState::Failed(_, hold)) => {
+                    RecordDeliveryState::Failed(0, hold)
                 }
-                (Some(Bug::WaitsAreNotRestored), Progress::Failed(count, _)) => {
-                    Progress::Failed(count, None)
+                (Some(Bug::WaitsAreNotRestored), RecordDeliveryState::Failed(count, _)) => {
+                    RecordDeliveryState::Failed(count, None)
                 }
-                (Some(Bug::DeadIsRestoredAsDone), Progress::Dead(_)) => Progress::Done,
+                (Some(Bug::DeadIsRestoredAsDone), RecordDeliveryState::Dead(_)) => {
+                    RecordDeliveryState::Done
+                }
                 (_, progress) => progress,
             };
         }
 
-        self.queue = Queue::restore(
+        self.queue = SharePartition::restore(
             self.opened.start.unwrap_or_default(),
             &self.opened.ranges,
             self.now,
@@ -230,18 +243,18 @@ impl World {
     }
 
     fn step(&mut self) -> Checked {
-        let who: Holder = self.below(3).to_string().into();
+        let who: ConsumerId = self.below(3).to_string().into();
         let fails = self.below(3) == 0;
         match self.below(24) {
             0..5 => self.fetch(&who)?,
             5..15 => {
-                let from = self.below(self.queue.end().0 + 1);
+                let from = self.below(self.queue.end_offset().0 + 1);
                 let first = (from..LOG_END).find(|at| self.holds(&who, *at)).unwrap_or(from);
                 let verdict = match self.below(6) {
-                    0 => Verdict::Reject,
-                    1 => Verdict::Renew,
-                    2 => Verdict::Release,
-                    _ => Verdict::Accept,
+                    0 => AcknowledgeType::Reject,
+                    1 => AcknowledgeType::Renew,
+                    2 => AcknowledgeType::Release,
+                    _ => AcknowledgeType::Accept,
                 };
                 let end = first + 1 + self.below(3);
                 self.settle(&who, first..end, verdict)?;
@@ -253,7 +266,7 @@ impl World {
             21 => self.store.crash(),
             22 => self.fail_over(),
             _ => {
-                self.queue.abandon(&who, self.now, &self.given());
+                self.queue.release_all(&who, self.now, &self.given());
                 self.lose_locks(|held| held.0 == who);
             }
         }
@@ -262,13 +275,13 @@ impl World {
 
     /// Without further faults, a consumer that accepts everything empties the queue.
     fn finish(&mut self) -> Checked {
-        let who = Holder::from("last");
+        let who = ConsumerId::from("last");
         for _ in 0..LOG_END {
             self.pass(100);
             self.fetch(&who)?;
-            for at in each(&(self.queue.start()..self.queue.end())) {
+            for at in each(&(self.queue.start_offset()..self.queue.end_offset())) {
                 if self.holds(&who, at) {
-                    self.settle(&who, at..at + 1, Verdict::Accept)?;
+                    self.settle(&who, at..at + 1, AcknowledgeType::Accept)?;
                 }
             }
 
@@ -285,15 +298,16 @@ impl World {
 }
 
 fn run(seed: u64, bug: Option<Bug>) -> Checked {
-    let rules = Rules { held_max: 14, backoff: Duration::from_secs(seed % 2 * 8), ..RULES };
+    let rules =
+        QueueConfig { acquired_max: 14, backoff: Duration::from_secs(seed % 2 * 8), ..RULES };
     let mut world = World {
         random: seed,
         bug,
         rules,
         now: Duration::ZERO,
         store: Store::new(),
-        queue: Queue::restore(Offset::ZERO, &[], Duration::ZERO, &rules),
-        opened: QueueState::of(ID),
+        queue: SharePartition::restore(Offset::ZERO, &[], Duration::ZERO, &rules),
+        opened: QueueState::empty(ID),
         late: Vec::new(),
         seen: (0..LOG_END)
             .filter(|at| at / BATCH % 5 != 2)

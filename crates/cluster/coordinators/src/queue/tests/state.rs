@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use records::delivery::StateOperation::{Delete, Open, Reset, Summarize, Write};
-use records::delivery::{Progress, QueueId, QueueState, StateError};
+use records::delivery::{QueueId, QueueState, RecordDeliveryState, StateError};
 use records::{Offset, Timestamp};
 
 use super::{ID, Store};
@@ -17,16 +17,16 @@ fn a_new_leader_a_reset_and_a_deletion_fence_writers() {
     assert_eq!(store.ask(Write, old), Err(StateError::FencedLeader));
     assert_eq!(store.open(1), Err(StateError::FencedLeader));
 
-    store.ask(Write, new.clone().starting_at(9)).unwrap();
-    store.ask(Reset, QueueState::of(ID).starting_at(3)).unwrap();
+    store.ask(Write, new.clone().with_encoded_start_offset(9)).unwrap();
+    store.ask(Reset, QueueState::empty(ID).with_encoded_start_offset(3)).unwrap();
     assert_eq!(store.ask(Write, new), Err(StateError::FencedState));
 
     let reset = store.open(2).unwrap();
     assert_eq!(reset.start, Some(Offset(3)));
-    store.ask(Delete, QueueState::of(ID)).unwrap();
+    store.ask(Delete, QueueState::empty(ID)).unwrap();
     assert_eq!(store.ask(Write, reset.clone()), Err(StateError::FencedState));
 
-    store.ask(Reset, QueueState::of(ID)).unwrap();
+    store.ask(Reset, QueueState::empty(ID)).unwrap();
     assert_eq!(store.ask(Write, reset), Err(StateError::FencedState));
 }
 
@@ -35,8 +35,9 @@ fn a_partition_that_is_added_later_starts_at_its_beginning() {
     let mut store = Store { partitions: 2, ..Store::new() };
     store.open(0).unwrap();
     store.partitions = 3;
-    let mut start =
-        |partition| store.ask(Open, QueueState::of(QueueId { partition, ..ID })).map(|it| it.start);
+    let mut start = |partition| {
+        store.ask(Open, QueueState::empty(QueueId { partition, ..ID })).map(|it| it.start)
+    };
     assert_eq!(
         [1, 2, 3].map(&mut start),
         [Ok(None), Ok(Some(Offset(0))), Err(StateError::UnknownPartition)]
@@ -46,10 +47,10 @@ fn a_partition_that_is_added_later_starts_at_its_beginning() {
 #[test]
 fn checkpoints_keep_the_log_short_and_idle_queues_until_their_topic_is_gone() {
     let mut store = Store { partitions: 2, ..Store::new() };
-    let idle = QueueState::of(QueueId { partition: 1, ..ID }).starting_at(77);
+    let idle = QueueState::empty(QueueId { partition: 1, ..ID }).with_encoded_start_offset(77);
     store.ask(Reset, idle.clone()).unwrap();
     for start in 0..1_000 {
-        store.ask(Write, QueueState::of(ID).starting_at(start)).unwrap();
+        store.ask(Write, QueueState::empty(ID).with_encoded_start_offset(start)).unwrap();
         assert!(store.log.len() < 30);
     }
 
@@ -65,7 +66,7 @@ fn checkpoints_keep_the_log_short_and_idle_queues_until_their_topic_is_gone() {
 #[test]
 fn a_record_that_is_cut_short_changes_nothing() {
     let mut store = Store::new();
-    store.ask(Reset, QueueState::of(ID).starting_at(3)).unwrap();
+    store.ask(Reset, QueueState::empty(ID).with_encoded_start_offset(3)).unwrap();
     let first = store.log[0].clone();
     let value = first.value.unwrap();
     (0..value.len()).for_each(|len| store.shard.replay(&first.key, Some(&value[..len])));
@@ -77,8 +78,8 @@ proptest! {
     fn ranges_keep_the_highest_progress_of_each_record(
         steps in prop::collection::vec((0..30_i64, 0..10_i64, 0..4_usize, 0..8_i64), 0..20),
     ) {
-        let held = Progress::Failed(1, Some(super::RULES.stored_hold(7, std::time::Duration::ZERO)));
-        let kinds = [Progress::Failed(1, None), held, Progress::Dead(1), Progress::Done];
+        let held = RecordDeliveryState::Failed(1, Some(super::RULES.stored_hold(7, std::time::Duration::ZERO)));
+        let kinds = [RecordDeliveryState::Failed(1, None), held, RecordDeliveryState::Dead(1), RecordDeliveryState::Done];
         let (mut ledger, mut model) = (ProgressRanges::default(), std::collections::BTreeMap::new());
         for (first, len, kind, start) in steps {
             ledger.add(Offset(first)..Offset(first + len), kinds[kind]);
@@ -89,7 +90,7 @@ proptest! {
             }
         }
         model.retain(|at, _| Some(Offset(*at)) >= ledger.start());
-        let done = model.values().filter(|it| **it == Progress::Done).count();
+        let done = model.values().filter(|it| **it == RecordDeliveryState::Done).count();
         prop_assert_eq!(usize::try_from(ledger.done_count()), Ok(done));
         let ranges = ledger.ranges();
         prop_assert_eq!(ledger.len(), ranges.len() + ranges.iter().filter(|it| it.progress == held).count());
@@ -104,10 +105,13 @@ fn more_ranges_than_a_record_holds_outlast_a_crash_within_a_checkpoint() {
     use records::delivery::StateRange;
 
     let mut store = Store::new();
-    let name = crate::queue::anchored::name(1, 0);
-    let opened = store.ask_as(&name, Open, QueueState::of(ID)).unwrap().starting_at(0);
-    let done =
-        |it: i64| StateRange { offsets: Offset(it)..Offset(it + 1), progress: Progress::Done };
+    let name = crate::queue::anchored::queue_name(1, 0);
+    let opened =
+        store.ask_as(&name, Open, QueueState::empty(ID)).unwrap().with_encoded_start_offset(0);
+    let done = |it: i64| StateRange {
+        offsets: Offset(it)..Offset(it + 1),
+        progress: RecordDeliveryState::Done,
+    };
     let ranges = Vec::from_iter((1..120_000).step_by(2).map(done));
     let mut earlier = Vec::new();
     while earlier.len() <= store.log.len() {
@@ -121,16 +125,16 @@ fn more_ranges_than_a_record_holds_outlast_a_crash_within_a_checkpoint() {
     for log in [store.log.clone(), [&earlier, &store.log[store.log.len() - 2..][..1]].concat()] {
         store.log = log;
         store.crash();
-        assert!(store.ask_as(&name, Open, QueueState::of(ID)).unwrap().ranges == ranges);
+        assert!(store.ask_as(&name, Open, QueueState::empty(ID)).unwrap().ranges == ranges);
     }
 }
 
 #[test]
 fn a_sweep_leaves_only_the_queues_that_exist() {
-    let mut store = Store { shard: super::StateShard::new(8 << 20), ..Store::new() };
-    store.ask(Reset, QueueState::of(ID).starting_at(77)).unwrap();
+    let mut store = Store { shard: super::ShareStateShard::new(8 << 20), ..Store::new() };
+    store.ask(Reset, QueueState::empty(ID).with_encoded_start_offset(77)).unwrap();
     for topic in (1..1_000u128).map(u128::to_be_bytes) {
-        store.ask(Reset, QueueState::of(QueueId { topic, ..ID })).unwrap();
+        store.ask(Reset, QueueState::empty(QueueId { topic, ..ID })).unwrap();
     }
 
     for checkpoint in [Some(1), Some(1), None] {
@@ -139,5 +143,5 @@ fn a_sweep_leaves_only_the_queues_that_exist() {
         store.append(effects);
     }
     store.crash();
-    assert_eq!(store.ask(Summarize, QueueState::of(ID)).unwrap().start, Some(Offset(77)));
+    assert_eq!(store.ask(Summarize, QueueState::empty(ID)).unwrap().start, Some(Offset(77)));
 }

@@ -7,7 +7,7 @@ use crate::request::{
     CommitOffsets, CommitPartition, CommitTopic, GroupRequest, HeartbeatRequest, JoinRequest,
     SyncRequest,
 };
-use crate::{GroupConfig, GroupReply, Token};
+use crate::{GroupConfig, GroupReply, RequestToken};
 use records::{LeaderEpoch, Offset, Timestamp};
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ fn stable_groups(shard: &mut GroupShard) -> Vec<(String, Vec<String>)> {
                 random: u128::try_from(group * MEMBERS + member).unwrap(),
             });
             tokens += 1;
-            let _ = shard.handle(now, Timestamp(0), Token(tokens), request);
+            let _ = shard.handle(now, Timestamp(0), RequestToken(tokens), request);
         }
         groups.push((group_id, Vec::new()));
     }
@@ -88,7 +88,7 @@ fn stable_groups(shard: &mut GroupShard) -> Vec<(String, Vec<String>)> {
         };
         for id in ids {
             tokens += 1;
-            let _ = shard.handle(now, Timestamp(6_000), Token(tokens), request(id));
+            let _ = shard.handle(now, Timestamp(6_000), RequestToken(tokens), request(id));
         }
     }
     groups
@@ -113,7 +113,7 @@ fn a_thousand_groups_of_ten_members_commit_every_second() {
         for (group_id, ids) in &groups {
             for (partition, id) in (0_i32..).zip(ids) {
                 let request = commit(group_id, id, 1, partition);
-                let effects = shard.handle(now, wall, Token(second), request);
+                let effects = shard.handle(now, wall, RequestToken(second), request);
                 assert_eq!(effects.records.len(), 1);
 
                 let request = GroupRequest::Heartbeat(HeartbeatRequest {
@@ -122,8 +122,11 @@ fn a_thousand_groups_of_ten_members_commit_every_second() {
                     instance_id: None,
                     generation: 1,
                 });
-                let effects = shard.handle(now, wall, Token(second), request);
-                assert_eq!(effects.replies, [(Token(second), GroupReply::Heartbeat(Ok(())))]);
+                let effects = shard.handle(now, wall, RequestToken(second), request);
+                assert_eq!(
+                    effects.replies,
+                    [(RequestToken(second), GroupReply::Heartbeat(Ok(())))]
+                );
             }
         }
     }

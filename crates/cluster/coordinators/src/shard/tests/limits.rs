@@ -5,7 +5,7 @@ use crate::group::protocol::Protocol;
 use crate::request::{
     Assignment, CommitOffsets, CommitPartition, CommitTopic, GroupRequest, JoinRequest, SyncRequest,
 };
-use crate::{Effects, GroupConfig, GroupError, GroupReply, Token, limits};
+use crate::{Effects, GroupConfig, GroupError, GroupReply, RequestToken, limits};
 use records::{LeaderEpoch, Offset, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ fn config() -> GroupConfig {
 }
 
 fn handle(shard: &mut GroupShard, token: u64, request: GroupRequest) -> Effects {
-    let effects = shard.handle(Duration::from_secs(1), Timestamp(1_000), Token(token), request);
+    let effects =
+        shard.handle(Duration::from_secs(1), Timestamp(1_000), RequestToken(token), request);
     shard.check();
     effects
 }
@@ -52,7 +53,8 @@ fn member_ids_given_out_are_limited_and_expire() {
     };
     for n in 0..limits::PENDING_MEMBERS_MAX {
         let n = u64::try_from(n).unwrap();
-        let effects = shard.handle(Duration::ZERO, Timestamp(0), Token(n), pending(n.into()));
+        let effects =
+            shard.handle(Duration::ZERO, Timestamp(0), RequestToken(n), pending(n.into()));
         assert_eq!(join_error(&effects), Some(GroupError::MemberIdRequired), "{n}");
     }
 
@@ -109,7 +111,7 @@ fn an_assignment_too_large_for_the_log_is_refused_and_the_group_tries_again() {
 
     let effects = handle(&mut shard, 2, sync(1, limits::RECORDS_BYTES_MAX));
     let expected = GroupReply::Sync(Err(GroupError::UnknownServerError));
-    assert_eq!(effects.replies, [(Token(2), expected)]);
+    assert_eq!(effects.replies, [(RequestToken(2), expected)]);
     assert!(effects.records.is_empty());
 
     let again = JoinRequest { member_id: joined.member_id.to_string(), ..join(1, 10) };
@@ -188,9 +190,9 @@ fn a_replay_counts_what_it_leaves_out() {
     shard.replay(&crate::schema::group_key("g"), Some(&[0, 9]), None);
     shard.replay(&crate::schema::group_key("g"), None, None);
 
-    let replayed = shard.replayed();
+    let replayed = shard.replay_counts();
     assert_eq!((replayed.applied, replayed.skipped, replayed.malformed), (1, 1, 3));
-    shard.loaded(Duration::ZERO);
+    shard.finish_loading(Duration::ZERO);
     shard.check();
     assert_eq!(shard.group_count(), 0);
 }
@@ -213,5 +215,5 @@ fn nothing_is_answered_from_a_shard_that_is_not_loaded() {
     };
     let effects = handle(&mut shard, 2, GroupRequest::Sync(sync));
     let refused = GroupReply::Sync(Err(GroupError::RebalanceInProgress));
-    assert_eq!(effects.replies, [(Token(2), refused)]);
+    assert_eq!(effects.replies, [(RequestToken(2), refused)]);
 }

@@ -5,11 +5,12 @@ mod scale;
 pub(super) mod text;
 
 use super::script::START;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::managed::{
-    Cluster, Description, Heartbeat, HeartbeatReply, Refused, Rules, TopicShape, Topics,
+    AssignorTopicInfo, Cluster, DetailedGroupError, Heartbeat, HeartbeatReply, ManagedGroupConfig,
+    ManagedGroupDescription, Topics,
 };
-use crate::{CoordinatorRecord, GroupConfig, GroupReply, GroupRequest, GroupShard, Token};
+use crate::{CoordinatorRecord, GroupConfig, GroupReply, GroupRequest, GroupShard, RequestToken};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use std::time::Duration;
 pub(super) struct TestCluster {
     version: u64,
     sizes: BTreeMap<String, i32>,
-    pub(super) rules: Rules,
+    pub(super) rules: ManagedGroupConfig,
 }
 
 pub(super) fn topic_id(name: &str) -> [u8; 16] {
@@ -44,7 +45,7 @@ impl Cluster for TestCluster {
         Arc::new(self.clone())
     }
 
-    fn rules(&self, _: &str, _: Kind) -> Rules {
+    fn group_config(&self, _: &str, _: GroupType) -> ManagedGroupConfig {
         self.rules.clone()
     }
 }
@@ -54,15 +55,15 @@ impl Topics for TestCluster {
         self.version
     }
 
-    fn shape(&self, name: &str) -> Option<TopicShape> {
-        Some(TopicShape { id: topic_id(name), partitions: *self.sizes.get(name)? })
+    fn topic_info(&self, name: &str) -> Option<AssignorTopicInfo> {
+        Some(AssignorTopicInfo { id: topic_id(name), partitions: *self.sizes.get(name)? })
     }
 
-    fn name(&self, id: [u8; 16]) -> Option<Arc<str>> {
+    fn topic_name(&self, id: [u8; 16]) -> Option<Arc<str>> {
         Some(topic_name(id)).filter(|name| self.sizes.contains_key(name)).map(Arc::from)
     }
 
-    fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
+    fn topic_names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
         Box::new(self.sizes.keys().map(String::as_str))
     }
 }
@@ -88,16 +89,16 @@ impl Driver {
 
     fn restart(&mut self) {
         let shard = super::load(&GroupConfig::default(), &self.log, self.now);
-        self.shard = shard.in_cluster(Arc::new(self.cluster.clone()));
+        self.shard = shard.with_cluster(Arc::new(self.cluster.clone()));
     }
 
     fn ask(&mut self, request: GroupRequest) -> GroupReply {
-        let mut effects = self.shard.handle(self.now, START, Token(0), request);
+        let mut effects = self.shard.handle(self.now, START, RequestToken(0), request);
         self.log.append(&mut effects.records);
         effects.replies.pop().expect("nothing is parked").1
     }
 
-    fn beat(&mut self, heartbeat: Heartbeat) -> Result<HeartbeatReply, Refused> {
+    fn beat(&mut self, heartbeat: Heartbeat) -> Result<HeartbeatReply, DetailedGroupError> {
         match self.ask(GroupRequest::ManagedHeartbeat(Box::new(heartbeat))) {
             GroupReply::ManagedHeartbeat(outcome) => outcome,
             other => panic!("{other:?}"),
@@ -109,7 +110,7 @@ impl Driver {
         self.log.extend(self.shard.tick(self.now, START).records);
     }
 
-    fn describe(&self, kind: Kind) -> Option<Description> {
+    fn describe(&self, kind: GroupType) -> Option<ManagedGroupDescription> {
         self.shard.describe_managed("g", kind).ok()
     }
 }

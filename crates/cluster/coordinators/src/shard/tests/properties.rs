@@ -10,7 +10,7 @@ use crate::request::{
     SyncRequest, TopicPartitions,
 };
 use crate::schema::{self, GroupMetadata, Key};
-use crate::{CoordinatorRecord, Effects, GroupConfig, GroupError, GroupReply, Token};
+use crate::{CoordinatorRecord, Effects, GroupConfig, GroupError, GroupReply, RequestToken};
 use proptest::prelude::*;
 use records::{LeaderEpoch, Offset, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,7 +132,7 @@ struct World {
     now: Duration,
     tokens: u64,
     /// Unanswered requests, each with its group, and the generation if it is a sync.
-    waiting: BTreeMap<Token, (usize, i32)>,
+    waiting: BTreeMap<RequestToken, (usize, i32)>,
     seen: [Seen; 2],
 }
 
@@ -191,7 +191,7 @@ impl World {
             Op::Wait { ms } => self.wait(Duration::from_millis(*ms)),
             Op::Restart => self.restart(),
             Op::TopicDeleted { topic } => {
-                let effects = self.shard.topics_deleted(&[(TOPICS[*topic], None)]);
+                let effects = self.shard.remove_deleted_topics(&[(TOPICS[*topic], None)]);
                 self.take(effects);
             }
             Op::JoinAll { protocols, rebalance } => {
@@ -233,7 +233,7 @@ impl World {
             | Op::Delete => {
                 let (request, generation) = self.request(group, op);
                 self.tokens += 1;
-                let token = Token(self.tokens);
+                let token = RequestToken(self.tokens);
                 self.waiting.insert(token, (group, generation));
                 let effects = self.shard.handle(self.now, self.wall(), token, request);
                 self.take(effects);

@@ -5,14 +5,14 @@ use super::managed::{TestCluster, text};
 use super::show::{self, long, short};
 use super::subscription;
 use crate::group::protocol::Protocol;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::managed::{ShareChange, ShareTopic, Topics};
 use crate::request::{
     Assignment, CommitOffsets, CommitPartition, CommitTopic, DeleteOffsets, FetchOffsets,
     GroupRequest, HeartbeatRequest, JoinRequest, LeaveRequest, LeavingMember, ListFilter,
     SyncRequest, TopicPartitions,
 };
-use crate::{CoordinatorRecord, Effects, GroupConfig, GroupReply, GroupShard, Token};
+use crate::{CoordinatorRecord, Effects, GroupConfig, GroupReply, GroupShard, RequestToken};
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -52,8 +52,8 @@ fn reload(config: &GroupConfig, log: &[Logged], now: Duration) -> GroupShard {
         }
     }
 
-    assert_eq!(shard.replayed().malformed, 0, "a record of ours cannot be read");
-    shard.loaded(now);
+    assert_eq!(shard.replay_counts().malformed, 0, "a record of ours cannot be read");
+    shard.finish_loading(now);
     shard
 }
 
@@ -151,7 +151,7 @@ impl Script {
             }
             "compact" => self.compact(),
             "fail" => {
-                for (token, reply) in self.shard.failed() {
+                for (token, reply) in self.shard.close_after_failure() {
                     self.show_reply(&mut out, token, &reply);
                 }
             }
@@ -162,14 +162,14 @@ impl Script {
                 self.log.push(Logged::Marker(producer, is_committed));
             }
             "topic-deleted" => {
-                let effects = self.shard.topics_deleted(&[(words.next().unwrap(), None)]);
+                let effects = self.shard.remove_deleted_topics(&[(words.next().unwrap(), None)]);
                 self.show(&mut out, effects);
             }
             _ => {
                 let group = words.next().unwrap_or("").to_owned();
                 let request = self.request(command, &group, &Words(words.collect()));
                 self.tokens += 1;
-                let token = Token(self.tokens);
+                let token = RequestToken(self.tokens);
                 let effects = self.shard.handle(self.now, self.wall(), token, request);
                 let answered = effects.replies.iter().any(|(t, _)| *t == token);
                 self.show(&mut out, effects);
@@ -253,7 +253,7 @@ impl Script {
         self.now = until;
     }
 
-    fn show_reply(&self, out: &mut String, token: Token, reply: &GroupReply) {
+    fn show_reply(&self, out: &mut String, token: RequestToken, reply: &GroupReply) {
         let label = if token.0 == self.tokens { String::new() } else { format!("[{}] ", token.0) };
         writeln!(out, "{label}{}", show::reply(reply)).unwrap();
     }
@@ -287,9 +287,9 @@ impl Script {
         let managed =
             |kind| GroupRequest::ManagedHeartbeat(Box::new(text::heartbeat(kind, group, words)));
         match command {
-            "consumer" => managed(Kind::Consumer),
-            "share" => managed(Kind::Share),
-            "streams" => managed(Kind::Streams),
+            "consumer" => managed(GroupType::Consumer),
+            "share" => managed(GroupType::Share),
+            "streams" => managed(GroupType::Streams),
             "share-topics" => {
                 let id = super::managed::topic_id;
                 let change = match (words.get("add"), words.get("remove")) {
@@ -306,7 +306,7 @@ impl Script {
                 let mut protocols = parse_protocols(words.get("protocols").unwrap_or("range(t)"));
                 if let Some(owned) = words.get("owns") {
                     protocols[0].metadata =
-                        text::owning(&["t"], &text::parse_units(Kind::Consumer, owned));
+                        text::owning(&["t"], &text::parse_units(GroupType::Consumer, owned));
                 }
                 if words.get("id").is_none() {
                     self.random += 1;
@@ -340,7 +340,7 @@ impl Script {
                         let (member, assignment) = share.split_once('>').unwrap();
                         let assignment = match assignment.strip_prefix('=') {
                             Some(units) => {
-                                text::to_assignment(&text::parse_units(Kind::Consumer, units))
+                                text::to_assignment(&text::parse_units(GroupType::Consumer, units))
                                     .into()
                             }
                             None => Arc::from(assignment.as_bytes()),
@@ -370,7 +370,7 @@ impl Script {
                 GroupRequest::List(ListFilter {
                     states: split("states"),
                     types: split("types"),
-                    has_interests: false,
+                    includes_subscriptions: false,
                 })
             }
             "commit" => GroupRequest::CommitOffsets(CommitOffsets {
@@ -387,7 +387,7 @@ impl Script {
                     .partitions()
                     .map(parse_commit)
                     .map(|topic| CommitTopic {
-                        topic_id: self.cluster.shape(&topic.topic).map(|shape| shape.id),
+                        topic_id: self.cluster.topic_info(&topic.topic).map(|shape| shape.id),
                         ..topic
                     })
                     .collect(),

@@ -2,7 +2,7 @@
 
 use super::managed::text;
 use crate::managed::schema::RecordKey;
-use crate::reply::{FetchedTopic, Joined, TopicResult};
+use crate::reply::{FetchedTopic, JoinResponse, TopicResult};
 use crate::schema::{self, GroupMetadata, Key};
 use crate::{CommittedOffset, CoordinatorRecord, GroupError, GroupReply};
 use records::{LeaderEpoch, Timestamp};
@@ -57,7 +57,7 @@ fn assignment(bytes: &[u8]) -> String {
         .map_or_else(|| String::from_utf8_lossy(bytes).into_owned(), |units| text::units(&units))
 }
 
-fn joined(joined: &Joined) -> String {
+fn joined(joined: &JoinResponse) -> String {
     let mut line = format!(
         "generation={} type={} protocol={} leader={} member={}",
         joined.generation,

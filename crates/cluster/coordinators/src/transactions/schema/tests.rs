@@ -1,9 +1,11 @@
 //! The formats against bytes that Kafka 4.3.1's own generated classes wrote, and against nonsense. Kafka 4.4.0
 //! has the same schemas.
 
-use super::{Key, Phase, Producer, State, decode, decode_key, encode, encode_key};
-use crate::schema::Malformed;
-use crate::transactions::state::{Start, Starts, TopicPartition};
+use super::{
+    Key, Producer, TransactionMetadata, TransactionPhase, decode, decode_key, encode, encode_key,
+};
+use crate::schema::MalformedRecord;
+use crate::transactions::state::{TopicPartition, TransactionStart, TransactionStarts};
 use proptest::prelude::*;
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use std::collections::BTreeSet;
@@ -38,17 +40,22 @@ const fn producer(id: i64, epoch: i16) -> Producer {
     Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) }
 }
 
-fn aborting(version: usize) -> State {
+fn aborting(version: usize) -> TransactionMetadata {
     let marker = producer(4_000, 32_767);
     let partitions = [("orders", 0), ("orders", 7), ("__consumer_offsets", 49)];
     let partitions = partitions.map(|(topic, number)| (topic.into(), number)).into();
-    State {
+    TransactionMetadata {
         producer: if version == 1 { producer(5_000, 0) } else { marker },
-        previous: (version == 1).then_some(producer(4_000, 32_766)),
+        previous_producer: (version == 1).then_some(producer(4_000, 32_766)),
         timeout_ms: 60_000,
-        phase: Phase::Ending { committed: false, marker, partitions, starts: Starts::new() },
+        phase: TransactionPhase::Ending {
+            committed: false,
+            marker,
+            partitions,
+            starts: TransactionStarts::new(),
+        },
         started: Timestamp(1_700_000_000_001),
-        losses: 0,
+        election_checksum: 0,
         updated: Timestamp(1_700_000_000_002),
         version: if version == 1 { 2 } else { 0 },
     }
@@ -60,7 +67,7 @@ fn keys_are_kafkas() {
     assert_eq!(decode_key(&bytes(KEY)), Ok(Key::TransactionalId("grüße".to_owned())));
     assert_eq!(decode_key(&[0, 1, 7]), Ok(Key::Unknown(1)));
     assert_eq!(decode_key(&[0xff, 0xff]), Ok(Key::Unknown(-1)));
-    assert_eq!(decode_key(&[0, 0, 0xff, 0xff]), Err(Malformed::InvalidLength));
+    assert_eq!(decode_key(&[0, 0, 0xff, 0xff]), Err(MalformedRecord::InvalidLength));
 }
 
 #[test]
@@ -68,19 +75,26 @@ fn both_versions_are_read() {
     for version in [0, 1] {
         assert_eq!(decode(&bytes(ABORTING[version])), Ok(aborting(version)), "{version}");
         let empty = decode(&bytes(EMPTY[version])).unwrap();
-        assert_eq!((empty.producer, empty.phase), (producer(4_000, 5), Phase::Empty));
-        assert_eq!(empty.previous, None, "{version}: anybody may have asked for this epoch");
+        assert_eq!((empty.producer, empty.phase), (producer(4_000, 5), TransactionPhase::Empty));
+        assert_eq!(
+            empty.previous_producer, None,
+            "{version}: anybody may have asked for this epoch"
+        );
     }
     let two_phases = decode(&bytes(TWO_PHASES)).unwrap();
     assert_eq!(two_phases.producer, producer(5_000, 9));
-    assert_eq!(two_phases.phase, Phase::Ended { committed: true }, "there are no markers to write");
+    assert_eq!(
+        two_phases.phase,
+        TransactionPhase::Ended { committed: true },
+        "there are no markers to write"
+    );
 }
 
 /// Without our own field, Kafka would have written the same, but for the order of the topics.
 #[test]
 fn values_are_kafkas() {
     let mut state = aborting(1);
-    let Phase::Ending { partitions, .. } = &mut state.phase else { panic!("{state:?}") };
+    let TransactionPhase::Ending { partitions, .. } = &mut state.phase else { panic!("{state:?}") };
     partitions.retain(|(topic, _)| &**topic == "orders");
     let mut expected = bytes(ABORTING[1]);
     let topics = 17;
@@ -112,12 +126,12 @@ fn impossible_values_are_refused() {
         bytes[at] = byte;
         decode(&bytes).unwrap_err()
     };
-    assert_eq!(with(1, 2), Malformed::UnknownVersion(2));
-    assert_eq!(with(2, 0x80), Malformed::OutOfRange, "producer id");
-    assert_eq!(with(10, 0x80), Malformed::OutOfRange, "epoch");
+    assert_eq!(with(1, 2), MalformedRecord::UnknownVersion(2));
+    assert_eq!(with(2, 0x80), MalformedRecord::OutOfRange, "producer id");
+    assert_eq!(with(10, 0x80), MalformedRecord::OutOfRange, "epoch");
 
     for state in [6, 7, 0x80] {
-        assert_eq!(with(16, state), Malformed::OutOfRange, "state");
+        assert_eq!(with(16, state), MalformedRecord::OutOfRange, "state");
     }
 }
 
@@ -125,9 +139,9 @@ fn impossible_values_are_refused() {
 fn a_billion_partitions_are_not_allocated() {
     let mut value = bytes(ABORTING[0]);
     value[17..21].copy_from_slice(&1_000_000_000_i32.to_be_bytes());
-    assert_eq!(decode(&value), Err(Malformed::Truncated));
+    assert_eq!(decode(&value), Err(MalformedRecord::Truncated));
     value[17..21].copy_from_slice(&(-2_i32).to_be_bytes());
-    assert_eq!(decode(&value), Err(Malformed::InvalidLength));
+    assert_eq!(decode(&value), Err(MalformedRecord::InvalidLength));
 }
 
 fn any_producer() -> impl Strategy<Value = Producer> {
@@ -170,24 +184,24 @@ proptest! {
         version in 0..=i8::MAX,
     ) {
         let phase = match phase {
-            0 => Phase::Empty,
-            1 => Phase::Ongoing { partitions },
+            0 => TransactionPhase::Empty,
+            1 => TransactionPhase::Ongoing { partitions },
             2 => {
-                let start = |(offset, epoch): (i64, Option<i32>)| Start { offset: Offset(offset), epoch: epoch.map(LeaderEpoch) };
+                let start = |(offset, epoch): (i64, Option<i32>)| TransactionStart { offset: Offset(offset), epoch: epoch.map(LeaderEpoch) };
                 let known = partitions.iter().zip(starts);
                 let starts = known.filter_map(|(at, it)| Some((at.clone(), start(it?)))).collect();
-                Phase::Ending { committed, marker: it, partitions, starts }
+                TransactionPhase::Ending { committed, marker: it, partitions, starts }
             }
-            _ => Phase::Ended { committed },
+            _ => TransactionPhase::Ended { committed },
         };
-        let next = next.filter(|id| matches!(phase, Phase::Ending { .. }) && *id != it.id.0);
-        let state = State {
+        let next = next.filter(|id| matches!(phase, TransactionPhase::Ending { .. }) && *id != it.id.0);
+        let state = TransactionMetadata {
             producer: next.map_or(it, |id| producer(id, 0)),
-            previous,
+            previous_producer: previous,
             timeout_ms,
             phase,
             started: Timestamp(times[0]),
-            losses: 0,
+            election_checksum: 0,
             updated: Timestamp(times[1]),
             version,
         };

@@ -3,10 +3,10 @@
 use super::{
     Availability, Context, TransactionEntry, TransactionShard, state_record, transaction_timeout,
 };
-use crate::schema::cursor::Malformed;
+use crate::schema::cursor::MalformedRecord;
 use crate::shard::ReplayCounts;
 use crate::transactions::schema::{self, Key};
-use crate::transactions::state::Phase;
+use crate::transactions::state::TransactionPhase;
 use records::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,13 +24,12 @@ impl TransactionShard {
 
     /// The counts so far.
     #[must_use]
-    #[deprecated = "RN:pub:4533264:replayed:replay_counts"]
-    pub fn replayed(&self) -> ReplayCounts {
+    pub fn replay_counts(&self) -> ReplayCounts {
         self.replayed
     }
 
     /// Decodes and applies one record of `__transaction_state`. A `value` of `None` is a tombstone. Returns false if the key has an unknown version.
-    fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, Malformed> {
+    fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, MalformedRecord> {
         let Key::TransactionalId(id) = schema::decode_key(key)? else { return Ok(false) };
         match value {
             Some(value) => {
@@ -55,38 +54,36 @@ impl TransactionShard {
         id: &str,
     ) -> impl Iterator<Item = &crate::transactions::state::TopicPartition> {
         let open = self.entries.get(id).and_then(|entry| match &entry.state.phase {
-            Phase::Ongoing { partitions } => Some(partitions),
-            Phase::Empty | Phase::Ending { .. } | Phase::Ended { .. } => None,
+            TransactionPhase::Ongoing { partitions } => Some(partitions),
+            TransactionPhase::Empty
+            | TransactionPhase::Ending { .. }
+            | TransactionPhase::Ended { .. } => None,
         });
         open.into_iter().flatten()
     }
 
-    /// [`State::losses`](crate::transactions::State::losses) of an id.
+    /// [`TransactionMetadata::election_checksum`](crate::transactions::State::losses) of an id.
     #[must_use]
-    #[deprecated = "RN:pub:963649:losses_of:election_checksum_of"]
-    pub fn losses_of(&self, id: &str) -> i64 {
-        self.entries.get(id).map_or(0, |entry| entry.state.losses)
+    pub fn election_checksum_of(&self, id: &str) -> i64 {
+        self.entries.get(id).map_or(0, |entry| entry.state.election_checksum)
     }
 
     /// A value that distinguishes the open transaction of `id` from its earlier and later ones.
     #[must_use]
-    #[deprecated = "RN:pub:2070999:mark_of:transaction_token"]
-    pub fn mark_of(&self, id: &str) -> (u64, records::Timestamp) {
+    pub fn transaction_token(&self, id: &str) -> (u64, records::Timestamp) {
         self.entries.get(id).map_or((0, records::Timestamp::NONE), |entry| {
             (entry.write_sequence, entry.state.started)
         })
     }
 
     /// Records that an unclean election has discarded the end of the replayed log. The first request or tick then fences every producer.
-    #[deprecated = "RN:pub:6115816:recovered:mark_log_truncated"]
-    pub fn recovered(&mut self) {
+    pub fn mark_log_truncated(&mut self) {
         self.has_lost_records = true;
     }
 
     /// Ends the replay. From now on the shard takes requests. The effects of the next request or tick have the
     /// transactions whose markers may be missing.
-    #[deprecated = "RN:pub:5416139:loaded:finish_loading"]
-    pub fn loaded(&mut self, now: Duration) {
+    pub fn finish_loading(&mut self, now: Duration) {
         self.availability = Availability::Loaded(now);
     }
 
@@ -102,18 +99,18 @@ impl TransactionShard {
 
             let state = &entry.state;
             let remaining = match state.phase {
-                Phase::Ongoing { .. } => {
+                TransactionPhase::Ongoing { .. } => {
                     remaining_time(transaction_timeout(state), state.started, context.wall_time)
                 }
-                Phase::Empty | Phase::Ended { .. } => {
+                TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
                     remaining_time(self.config.expiration_of(id), state.updated, context.wall_time)
                 }
-                Phase::Ending { .. } => {
+                TransactionPhase::Ending { .. } => {
                     context
                         .effects
-                        .endings
+                        .marker_writes
                         .extend(entry.start_marker_write(id, &mut self.last_write_sequence));
-                    context.effects.barrier = true;
+                    context.effects.awaits_earlier_appends = true;
                     continue;
                 }
             };

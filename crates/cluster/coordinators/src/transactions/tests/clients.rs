@@ -154,8 +154,8 @@ impl World {
             Doing::Init { known } => TransactionRequest::Init(InitRequest {
                 transactional_id,
                 timeout_ms: 10_000,
-                known,
-                fresh: None,
+                current_producer: known,
+                unused_producer_id: None,
             }),
             Doing::Adding { place, .. } => {
                 TransactionRequest::AddPartitions(AddPartitionsRequest {
@@ -164,7 +164,7 @@ impl World {
                     partitions: vec![partition(i32::try_from(place).unwrap())],
                     version,
                     verify_only: false,
-                    losses: Vec::new(),
+                    unclean_elections: Vec::new(),
                 })
             }
             Doing::Ending { commit, .. } => TransactionRequest::End(EndRequest {
@@ -173,8 +173,8 @@ impl World {
                 commit,
                 version,
                 starts: Default::default(),
-                checked: None,
-                fresh: None,
+                checked_transaction: None,
+                unused_producer_id: None,
             }),
             Doing::Idle | Doing::Open { .. } | Doing::Dead => return,
         };

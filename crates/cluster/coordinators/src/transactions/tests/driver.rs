@@ -2,11 +2,12 @@
 
 use super::{Producer, TopicPartition, load, partition};
 use crate::transactions::{
-    AddPartitionsRequest, EndRequest, Ending, InitRequest, ListRequest, MarkersWritten, Start,
-    Starts, TransactionConfig, TransactionDescription, TransactionEffects, TransactionError,
-    TransactionList, TransactionReply, TransactionRequest, TransactionShard,
+    AddPartitionsRequest, EndRequest, InitRequest, ListRequest, MarkerWrite, MarkersWritten,
+    TransactionConfig, TransactionDescription, TransactionEffects, TransactionError,
+    TransactionList, TransactionReply, TransactionRequest, TransactionShard, TransactionStart,
+    TransactionStarts,
 };
-use crate::{CoordinatorRecord, Token};
+use crate::{CoordinatorRecord, RequestToken};
 use records::{ProducerId, Timestamp};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub(super) struct Driver {
     pub(super) shard: TransactionShard,
     pub(super) log: Vec<CoordinatorRecord>,
     /// Transactions whose markers are not written.
-    pub(super) endings: Vec<Ending>,
+    pub(super) endings: Vec<MarkerWrite>,
     pub(super) now: Duration,
     /// The last producer id that was given out.
     pub(super) ids: i64,
@@ -42,16 +43,16 @@ impl Driver {
         START.plus_ms(i64::try_from(self.now.as_millis()).unwrap())
     }
 
-    fn take(&mut self, effects: TransactionEffects) -> Vec<(Token, TransactionReply)> {
+    fn take(&mut self, effects: TransactionEffects) -> Vec<(RequestToken, TransactionReply)> {
         self.log.extend(effects.records);
-        self.endings.extend(effects.endings);
+        self.endings.extend(effects.marker_writes);
         effects.replies
     }
 
     pub(super) fn handle(&mut self, request: TransactionRequest) -> TransactionReply {
-        let effects = self.shard.handle(self.now, self.wall(), Token(7), request);
+        let effects = self.shard.handle(self.now, self.wall(), RequestToken(7), request);
         let mut replies = self.take(effects);
-        assert_eq!((replies.len(), replies[0].0), (1, Token(7)));
+        assert_eq!((replies.len(), replies[0].0), (1, RequestToken(7)));
         replies.remove(0).1
     }
 
@@ -80,8 +81,8 @@ impl Driver {
             TransactionRequest::Init(InitRequest {
                 transactional_id: transactional_id.to_owned(),
                 timeout_ms,
-                known,
-                fresh,
+                current_producer: known,
+                unused_producer_id: fresh,
             })
         });
         let TransactionReply::Init(answer) = reply else { panic!("{reply:?}") };
@@ -105,7 +106,7 @@ impl Driver {
             partitions: partitions.iter().copied().map(partition).collect(),
             version,
             verify_only,
-            losses: Vec::new(),
+            unclean_elections: Vec::new(),
         });
         let reply = self.handle(request);
         let TransactionReply::AddPartitions(answer) = reply else { panic!("{reply:?}") };
@@ -133,8 +134,9 @@ impl Driver {
 
     pub(super) fn end(&mut self, producer: Producer, commit: bool, version: i8) -> Answer {
         // The first record in partition 0 is the only one.
-        let start = Start { offset: records::Offset(7), epoch: Some(records::LeaderEpoch(3)) };
-        let starts = Starts::from_iter((version < 2).then_some((partition(0), start)));
+        let start =
+            TransactionStart { offset: records::Offset(7), epoch: Some(records::LeaderEpoch(3)) };
+        let starts = TransactionStarts::from_iter((version < 2).then_some((partition(0), start)));
         let reply = self.handle_with_id(|fresh| {
             TransactionRequest::End(EndRequest {
                 transactional_id: "x".to_owned(),
@@ -142,18 +144,18 @@ impl Driver {
                 commit,
                 version,
                 starts: starts.clone(),
-                checked: None,
-                fresh,
+                checked_transaction: None,
+                unused_producer_id: fresh,
             })
         });
         let TransactionReply::End(answer) = reply else { panic!("{reply:?}") };
         answer
     }
 
-    pub(super) fn report(&mut self, ending: &Ending, partitions: Vec<TopicPartition>) {
+    pub(super) fn report(&mut self, ending: &MarkerWrite, partitions: Vec<TopicPartition>) {
         let reply = self.handle(TransactionRequest::MarkersWritten(MarkersWritten {
             transactional_id: ending.transactional_id.clone(),
-            ending: ending.number,
+            write_sequence: ending.sequence,
             partitions,
         }));
         assert_eq!(reply, TransactionReply::MarkersWritten);

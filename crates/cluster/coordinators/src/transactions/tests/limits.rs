@@ -6,7 +6,7 @@ use crate::transactions::{
     GATEWAY_PREFIX, IdPattern, ListRequest, TransactionConfig, TransactionError, TransactionReply,
     TransactionRequest, TransactionShard,
 };
-use crate::{CoordinatorRecord, Token};
+use crate::{CoordinatorRecord, RequestToken};
 use records::{ProducerId, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,10 +113,10 @@ fn the_ids_of_gateways_take_no_room_and_expire_early() {
     let config = TransactionConfig { ids_max: 1, ..TransactionConfig::default() };
     let mut driver = Driver::new(config, Vec::new());
     driver.init_with(&format!("{GATEWAY_PREFIX}1"), 5_000, None).unwrap();
-    assert!(driver.shard.has_room_for("x", None));
+    assert!(driver.shard.has_capacity_for("x", None));
     driver.init(None).unwrap();
     driver.restart(0);
-    assert!(driver.shard.has_room_for(&format!("{GATEWAY_PREFIX}2"), None));
+    assert!(driver.shard.has_capacity_for(&format!("{GATEWAY_PREFIX}2"), None));
     driver.init_with(&format!("{GATEWAY_PREFIX}2"), 5_000, None).unwrap();
     driver.wait(120);
     assert_eq!(ids(&mut driver, ListRequest { duration_ms: -1, ..ListRequest::default() }), ["x"]);
@@ -135,18 +135,18 @@ fn a_shard_that_cannot_answer_refuses_everything() {
     let mut shard = TransactionShard::new(TransactionConfig::default());
     let check = |shard: &mut TransactionShard, error| {
         for request in requests() {
-            let expected = request.refuse(error);
-            let effects = shard.handle(Duration::ZERO, START, Token(1), request);
-            assert_eq!(effects.replies, [(Token(1), expected)]);
-            assert!(!effects.barrier && effects.records.is_empty());
+            let expected = request.error_reply(error);
+            let effects = shard.handle(Duration::ZERO, START, RequestToken(1), request);
+            assert_eq!(effects.replies, [(RequestToken(1), expected)]);
+            assert!(!effects.awaits_earlier_appends && effects.records.is_empty());
         }
         assert_eq!(shard.next_deadline(), None);
         assert!(shard.tick(Duration::MAX, START).is_empty());
     };
 
     check(&mut shard, TransactionError::CoordinatorLoadInProgress);
-    shard.loaded(Duration::ZERO);
-    shard.failed();
+    shard.finish_loading(Duration::ZERO);
+    shard.close_after_failure();
     check(&mut shard, TransactionError::CoordinatorNotAvailable);
     shard.close(TransactionError::NotCoordinator);
     check(&mut shard, TransactionError::NotCoordinator);
@@ -159,6 +159,6 @@ fn replies_wait_for_earlier_records() {
     driver.add(it, &[0], 2).unwrap();
     let transactional_id = "x".to_owned();
     let request = TransactionRequest::Describe { transactional_id };
-    let effects = driver.shard.handle(driver.now, START, Token(1), request);
-    assert!(effects.barrier && effects.records.is_empty());
+    let effects = driver.shard.handle(driver.now, START, RequestToken(1), request);
+    assert!(effects.awaits_earlier_appends && effects.records.is_empty());
 }

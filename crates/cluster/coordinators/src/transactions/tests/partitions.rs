@@ -1,7 +1,7 @@
 //! A simple model of partitions: what their logs check of a transactional batch and of an end marker.
 
 use crate::transactions::state::Producer;
-use crate::transactions::{Ending, TopicPartition};
+use crate::transactions::{MarkerWrite, TopicPartition};
 use records::{ProducerEpoch, ProducerId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +77,7 @@ impl Partition {
     }
 
     /// Writes an end marker. Returns the transaction that it ends.
-    pub(super) fn mark(&mut self, ending: &Ending) -> Option<Ghost> {
+    pub(super) fn mark(&mut self, ending: &MarkerWrite) -> Option<Ghost> {
         let tail = self.tail(ending.producer_id);
         let stale = if ending.version >= 2 && tail.open.is_some() {
             ending.epoch <= tail.epoch

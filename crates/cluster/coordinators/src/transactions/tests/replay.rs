@@ -2,7 +2,7 @@
 
 use super::driver::{Driver, START};
 use super::{idle, producer};
-use crate::Token;
+use crate::RequestToken;
 use crate::transactions::schema::encode_key;
 use crate::transactions::{
     TransactionConfig, TransactionError, TransactionRequest, TransactionShard,
@@ -21,13 +21,13 @@ fn a_replay_counts_what_it_leaves_out() {
     shard.replay(&record.key, Some(&[0, 2])); // a value of the future
     shard.replay(&record.key, Some(&[0, 1, 0]));
 
-    let replayed = shard.replayed();
+    let replayed = shard.replay_counts();
     assert_eq!((replayed.applied, replayed.skipped, replayed.malformed), (1, 1, 4));
     assert_eq!(shard.id_count(), 1, "what was known stays");
 
     shard.replay(&encode_key("y"), None);
     shard.replay(&record.key, None);
-    assert_eq!((shard.replayed().applied, shard.id_count()), (3, 0));
+    assert_eq!((shard.replay_counts().applied, shard.id_count()), (3, 0));
 }
 
 #[test]
@@ -45,16 +45,16 @@ fn markers_are_ordered_again_until_all_are_written() {
     assert_eq!(shard.next_deadline(), Some(Duration::from_secs(3)));
 
     let effects = shard.tick(Duration::from_secs(3), START);
-    assert_eq!(effects.endings, std::slice::from_ref(&first), "with all partitions");
-    assert!(effects.barrier, "the record may not be committed");
+    assert_eq!(effects.marker_writes, std::slice::from_ref(&first), "with all partitions");
+    assert!(effects.awaits_earlier_appends, "the record may not be committed");
     assert!(shard.tick(Duration::from_secs(3), START).is_empty(), "only once");
 
     // Or by a request that comes earlier.
     let mut shard = super::load(&config, &driver.log, Duration::ZERO);
     let transactional_id = "x".to_owned();
     let request = TransactionRequest::Describe { transactional_id };
-    let effects = shard.handle(Duration::ZERO, START, Token(1), request);
-    assert_eq!(effects.endings, [first]);
+    let effects = shard.handle(Duration::ZERO, START, RequestToken(1), request);
+    assert_eq!(effects.marker_writes, [first]);
     assert!(shard.tick(Duration::ZERO, START).is_empty());
 }
 
@@ -97,7 +97,7 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
         }
 
         let mut shard = super::load(&TransactionConfig::default(), &driver.log, Duration::ZERO);
-        shard.recovered();
+        shard.mark_log_truncated();
         driver.log.extend(shard.tick(Duration::ZERO, START.plus_ms(9)).records);
 
         // The fence is in the log, and outlasts the next leader.
@@ -108,7 +108,7 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
             "{steps}"
         );
 
-        let commit = driver.endings.first().filter(|it| it.committed && it.may_be_over);
+        let commit = driver.endings.first().filter(|it| it.committed && it.may_be_complete);
         let starts = commit.map(|it| Vec::from_iter(it.starts.values().map(|it| it.offset.0)));
         assert_eq!(starts, (version == 1).then(|| vec![7]), "{steps}");
         assert_eq!(marker.map(|_| driver.mark()), marker);

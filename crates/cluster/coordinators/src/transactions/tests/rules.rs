@@ -40,15 +40,15 @@ fn a_commit_that_has_waited_does_not_end_the_next_transaction() {
     let (mut driver, producer) = started();
     driver.add(producer, &[0], 0).unwrap();
     let transactional_id = "x".to_owned();
-    let checked = Some(driver.shard.mark_of("x"));
+    let checked = Some(driver.shard.transaction_token("x"));
     let late = EndRequest {
         transactional_id,
         producer,
         commit: true,
         version: 0,
         starts: Default::default(),
-        checked,
-        fresh: Default::default(),
+        checked_transaction: checked,
+        unused_producer_id: Default::default(),
     };
     driver.end(producer, true, 0).unwrap();
     driver.mark();

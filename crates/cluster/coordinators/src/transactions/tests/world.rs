@@ -8,10 +8,10 @@ use super::partitions::{Check, Ghost, Ledger, Partition, place};
 use super::{Producer, idle, load, partition, producer};
 use crate::transactions::schema::{self, Key};
 use crate::transactions::{
-    AddPartitionsRequest, Ending, MarkersWritten, TransactionConfig, TransactionEffects,
+    AddPartitionsRequest, MarkerWrite, MarkersWritten, TransactionConfig, TransactionEffects,
     TransactionError, TransactionReply, TransactionRequest, TransactionShard,
 };
-use crate::{CoordinatorRecord, Token};
+use crate::{CoordinatorRecord, RequestToken};
 use records::{ProducerId, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(super) enum Message {
     Reply { to: Origin, reply: TransactionReply },
     Produce(Batch),
     Produced { batch: Batch, taken: bool },
-    Marker { generation: u64, ending: Ending, place: usize },
+    Marker { generation: u64, ending: MarkerWrite, place: usize },
 }
 
 impl Message {
@@ -72,7 +72,7 @@ pub(super) struct World {
     log: Vec<CoordinatorRecord>,
     /// Effects whose records are not committed yet.
     pending: VecDeque<TransactionEffects>,
-    waiting: BTreeMap<Token, (Origin, TransactionRequest)>,
+    waiting: BTreeMap<RequestToken, (Origin, TransactionRequest)>,
     tokens: u64,
     ids: i64,
     pub(super) now: Duration,
@@ -141,7 +141,7 @@ impl World {
                 if generation != self.generation => {}
             Message::Request { from, request } => {
                 self.tokens += 1;
-                let token = Token(self.tokens);
+                let token = RequestToken(self.tokens);
                 self.waiting.insert(token, (from, request.clone()));
                 let effects = self.shard.handle(self.now, self.wall(), token, request);
                 assert_eq!(effects.replies.len(), 1, "every request is answered at once");
@@ -164,7 +164,7 @@ impl World {
                 }
                 let request = TransactionRequest::MarkersWritten(MarkersWritten {
                     transactional_id: ending.transactional_id,
-                    ending: ending.number,
+                    write_sequence: ending.sequence,
                     partitions: vec![partition(i32::try_from(place).unwrap())],
                 });
                 self.network
@@ -186,7 +186,7 @@ impl World {
                     partitions: vec![partition(i32::try_from(batch.place).unwrap())],
                     version: batch.version,
                     verify_only: batch.version < 2,
-                    losses: Vec::new(),
+                    unclean_elections: Vec::new(),
                 });
                 let from = Origin::Partition(batch, verification);
                 self.network.push(Message::Request { from, request });
@@ -211,7 +211,7 @@ impl World {
 
     fn take(&mut self, effects: TransactionEffects) {
         self.check_records(&effects);
-        if effects.records.is_empty() && !effects.barrier {
+        if effects.records.is_empty() && !effects.awaits_earlier_appends {
             self.release(effects);
         } else {
             self.pending.push_back(effects);
@@ -238,7 +238,7 @@ impl World {
             }
         }
         let generation = self.generation;
-        for ending in effects.endings {
+        for ending in effects.marker_writes {
             let markers = ending.partitions.iter().map(|partition| Message::Marker {
                 generation,
                 ending: ending.clone(),
@@ -256,14 +256,14 @@ impl World {
         for (token, reply) in pending.into_iter().flat_map(|effects| effects.replies) {
             let (to, request) = self.waiting.remove(&token).expect("answered twice");
             let error = TransactionError::CoordinatorNotAvailable;
-            let reply = match reply.replaced_by(error) {
-                TransactionReply::NeedsProducerId => request.refuse(error),
+            let reply = match reply.into_error(error) {
+                TransactionReply::NeedsProducerId => request.error_reply(error),
                 reply => reply,
             };
             self.network.push(Message::Reply { to, reply });
         }
 
-        self.shard.failed();
+        self.shard.close_after_failure();
         self.shard = load(&self.config, &self.log, self.now);
         self.generation += 1;
         // In version 1, a late marker can hit the next transaction, which the protocol cannot prevent.
@@ -340,8 +340,8 @@ impl World {
 
 fn with_fresh(mut request: TransactionRequest, id: ProducerId) -> TransactionRequest {
     match &mut request {
-        TransactionRequest::Init(request) => request.fresh = Some(id),
-        TransactionRequest::End(request) => request.fresh = Some(id),
+        TransactionRequest::Init(request) => request.unused_producer_id = Some(id),
+        TransactionRequest::End(request) => request.unused_producer_id = Some(id),
         TransactionRequest::AddPartitions(_)
         | TransactionRequest::MarkersWritten(_)
         | TransactionRequest::Describe { .. }

@@ -7,25 +7,27 @@ use records::LeaderEpoch;
 use uuid::Uuid;
 
 use super::super::decide;
-use crate::{AdoptedTopic, ConfigResource, Image, NodeId, Operation, Outcome, Refusal, TopicId};
+use crate::{
+    AdoptedTopic, ConfigResource, ControllerError, Image, NodeId, Operation, Outcome, TopicId,
+};
 
 const NODE: NodeId = NodeId(1);
 
 fn run(image: &Image, operation: &Operation) -> (Image, Outcome) {
     let (records, outcome) =
-        decide(image, operation, &crate::Defaults::default(), &SimRandom::new(1));
+        decide(image, operation, &crate::ControllerDefaults::default(), &SimRandom::new(1));
     (image.apply(&records).0, outcome)
 }
 
 fn cluster() -> Image {
     let register = Operation::RegisterBroker {
         node: NODE,
-        previous: None,
+        previous_epoch: None,
         incarnation: Uuid::from_u128(1),
         endpoints: Vec::new(),
         rack: None,
         directories: Vec::new(),
-        replaced: Vec::new(),
+        replaced_directories: Vec::new(),
         fenced: false,
     };
     run(&Image::default(), &register).0
@@ -41,7 +43,7 @@ fn topic(name: &str, id: u128, epochs: &[i32]) -> AdoptedTopic {
     }
 }
 
-fn adopt(image: &Image, topics: Vec<AdoptedTopic>) -> (Image, Vec<Result<(), Refusal>>) {
+fn adopt(image: &Image, topics: Vec<AdoptedTopic>) -> (Image, Vec<Result<(), ControllerError>>) {
     let operation = Operation::AdoptTopics { node: NODE, topics, next_producer_id: 5000 };
     match run(image, &operation) {
         (image, Outcome::TopicsAdopted(answers)) => (image, answers),
@@ -85,10 +87,10 @@ fn existing_and_invalid_topics_are_refused() {
     assert!(matches!(
         answers.as_slice(),
         [
-            Err(Refusal::TopicExists { .. }),
-            Err(Refusal::TopicExists { .. }),
-            Err(Refusal::InvalidPartitions { .. }),
-            Err(Refusal::InvalidTopicName { .. }),
+            Err(ControllerError::TopicExists { .. }),
+            Err(ControllerError::TopicExists { .. }),
+            Err(ControllerError::InvalidPartitions { .. }),
+            Err(ControllerError::InvalidTopicName { .. }),
             Ok(()),
         ]
     ));
@@ -100,6 +102,6 @@ fn existing_and_invalid_topics_are_refused() {
         next_producer_id: 0,
     };
     let (_, outcome) = run(&image, &operation);
-    let unknown = Refusal::UnknownBroker { node: NodeId(9) };
+    let unknown = ControllerError::UnknownBroker { node: NodeId(9) };
     assert_eq!(outcome, Outcome::TopicsAdopted(vec![Err(unknown)]));
 }

@@ -6,13 +6,14 @@ use env::Random;
 use uuid::Uuid;
 
 use super::{Cluster, manual, spread, strings};
-use crate::balance::input::{DiskUse, Situation, Tolerance, Usage};
+use crate::balance::input::{BalancerInput, DiskReport, DiskUsage, Tolerance};
 use crate::balance::moves::Plan;
 use crate::balance::plan;
 use crate::decide::may_leave;
 use crate::{
-    Defaults, Directory, IsrChange, NewTopic, NodeId, Operation, Outcome, PartitionAtEpoch,
-    PartitionImage, Reason, Refusal, Round, Service, Steer, TopicId, Trouble,
+    ControllerDefaults, ControllerError, Directory, IsrChange, MoveReason, NewTopic, NodeId,
+    Operation, Outcome, PartitionAtEpoch, PartitionImage, PlacementCommand, RebalanceTrigger,
+    ReplicaProblem, ServiceState, TopicId,
 };
 
 const MIB: u64 = 1 << 20;
@@ -54,12 +55,12 @@ impl Farm {
         let node = self.cluster.image.brokers().last().map_or(1, |last| last.id.0 + 1);
         self.cluster.run(&Operation::RegisterBroker {
             node: NodeId(node),
-            previous: None,
+            previous_epoch: None,
             incarnation: home(node),
             endpoints: vec![],
             rack: Some(rack.to_owned()),
             directories: vec![Directory { id: home(node), path: String::new() }],
-            replaced: vec![],
+            replaced_directories: vec![],
             fenced: false,
         });
     }
@@ -73,15 +74,15 @@ impl Farm {
         self.cluster.image.broker(NodeId(node)).unwrap().epoch
     }
 
-    fn steer(&mut self, steer: Steer) -> Result<(), Refusal> {
-        let Outcome::Noted(outcome) = self.cluster.run(&Operation::Steer(steer)) else {
+    fn steer(&mut self, steer: PlacementCommand) -> Result<(), ControllerError> {
+        let Outcome::Noted(outcome) = self.cluster.run(&Operation::ManagePlacement(steer)) else {
             unreachable!()
         };
         outcome
     }
 
-    fn report(&mut self, node: i32, trouble: Trouble) -> Result<(), Refusal> {
-        self.steer(Steer::Report(NodeId(node), self.epoch(node), trouble))
+    fn report(&mut self, node: i32, trouble: ReplicaProblem) -> Result<(), ControllerError> {
+        self.steer(PlacementCommand::ReportProblem(NodeId(node), self.epoch(node), trouble))
     }
 
     fn kill(&mut self, node: i32) {
@@ -129,9 +130,9 @@ impl Farm {
                 let free = DISK - bytes - self.foreign.get(&broker.id.0).unwrap_or(&0);
                 (
                     broker.id,
-                    Usage {
-                        disks: vec![DiskUse { id: home(broker.id.0), total: DISK, free }],
-                        sizes: sizes.clone(),
+                    DiskReport {
+                        disks: vec![DiskUsage { id: home(broker.id.0), total: DISK, free }],
+                        replica_sizes: sizes.clone(),
                     },
                 )
             },
@@ -139,12 +140,12 @@ impl Farm {
 
         plan(
             image,
-            &Situation {
-                usage: &usage.collect(),
-                dead: &self.dead,
+            &BalancerInput {
+                disk_reports: &usage.collect(),
+                dead_nodes: &self.dead,
                 full_percent: 85,
-                sheds: true,
-                evening,
+                relieves_full_disks: true,
+                tolerance: evening,
             },
             1_000,
         )
@@ -152,7 +153,7 @@ impl Farm {
 
     fn catch_up(&mut self) {
         for ((topic, partition), now) in
-            self.partitions().into_iter().filter(|(_, it)| !it.is_whole())
+            self.partitions().into_iter().filter(|(_, it)| !it.is_fully_in_sync())
         {
             let Some(node) = now.leader else { continue };
             let live = now.replicas.iter().filter(|node| self.cluster.image.is_alive(**node));
@@ -178,17 +179,22 @@ impl Farm {
         for _ in 0..200 {
             let before = self.cluster.image.to_records();
             let moves = self
-                .plan(self.cluster.image.balancing().round.map(|_| Tolerance::TIGHT))
+                .plan(self.cluster.image.balancer_state().rebalance.map(|_| Tolerance::TIGHT))
                 .next_moves();
             self.moves += moves.len();
             self.moved_bytes +=
-                moves.iter().map(|it| it.bytes * it.added().count() as u64).sum::<u64>();
-            self.steer(if moves.is_empty() { Steer::End } else { Steer::Move(moves) }).unwrap();
+                moves.iter().map(|it| it.bytes * it.adding_replicas().count() as u64).sum::<u64>();
+            self.steer(if moves.is_empty() {
+                PlacementCommand::EndRebalance
+            } else {
+                PlacementCommand::Move(moves)
+            })
+            .unwrap();
             self.catch_up();
-            self.cluster.run(&Operation::Tend);
+            self.cluster.run(&Operation::Reconcile);
             for node in Vec::from_iter(self.cluster.image.brokers().map(|broker| broker.id)) {
-                let is_free = may_leave(&self.cluster.image, &Defaults::default(), node);
-                assert_eq!(self.steer(Steer::Dismiss(node)).is_ok(), is_free);
+                let is_free = may_leave(&self.cluster.image, &ControllerDefaults::default(), node);
+                assert_eq!(self.steer(PlacementCommand::RemoveNode(node)).is_ok(), is_free);
             }
 
             if before == self.cluster.image.to_records() {
@@ -216,7 +222,7 @@ fn gap(figures: &[u64]) -> u64 {
 fn a_new_node_gets_its_share_and_nothing_else_moves() {
     let mut farm = Farm::new(&["", "", ""]);
     farm.create(spread("large", 24, 3), 100 * MIB);
-    farm.create(NewTopic { fixed_factor: false, ..spread("empty", 48, 3) }, 0);
+    farm.create(NewTopic { has_fixed_replication_factor: false, ..spread("empty", 48, 3) }, 0);
     farm.create(manual("chosen", &[(0, &[1, 2, 3])]), 0);
     farm.join("");
     farm.settle();
@@ -229,7 +235,7 @@ fn a_new_node_gets_its_share_and_nothing_else_moves() {
     );
     assert_eq!((farm.moved_bytes, farm.moves as u64), (farm.bytes()[3], farm.replicas()[3]));
     assert_eq!(*farm.cluster.topic("chosen").partition(0).unwrap().replicas, [1, 2, 3].map(NodeId));
-    assert_eq!(farm.cluster.image.balancing().round, None);
+    assert_eq!(farm.cluster.image.balancer_state().rebalance, None);
 }
 
 #[test]
@@ -281,16 +287,18 @@ fn a_node_leaves_after_its_replicas_and_only_if_the_others_suffice() {
     let mut farm = Farm::new(&["", "", "", ""]);
     farm.create(spread("t", 8, 3), MIB);
     farm.create(manual("chosen", &[(0, &[4])]), MIB);
-    farm.steer(Steer::Serve(NodeId(4), Service::Leaving)).unwrap();
-    assert!(farm.steer(Steer::Dismiss(NodeId(4))).is_err());
+    farm.steer(PlacementCommand::SetServiceState(NodeId(4), ServiceState::Leaving)).unwrap();
+    assert!(farm.steer(PlacementCommand::RemoveNode(NodeId(4))).is_err());
 
     farm.create(spread("later", 4, 3), 0);
     farm.settle();
     assert_eq!(farm.replicas().iter().sum::<u64>(), 37);
     assert!(farm.cluster.image.broker(NodeId(4)).is_none());
 
-    farm.steer(Steer::Serve(NodeId(3), Service::Leaving)).unwrap();
-    let refused = farm.steer(Steer::Serve(NodeId(2), Service::Leaving)).unwrap_err();
+    farm.steer(PlacementCommand::SetServiceState(NodeId(3), ServiceState::Leaving)).unwrap();
+    let refused = farm
+        .steer(PlacementCommand::SetServiceState(NodeId(2), ServiceState::Leaving))
+        .unwrap_err();
     assert!(refused.to_string().contains("min.insync.replicas"), "{refused}");
 
     farm.kill(2);
@@ -303,7 +311,7 @@ fn replicas_of_a_dead_node_are_rebuilt_unless_a_person_wants_them_there() {
     let mut farm = Farm::new(&["", "", "", "", "", ""]);
     farm.create(spread("t", 12, 3), MIB);
     farm.create(manual("chosen", &[(0, &[1, 2, 3])]), MIB);
-    farm.steer(Steer::Serve(NodeId(2), Service::Drained)).unwrap();
+    farm.steer(PlacementCommand::SetServiceState(NodeId(2), ServiceState::Drained)).unwrap();
 
     let before = farm.replicas();
     farm.kill(1);
@@ -314,11 +322,11 @@ fn replicas_of_a_dead_node_are_rebuilt_unless_a_person_wants_them_there() {
     farm.dead = [1, 2].map(NodeId).into();
     // The node that gets the replicas dies too.
     let moves = farm.plan(None).next_moves();
-    let unlucky = moves[0].added().next().unwrap();
-    farm.steer(Steer::Move(moves)).unwrap();
+    let unlucky = moves[0].adding_replicas().next().unwrap();
+    farm.steer(PlacementCommand::Move(moves)).unwrap();
     farm.kill(unlucky.0);
     farm.dead.insert(unlucky);
-    assert_eq!(farm.plan(None).moves[0].reason, Reason::Cancel);
+    assert_eq!(farm.plan(None).moves[0].reason, MoveReason::Cancel);
 
     farm.settle();
     let led = farm
@@ -335,7 +343,7 @@ fn a_full_node_sheds_only_what_it_must_and_does_not_get_it_back() {
     farm.foreign = (1..=4).map(|node| (node, DISK / 100 * 80)).collect();
     assert_eq!(farm.plan(None).moves, [], "no node has room");
     farm.foreign.retain(|node, _| *node == 1);
-    farm.steer(Steer::Begin(Round::Asked)).unwrap();
+    farm.steer(PlacementCommand::StartRebalance(RebalanceTrigger::Requested)).unwrap();
     farm.settle();
     assert!((4..=5).contains(&farm.replicas()[0]), "{:?}", farm.replicas());
 }
@@ -352,7 +360,7 @@ fn a_new_factor_is_reached_in_both_directions() {
     );
 
     for (factor, racks) in [(4, 3), (3, 3), (2, 2)] {
-        farm.steer(Steer::SetFactor("t".to_owned(), factor)).unwrap();
+        farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), factor)).unwrap();
         farm.settle();
         assert_eq!(
             (farm.replicas().iter().sum::<u64>(), farm.racks()),
@@ -362,8 +370,8 @@ fn a_new_factor_is_reached_in_both_directions() {
 
     for wrong in [0, 1, 5] {
         assert!(matches!(
-            farm.steer(Steer::SetFactor("t".to_owned(), wrong)),
-            Err(Refusal::InvalidReplicationFactor { .. })
+            farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), wrong)),
+            Err(ControllerError::InvalidReplicationFactor { .. })
         ));
     }
 }
@@ -372,15 +380,15 @@ fn a_new_factor_is_reached_in_both_directions() {
 fn the_least_reluctant_replica_leads() {
     let mut farm = Farm::new(&["", "", ""]);
     farm.create(spread("t", 6, 3), MIB);
-    farm.steer(Steer::Serve(NodeId(1), Service::Drained)).unwrap();
-    farm.report(2, Trouble::Ailing(vec![home(2)])).unwrap();
+    farm.steer(PlacementCommand::SetServiceState(NodeId(1), ServiceState::Drained)).unwrap();
+    farm.report(2, ReplicaProblem::UnwritableDirectories(vec![home(2)])).unwrap();
     assert_eq!(farm.leaders(), [0, 0, 6]);
 
     farm.kill(3);
     assert_eq!(farm.leaders(), [6, 0, 0]);
     farm.cluster.run(&Operation::UnfenceBroker { node: NodeId(3), epoch: farm.epoch(3) });
-    farm.steer(Steer::Serve(NodeId(1), Service::Serving)).unwrap();
-    farm.report(2, Trouble::Ailing(vec![])).unwrap();
+    farm.steer(PlacementCommand::SetServiceState(NodeId(1), ServiceState::Serving)).unwrap();
+    farm.report(2, ReplicaProblem::UnwritableDirectories(vec![])).unwrap();
     farm.settle();
     assert_eq!(farm.leaders(), [2, 2, 2]);
 }
@@ -393,13 +401,14 @@ fn replicas_in_trouble_leave_only_while_the_others_can_commit() {
     for node in [1, 2, 3] {
         farm.report(
             node,
-            Trouble::Stuck(vec![PartitionAtEpoch { topic, partition: 0, leader_epoch: 0 }]),
+            ReplicaProblem::Stuck(vec![PartitionAtEpoch { topic, partition: 0, leader_epoch: 0 }]),
         )
         .unwrap();
     }
 
     assert_eq!(*farm.partitions()[0].1.isr, [1, 3].map(NodeId));
-    let damaged = Trouble::Damaged { topic, partition: 0, intact: (NodeId(3), farm.epoch(3)) };
+    let damaged =
+        ReplicaProblem::Damaged { topic, partition: 0, intact: (NodeId(3), farm.epoch(3)) };
     assert!(farm.report(1, damaged.clone()).is_err());
 
     farm.catch_up();
@@ -419,9 +428,10 @@ fn a_damaged_eligible_replica_stays_while_only_one_other_is_in_sync() {
     farm.kill(2);
     let partition = farm.partitions()[0].1.clone();
     assert_eq!(*partition.isr, [NodeId(1)]);
-    assert!(partition.complete().any(|node| node == NodeId(2)));
+    assert!(partition.isr_and_elr().any(|node| node == NodeId(2)));
 
-    let damaged = Trouble::Damaged { topic, partition: 0, intact: (NodeId(1), farm.epoch(1)) };
+    let damaged =
+        ReplicaProblem::Damaged { topic, partition: 0, intact: (NodeId(1), farm.epoch(1)) };
     assert!(farm.report(2, damaged).is_err(), "one copy of the committed records is left");
 }
 
@@ -431,12 +441,12 @@ fn a_damaged_replica_gives_up_the_lead_and_goes_first() {
     farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);
     let topic = farm.cluster.topic("t").id;
     for node in [1, 3] {
-        farm.report(node, Trouble::Unrepaired(vec![(topic, 0)])).unwrap();
+        farm.report(node, ReplicaProblem::Unrepaired(vec![(topic, 0)])).unwrap();
     }
 
     farm.settle();
     assert_eq!(farm.leaders(), [0, 1, 0]);
-    farm.steer(Steer::SetFactor("t".to_owned(), 1)).unwrap();
+    farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), 1)).unwrap();
     farm.settle();
     assert_eq!(farm.replicas(), [0, 1, 0]);
 }
@@ -446,9 +456,9 @@ fn a_move_ends_although_the_replica_that_was_to_stay_is_lost() {
     for is_removed in [false, true] {
         let mut farm = Farm::new(&["", "", "", "", ""]);
         farm.create(manual("t", &[(0, &[4, 5])]), MIB);
-        farm.steer(Steer::SetFactor("t".to_owned(), 2)).unwrap();
-        farm.steer(Steer::Serve(NodeId(4), Service::Leaving)).unwrap();
-        farm.steer(Steer::Move(farm.plan(None).moves)).unwrap();
+        farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), 2)).unwrap();
+        farm.steer(PlacementCommand::SetServiceState(NodeId(4), ServiceState::Leaving)).unwrap();
+        farm.steer(PlacementCommand::Move(farm.plan(None).moves)).unwrap();
         farm.kill(5);
 
         if is_removed {
@@ -468,12 +478,12 @@ fn a_removal_neither_fills_a_disk_nor_leaves_one_of_two_copies() {
     let mut farm = Farm::new(&["", "", ""]);
     farm.create(manual("t", &[(0, &[3])]), DISK / 10);
     farm.foreign = [1, 2].map(|node| (node, DISK / 100 * 78)).into();
-    farm.steer(Steer::Serve(NodeId(3), Service::Leaving)).unwrap();
+    farm.steer(PlacementCommand::SetServiceState(NodeId(3), ServiceState::Leaving)).unwrap();
     assert_eq!((farm.plan(None).moves, farm.plan(None).blocked), (vec![], 1));
 
     let mut farm = Farm::new(&["", "", ""]);
-    farm.create(NewTopic { fixed_factor: false, ..spread("t", 1, 3) }, MIB);
-    farm.steer(Steer::Serve(NodeId(2), Service::Leaving)).unwrap();
+    farm.create(NewTopic { has_fixed_replication_factor: false, ..spread("t", 1, 3) }, MIB);
+    farm.steer(PlacementCommand::SetServiceState(NodeId(2), ServiceState::Leaving)).unwrap();
     assert_eq!(farm.plan(None).blocked, 0);
     farm.kill(3);
     farm.settle();
@@ -485,8 +495,8 @@ fn a_new_factor_can_be_taken_back_before_the_copy_ends() {
     let mut farm = Farm::new(&["", ""]);
     farm.create(spread("t", 1, 1), MIB);
     for factor in [2, 1] {
-        farm.steer(Steer::SetFactor("t".to_owned(), factor)).unwrap();
-        farm.steer(Steer::Move(farm.plan(None).moves)).unwrap();
+        farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), factor)).unwrap();
+        farm.steer(PlacementCommand::Move(farm.plan(None).moves)).unwrap();
         assert_eq!(farm.replicas().iter().sum::<u64>(), u64::from(factor));
     }
 }
@@ -500,9 +510,9 @@ fn a_demoted_node_leaves_only_the_in_sync_sets_that_can_spare_it() {
     let configs = strings(&[("min.insync.replicas", "3")]);
     farm.create(NewTopic { configs, ..manual("strict", &[(0, &[1, 2, 3])]) }, MIB);
 
-    farm.steer(Steer::Demote(NodeId(1), Some(crate::Symptom::SlowDisk))).unwrap();
-    farm.cluster.run(&Operation::Tend);
-    farm.cluster.run(&Operation::Tend);
+    farm.steer(PlacementCommand::Demote(NodeId(1), Some(crate::Symptom::SlowDisk))).unwrap();
+    farm.cluster.run(&Operation::Reconcile);
+    farm.cluster.run(&Operation::Reconcile);
     for (name, leader, in_sync) in [("one", 1, 1), ("two", 2, 2), ("three", 2, 2), ("strict", 2, 3)]
     {
         let partition = farm.cluster.topic(name).partition(0).unwrap().clone();
@@ -513,7 +523,7 @@ fn a_demoted_node_leaves_only_the_in_sync_sets_that_can_spare_it() {
         );
     }
 
-    farm.steer(Steer::Demote(NodeId(1), None)).unwrap();
+    farm.steer(PlacementCommand::Demote(NodeId(1), None)).unwrap();
     farm.settle();
     assert_eq!(farm.leaders(), [4, 0, 0]);
 }
@@ -529,12 +539,13 @@ fn a_demoted_node_stays_in_sync_beside_a_drained_one_and_with_two_racks() {
         let mut farm = Farm::new(&racks);
         farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);
         if is_one_drained {
-            farm.steer(Steer::Serve(NodeId(4), Service::Drained)).unwrap();
+            farm.steer(PlacementCommand::SetServiceState(NodeId(4), ServiceState::Drained))
+                .unwrap();
         }
 
-        farm.steer(Steer::Demote(NodeId(1), Some(crate::Symptom::SlowDisk))).unwrap();
-        farm.cluster.run(&Operation::Tend);
-        farm.cluster.run(&Operation::Tend);
+        farm.steer(PlacementCommand::Demote(NodeId(1), Some(crate::Symptom::SlowDisk))).unwrap();
+        farm.cluster.run(&Operation::Reconcile);
+        farm.cluster.run(&Operation::Reconcile);
         let partition = farm.cluster.topic("t").partition(0).unwrap().clone();
         assert_eq!(
             (partition.leader, partition.isr.len()),

@@ -2,7 +2,7 @@
 //! by itself.
 
 use super::*;
-use crate::{ForcedLeader, Loss, NodeList, PartitionAtEpoch};
+use crate::{DataLossReport, ForcedLeader, NodeList, PartitionAtEpoch};
 
 impl Cluster {
     fn fence(&mut self, node: i32) {
@@ -52,8 +52,12 @@ impl Cluster {
     fn tend(&mut self) -> usize {
         for round in 0..20 {
             self.catch_up();
-            let (records, _) =
-                decide(&self.image, &Operation::Tend, &crate::Defaults::default(), &self.random);
+            let (records, _) = decide(
+                &self.image,
+                &Operation::Reconcile,
+                &crate::ControllerDefaults::default(),
+                &self.random,
+            );
             if records.is_empty() {
                 return round;
             }
@@ -66,7 +70,7 @@ impl Cluster {
         &mut self,
         partitions: Option<Vec<(TopicId, i32)>>,
         unclean: bool,
-    ) -> Vec<(i32, Result<(), Refusal>)> {
+    ) -> Vec<(i32, Result<(), ControllerError>)> {
         match self.run(&Operation::ElectLeaders { partitions, unclean }) {
             Outcome::LeadersElected(all) => {
                 all.into_iter().map(|(_, number, result)| (number, result)).collect()
@@ -109,7 +113,7 @@ fn new_process_takes_over_from_one_that_is_not_fenced() {
     for directories in [&[][..], &[9], &[1, 9]] {
         assert_eq!(
             cluster.register_with(1, 50, true, directories, &[]),
-            Err(Refusal::DuplicateBroker { node: NodeId(1) }),
+            Err(ControllerError::DuplicateBroker { node: NodeId(1) }),
             "{directories:?}"
         );
     }
@@ -125,12 +129,12 @@ fn delayed_registration_is_refused() {
     let node = NodeId(1);
     let registration = |previous, incarnation| Operation::RegisterBroker {
         node,
-        previous,
+        previous_epoch: previous,
         incarnation: Uuid::from_u128(incarnation),
         endpoints: vec![],
         rack: None,
         directories: cluster.image.directories(node).to_vec(),
-        replaced: vec![],
+        replaced_directories: vec![],
         fenced: true,
     };
 
@@ -140,14 +144,18 @@ fn delayed_registration_is_refused() {
     let Outcome::BrokerRegistered(Ok(current)) = cluster.run(&newer) else { panic!() };
     assert_eq!(
         cluster.run(&older),
-        Outcome::BrokerRegistered(Err(Refusal::StaleBrokerEpoch { node, given: first, current }))
+        Outcome::BrokerRegistered(Err(ControllerError::StaleBrokerEpoch {
+            node,
+            given: first,
+            current
+        }))
     );
     assert_eq!(cluster.run(&newer), Outcome::BrokerRegistered(Ok(current)), "sent twice");
 
     cluster.run(&Operation::UnregisterBroker { node });
     assert_eq!(
         cluster.run(&newer),
-        Outcome::BrokerRegistered(Err(Refusal::UnknownBroker { node }))
+        Outcome::BrokerRegistered(Err(ControllerError::UnknownBroker { node }))
     );
 }
 
@@ -169,8 +177,8 @@ fn replica_that_lost_its_data_leaves_the_isr() {
     assert_eq!((single.leader, &*single.isr), (Some(NodeId(1)), &[NodeId(1)][..]), "starts empty");
 
     let all = |result| vec![(0, result)];
-    assert_eq!(cluster.elect(None, false), all(Err(Refusal::PreferredLeaderNotAvailable)));
-    assert_eq!(cluster.elect(None, true), all(Err(Refusal::EligibleLeadersNotAvailable)));
+    assert_eq!(cluster.elect(None, false), all(Err(ControllerError::PreferredLeaderNotAvailable)));
+    assert_eq!(cluster.elect(None, true), all(Err(ControllerError::EligibleLeadersNotAvailable)));
 }
 
 /// A replica also loses its data if its directory is not listed any more. What was in it starts again in the home
@@ -199,7 +207,7 @@ fn elections_on_request() {
     cluster.unfence(1);
     assert_eq!(cluster.leader_and_isr(), (2, vec![2]));
 
-    let unavailable = Err(Refusal::PreferredLeaderNotAvailable);
+    let unavailable = Err(ControllerError::PreferredLeaderNotAvailable);
     assert_eq!(cluster.elect(None, false), [(0, unavailable)], "only those that need one");
     cluster.catch_up();
     let unknown = TopicId(Uuid::from_u128(9));
@@ -207,10 +215,10 @@ fn elections_on_request() {
         cluster.elect(Some(vec![(id, 0), (id, 1), (id, 0), (id, 7), (unknown, 0)]), false),
         [
             (0, Ok(())),
-            (1, Err(Refusal::ElectionNotNeeded)),
-            (0, Err(Refusal::ElectionNotNeeded)),
-            (7, Err(Refusal::UnknownPartition { id, partition: 7 })),
-            (0, Err(Refusal::UnknownTopicId { id: unknown })),
+            (1, Err(ControllerError::ElectionNotNeeded)),
+            (0, Err(ControllerError::ElectionNotNeeded)),
+            (7, Err(ControllerError::UnknownPartition { id, partition: 7 })),
+            (0, Err(ControllerError::UnknownTopicId { id: unknown })),
         ]
     );
     assert_eq!(cluster.leader_and_isr(), (1, vec![1, 2]));
@@ -218,11 +226,11 @@ fn elections_on_request() {
     // Nobody is left for partition 0. Broker 3 is still alive, and leads partition 1.
     cluster.fence(1);
     cluster.fence(2);
-    assert_eq!(cluster.elect(None, true), [(0, Err(Refusal::EligibleLeadersNotAvailable))]);
+    assert_eq!(cluster.elect(None, true), [(0, Err(ControllerError::EligibleLeadersNotAvailable))]);
 
     cluster.unfence(1);
     assert_eq!(cluster.leader_and_isr(), (-1, vec![2]));
-    let refused = Err(Refusal::EligibleLeadersNotAvailable);
+    let refused = Err(ControllerError::EligibleLeadersNotAvailable);
     assert_eq!(cluster.elect(None, true), [(0, refused)], "that needs a comparison of the logs");
 }
 
@@ -239,7 +247,8 @@ fn topic_may_allow_unclean_elections() {
         cluster.unfence(2);
         cluster.fence(1);
         assert_eq!(cluster.leader_and_isr(), (-1, vec![1]), "that needs a comparison of the logs");
-        let allows = crate::Defaults::default().allows_unclean(&cluster.image, cluster.topic("t"));
+        let allows =
+            crate::ControllerDefaults::default().allows_unclean(&cluster.image, cluster.topic("t"));
         assert_eq!(allows, allowed, "{topic:?} {default:?}");
     };
 
@@ -253,8 +262,10 @@ fn topic_may_allow_unclean_elections() {
 #[test]
 fn topics_spread_over_new_brokers() {
     let mut cluster = Cluster::new(1);
-    let free =
-        |name: &str, partitions| NewTopic { fixed_factor: false, ..spread(name, partitions, 1) };
+    let free = |name: &str, partitions| NewTopic {
+        has_fixed_replication_factor: false,
+        ..spread(name, partitions, 1)
+    };
     cluster.create(free("large", 5_000)).unwrap();
     for number in 0..60 {
         cluster.create(free(&format!("small-{number}"), 1 + number % 4)).unwrap();
@@ -267,7 +278,7 @@ fn topics_spread_over_new_brokers() {
     assert!(rounds <= 8, "{rounds} operations");
     for topic in cluster.image.topics() {
         for partition in &topic.partitions {
-            let wanted = if topic.fixed_factor { 1 } else { 3 };
+            let wanted = if topic.has_fixed_replication_factor { 1 } else { 3 };
             assert_eq!((partition.replicas.len(), partition.isr.len()), (wanted, wanted));
         }
     }
@@ -304,17 +315,19 @@ fn added_replicas_go_to_other_racks_and_idle_brokers() {
     let mut join = |node: i32, rack: &str| {
         let outcome = cluster.run(&Operation::RegisterBroker {
             node: NodeId(node),
-            previous: None,
+            previous_epoch: None,
             incarnation: Uuid::from_u128(1),
             endpoints: vec![],
             rack: Some(rack.to_owned()),
             directories: vec![],
-            replaced: vec![],
+            replaced_directories: vec![],
             fenced: false,
         });
         assert!(matches!(outcome, Outcome::BrokerRegistered(Ok(_))));
         if node == 1 {
-            cluster.create(NewTopic { fixed_factor: false, ..spread("t", 60, 1) }).unwrap();
+            cluster
+                .create(NewTopic { has_fixed_replication_factor: false, ..spread("t", 60, 1) })
+                .unwrap();
         }
     };
 
@@ -337,7 +350,10 @@ fn added_replicas_go_to_other_racks_and_idle_brokers() {
 #[test]
 fn topics_without_a_fixed_factor_get_three_replicas_and_more_only_on_live_brokers() {
     let mut cluster = Cluster::new(4);
-    let free = |name: &str, factor| NewTopic { fixed_factor: false, ..spread(name, 2, factor) };
+    let free = |name: &str, factor| NewTopic {
+        has_fixed_replication_factor: false,
+        ..spread(name, 2, factor)
+    };
     let factor = |cluster: &mut Cluster, new| cluster.create(new).unwrap().replication_factor;
     assert_eq!(factor(&mut cluster, free("a", 1)), 3);
     assert_eq!(factor(&mut cluster, free("b", 4)), 4);
@@ -358,7 +374,10 @@ fn topics_without_a_fixed_factor_get_three_replicas_and_more_only_on_live_broker
     assert_eq!(cluster.topic("a").partition(2).unwrap().replicas.len(), 3);
 
     cluster.grow(to("c")).unwrap();
-    assert!(cluster.topic("c").fixed_factor && !cluster.topic("a").fixed_factor);
+    assert!(
+        cluster.topic("c").has_fixed_replication_factor
+            && !cluster.topic("a").has_fixed_replication_factor
+    );
 }
 
 /// New topics even out the leaders from the start, so that there is nothing to move afterwards.
@@ -374,9 +393,9 @@ fn small_topics_are_led_by_different_brokers() {
 #[test]
 fn a_partition_gets_its_third_replica_only_when_two_are_in_sync() {
     let mut cluster = Cluster::new(1);
-    cluster.create(NewTopic { fixed_factor: false, ..spread("t", 1, 1) }).unwrap();
+    cluster.create(NewTopic { has_fixed_replication_factor: false, ..spread("t", 1, 1) }).unwrap();
     let replicas = |cluster: &mut Cluster| {
-        cluster.run(&Operation::Tend);
+        cluster.run(&Operation::Reconcile);
         cluster
             .topic("t")
             .partition(0)
@@ -407,19 +426,24 @@ fn an_unclean_election_of_a_crashed_replica_leaves_the_second_eligible() {
     let topic = cluster.create(NewTopic { configs, ..manual("t", &[(0, &[1, 2, 3])]) }).unwrap().id;
     for node in [3, 2, 1].map(NodeId) {
         let previous = cluster.image.broker(node).map(|it| it.epoch);
-        let loss = Loss::Crash { is_relaxed: false };
-        cluster.run(&Operation::ReportLoss { node, previous, loss });
+        let loss = DataLossReport::Crash { is_relaxed: false };
+        cluster.run(&Operation::ReportLoss { node, previous_epoch: previous, loss });
     }
     cluster.unfence(1);
 
     let leader_epoch = cluster.topic("t").partition(0).unwrap().leader_epoch.0;
     let of = PartitionAtEpoch { topic, partition: 0, leader_epoch };
-    let choice =
-        ForcedLeader { of, leader: Some(NodeId(1)), log_end: 0, last_epoch: 0, extends: None };
+    let choice = ForcedLeader {
+        partition: of,
+        leader: Some(NodeId(1)),
+        log_end: 0,
+        last_epoch: 0,
+        contains_log_of: None,
+    };
     cluster.run(&Operation::ForceLeaders(vec![choice]));
 
     let partition = cluster.topic("t").partition(0).unwrap();
-    assert_eq!(partition.safety.forced_epoch(), partition.leader_epoch);
-    assert_eq!(partition.safety.last_loss(), partition.leader_epoch);
-    assert_eq!(Vec::from_iter(partition.complete()), [NodeId(1), NodeId(2)]);
+    assert_eq!(partition.safety.unclean_epoch(), partition.leader_epoch);
+    assert_eq!(partition.safety.last_loss_epoch(), partition.leader_epoch);
+    assert_eq!(Vec::from_iter(partition.isr_and_elr()), [NodeId(1), NodeId(2)]);
 }

@@ -3,7 +3,7 @@
 use fields::{TableBuilder, Value};
 
 use super::*;
-use crate::topology::{Declaration, Name, Policy, Scope, TopologyRequest};
+use crate::topology::{Name, Policy, PolicyScope, QueueDeclaration, TopologyRequest};
 
 fn change(cluster: &mut Cluster, request: TopologyRequest) {
     let outcome =
@@ -13,7 +13,7 @@ fn change(cluster: &mut Cluster, request: TopologyRequest) {
 
 /// Declares the quorum queue `jobs`, and returns the id of its topic.
 fn declare_jobs(cluster: &mut Cluster) -> TopicId {
-    let declared = Declaration {
+    let declared = QueueDeclaration {
         name: Name::new("/", "jobs"),
         is_durable: true,
         is_auto_delete: false,
@@ -24,7 +24,10 @@ fn declare_jobs(cluster: &mut Cluster) -> TopicId {
             .normalized(),
     };
     let topic = Box::new(spread("jobs", 1, 1));
-    change(cluster, TopologyRequest::DeclareQueue { declared, id: 1, topic, may_adopt: false });
+    change(
+        cluster,
+        TopologyRequest::DeclareQueue { declaration: declared, id: 1, topic, may_adopt: false },
+    );
     cluster.topic("jobs").id
 }
 
@@ -37,12 +40,13 @@ fn end_policy(cluster: &mut Cluster, topic: TopicId, end: i64) -> TopologyReques
         .table()
         .normalized();
     let pattern = "jobs".to_owned().into();
-    let policy = Policy { name: name.clone(), pattern, scope: Scope::All, priority: 0, definition };
+    let policy =
+        Policy { name: name.clone(), pattern, scope: PolicyScope::All, priority: 0, definition };
     change(cluster, TopologyRequest::SetPolicy(policy));
     change(cluster, TopologyRequest::DeletePolicy(name));
 
-    let provisional = cluster.image.topology().provisional_letters_end(topic, 0).unwrap();
-    TopologyRequest::KeepLetters { topic, partition: 0, provisional, end }
+    let provisional = cluster.image.topology().provisional_dead_letters_end(topic, 0).unwrap();
+    TopologyRequest::RetainDeadLetters { topic, partition: 0, provisional, end }
 }
 
 #[test]
@@ -56,5 +60,5 @@ fn a_delayed_request_does_not_end_the_guarantee_of_a_later_policy() {
     for request in [delayed.clone(), current, delayed] {
         change(&mut cluster, request);
     }
-    assert_eq!(cluster.image.topology().kept_letters_end(topic, 0), 9);
+    assert_eq!(cluster.image.topology().retained_dead_letters_end(topic, 0), 9);
 }

@@ -23,7 +23,7 @@ fn unset(key: &str) -> ConfigChange {
 impl Cluster {
     fn announce(&mut self, node: i32, key: &str, value: &str) {
         let values: SharedValues = strings(&[(key, value)]);
-        self.run(&Operation::Announce(NodeId(node), values));
+        self.run(&Operation::AnnounceSettings(NodeId(node), values));
     }
 
     fn retention(&self) -> Option<&str> {
@@ -151,9 +151,15 @@ fn the_controller_does_not_decide_by_its_own_start_settings() {
     let mut cluster = upgraded(3);
     let values =
         strings(&[("unclean.leader.election.enable", "false"), ("min.insync.replicas", "")]);
-    (1..=3).for_each(|node| drop(cluster.run(&Operation::Announce(NodeId(node), values.clone()))));
+    (1..=3).for_each(|node| {
+        drop(cluster.run(&Operation::AnnounceSettings(NodeId(node), values.clone())))
+    });
     cluster.create(spread("t", 1, 3)).unwrap();
-    let own = Defaults { allows_unclean: true, min_in_sync: Some(1), ..Defaults::default() };
+    let own = ControllerDefaults {
+        allows_unclean: true,
+        min_in_sync: Some(1),
+        ..ControllerDefaults::default()
+    };
     assert!(!own.allows_unclean(&cluster.image, cluster.topic("t")));
     assert_eq!(own.min_in_sync(&cluster.image, cluster.topic("t"), 0), 2);
 }
@@ -175,7 +181,10 @@ fn no_client_weakens_an_internal_topic() {
         for (key, value) in WEAK {
             assert!(cluster.setting_of(name, key).is_some_and(|it| it != value), "{key} of {name}");
             let refused = cluster.alter(resource(), set(key, value));
-            assert!(matches!(refused, Err(Refusal::InvalidConfig { .. })), "{key} of {name}");
+            assert!(
+                matches!(refused, Err(ControllerError::InvalidConfig { .. })),
+                "{key} of {name}"
+            );
         }
         assert!(cluster.alter(resource(), unset("durability")).is_err(), "{name}");
         // Kafka's older request leaves out what it does not change.
@@ -215,9 +224,11 @@ fn every_node_spreads_new_replicas_over_its_working_disks() {
         cluster.topic(topic).directories.keys().filter(|(_, on)| on.0 == node).count()
     };
     join(&mut cluster, 1);
-    cluster.create(NewTopic { fixed_factor: false, ..spread("grows", 4, 1) }).unwrap();
+    cluster
+        .create(NewTopic { has_fixed_replication_factor: false, ..spread("grows", 4, 1) })
+        .unwrap();
     join(&mut cluster, 2);
-    cluster.run(&Operation::Tend);
+    cluster.run(&Operation::Reconcile);
     assert_eq!([1, 2].map(|node| on_second_disk(&cluster, "grows", node)), [2, 2]);
 
     let full = MetadataRecord::Ailing { node: NodeId(2), directories: vec![Uuid::from_u128(20)] };
@@ -235,7 +246,7 @@ fn a_single_replica_on_a_replaced_disk_counts_as_an_unclean_election() {
     let partition = cluster.topic("t").partition(0).unwrap();
     assert_eq!(partition.leader, Some(NodeId(1)));
     assert!(
-        partition.leader_epoch.0 > 0 && partition.safety.forced_epoch() == partition.leader_epoch,
+        partition.leader_epoch.0 > 0 && partition.safety.unclean_epoch() == partition.leader_epoch,
         "{partition:?}"
     );
 }

@@ -4,24 +4,27 @@ use access::{Acl, Action, Resource};
 
 use super::*;
 use crate::PartitionAtEpoch;
-use crate::mirrors::{Adoption, Choice, Mirror, MirrorChange, Mirroring, Phase, Stage, Step};
+use crate::mirrors::{
+    Adoption, Choice, Mirror, MirrorChange, MirrorOperation, MirrorPhase, MirrorStage, MirrorStep,
+};
 
 fn change(cluster: &mut Cluster, change: MirrorChange) -> bool {
-    cluster.run(&Operation::Mirror(Mirroring::Of("m".to_owned(), change))) == Outcome::Noted(Ok(()))
+    cluster.run(&Operation::Mirror(MirrorOperation::Change("m".to_owned(), change)))
+        == Outcome::Noted(Ok(()))
 }
 
-fn state(cluster: &Cluster) -> (PartitionAtEpoch, Phase) {
+fn state(cluster: &Cluster) -> (PartitionAtEpoch, MirrorPhase) {
     let copy = Image::default().apply(&cluster.image.to_records()).0;
     assert_eq!(
         (copy.topic("t"), copy.mirror("m")),
         (cluster.image.topic("t"), cluster.image.mirror("m")),
         "a snapshot"
     );
-    copy.mirrored("m").map(|(led, it)| (led, it.phase.clone())).next().unwrap()
+    copy.mirrored_partitions("m").map(|(led, it)| (led, it.phase.clone())).next().unwrap()
 }
 
-fn step(cluster: &mut Cluster, step: Step) -> (PartitionAtEpoch, Phase) {
-    cluster.run(&Operation::Mirror(Mirroring::Steps(vec![(state(cluster).0, step)])));
+fn step(cluster: &mut Cluster, step: MirrorStep) -> (PartitionAtEpoch, MirrorPhase) {
+    cluster.run(&Operation::Mirror(MirrorOperation::Steps(vec![(state(cluster).0, step)])));
     state(cluster)
 }
 
@@ -32,7 +35,7 @@ fn mirrored() -> Cluster {
         source: Default::default(),
         cluster_id: Default::default(),
         choice: Choice::default(),
-        stage: Stage::Copying,
+        stage: MirrorStage::Copying,
         acls: Default::default(),
     };
 
@@ -45,7 +48,7 @@ fn mirrored() -> Cluster {
         settings: Default::default(),
         partitions: vec![(5, 700)],
     };
-    assert!(change(&mut cluster, MirrorChange::Adopt(Box::new(adoption))));
+    assert!(change(&mut cluster, MirrorChange::AdoptTopic(Box::new(adoption))));
     cluster
 }
 
@@ -53,9 +56,9 @@ fn mirrored() -> Cluster {
 fn the_epoch_stays_above_those_of_the_source() {
     let mut cluster = mirrored();
     assert!(state(&cluster).0.leader_epoch > 700);
-    assert!(step(&mut cluster, Step::Pass(20_000)).0.leader_epoch > 20_000);
+    assert!(step(&mut cluster, MirrorStep::ExceedEpoch(20_000)).0.leader_epoch > 20_000);
     assert!(
-        step(&mut cluster, Step::Pass(i32::MAX - 1)).0.leader_epoch < 30_000,
+        step(&mut cluster, MirrorStep::ExceedEpoch(i32::MAX - 1)).0.leader_epoch < 30_000,
         "no room would be left"
     );
 }
@@ -64,37 +67,43 @@ fn the_epoch_stays_above_those_of_the_source() {
 fn a_partition_opens_only_after_its_release_and_in_a_new_era() {
     let mut cluster = mirrored();
     assert_eq!(
-        step(&mut cluster, Step::Seal(9, 9, 700)).1,
-        Phase::Copying,
+        step(&mut cluster, MirrorStep::Seal(9, 9, 700)).1,
+        MirrorPhase::Copying,
         "nobody has asked for it"
     );
-    assert!(change(&mut cluster, MirrorChange::Enter(Stage::Promoting)));
+    assert!(change(&mut cluster, MirrorChange::EnterStage(MirrorStage::Promoting)));
 
-    let (first, _) = step(&mut cluster, Step::Seal(9, 9, 700));
-    assert!(matches!(step(&mut cluster, Step::Open).1, Phase::Sealed(_)));
-    step(&mut cluster, Step::Unseal);
-    let (second, _) = step(&mut cluster, Step::Seal(12, 12, 700));
+    let (first, _) = step(&mut cluster, MirrorStep::Seal(9, 9, 700));
+    assert!(matches!(step(&mut cluster, MirrorStep::Open).1, MirrorPhase::Sealed(_)));
+    step(&mut cluster, MirrorStep::Unseal);
+    let (second, _) = step(&mut cluster, MirrorStep::Seal(12, 12, 700));
     assert_eq!((first.leader_epoch, second.leader_epoch), (5_700, 5_701), "seals use up no epochs");
     assert!(
-        !change(&mut cluster, MirrorChange::Release(vec![first])),
+        !change(&mut cluster, MirrorChange::OpenForWrites(vec![first])),
         "the groups were read at another end"
     );
     assert!(!change(&mut cluster, MirrorChange::Delete) && cluster.topic("t").is_read_only());
-    assert!(change(&mut cluster, MirrorChange::Release(vec![second])));
-    assert!(!change(&mut cluster, MirrorChange::Enter(Stage::Paused)), "there is no way back");
-    assert_eq!(LeaderEpoch(step(&mut cluster, Step::Open).0.leader_epoch).era(), 1);
+    assert!(change(&mut cluster, MirrorChange::OpenForWrites(vec![second])));
+    assert!(
+        !change(&mut cluster, MirrorChange::EnterStage(MirrorStage::Paused)),
+        "there is no way back"
+    );
+    assert_eq!(LeaderEpoch(step(&mut cluster, MirrorStep::Open).0.leader_epoch).era(), 1);
     assert!(!cluster.topic("t").is_read_only());
 }
 
 #[test]
 fn records_that_are_lost_after_the_release_count_as_missing() {
     let mut cluster = mirrored();
-    change(&mut cluster, MirrorChange::Enter(Stage::Promoting));
-    let (sealed, _) = step(&mut cluster, Step::Seal(12, 12, 700));
-    assert!(change(&mut cluster, MirrorChange::Release(vec![sealed])));
-    step(&mut cluster, Step::Unseal);
-    let (_, phase) = step(&mut cluster, Step::Seal(9, 9, 700));
-    assert!(matches!(phase, Phase::Sealed(it) if (it.end, it.source_end) == (9, 12)), "{phase:?}");
+    change(&mut cluster, MirrorChange::EnterStage(MirrorStage::Promoting));
+    let (sealed, _) = step(&mut cluster, MirrorStep::Seal(12, 12, 700));
+    assert!(change(&mut cluster, MirrorChange::OpenForWrites(vec![sealed])));
+    step(&mut cluster, MirrorStep::Unseal);
+    let (_, phase) = step(&mut cluster, MirrorStep::Seal(9, 9, 700));
+    assert!(
+        matches!(phase, MirrorPhase::Sealed(it) if (it.end, it.source_end) == (9, 12)),
+        "{phase:?}"
+    );
 }
 
 #[test]
@@ -103,10 +112,10 @@ fn the_acls_of_a_mirror_never_cover_a_topic_of_the_cluster_itself() {
     let everything = Acl::allowing("User:a", Action::Read, Resource::topic("*"));
     let readable = |cluster: &Cluster| {
         let acls = cluster.image.policy().acls();
-        let is_covered = |topic: &&str| acls.cover(Resource::topic(topic));
+        let is_covered = |topic: &&str| acls.any_covers(Resource::topic(topic));
         Vec::from_iter(["t", "own"].into_iter().filter(is_covered))
     };
-    let copy = MirrorChange::Rules([everything.clone()].into());
+    let copy = MirrorChange::SetAcls([everything.clone()].into());
     assert!(change(&mut cluster, copy.clone()));
     assert!(cluster.image.policy().acls().contains(&everything), "a standby keeps the pattern");
 
@@ -116,6 +125,6 @@ fn the_acls_of_a_mirror_never_cover_a_topic_of_the_cluster_itself() {
     assert!(change(&mut cluster, copy));
     assert_eq!(readable(&cluster), ["t"], "a late round must not bring the pattern back");
 
-    assert!(change(&mut cluster, MirrorChange::Rules(Default::default())));
+    assert!(change(&mut cluster, MirrorChange::SetAcls(Default::default())));
     assert!(readable(&cluster).is_empty(), "a revocation must reach the narrowed ACL");
 }

@@ -10,7 +10,7 @@ impl Cluster {
         cluster
     }
 
-    fn reassign(&mut self, replicas: Option<&[i32]>) -> Result<(), Refusal> {
+    fn reassign(&mut self, replicas: Option<&[i32]>) -> Result<(), ControllerError> {
         let replicas = replicas.map(|all| all.iter().copied().map(NodeId).collect());
         let partitions = vec![NewReplicas { topic: "t".to_owned(), partition: 0, replicas }];
         match self.run(&Operation::Reassign { partitions, may_change_factor: false }) {
@@ -25,7 +25,7 @@ impl Cluster {
         next.isr = isr.iter().copied().map(NodeId).collect();
         self.image =
             self.image.apply(&[MetadataRecord::partition_change(self.topic("t").id, 0, next)]).0;
-        self.run(&Operation::Tend);
+        self.run(&Operation::Reconcile);
         let now = self.topic("t").partition(0).unwrap();
         (now.leader.unwrap().0, now.replicas.iter().map(|node| node.0).collect())
     }
@@ -37,10 +37,10 @@ fn old_replicas_stay_until_the_new_ones_are_in_sync() {
     cluster.reassign(Some(&[5, 4, 3])).unwrap();
     let restored = Image::default().apply(&cluster.image.to_records()).0;
     assert_eq!(restored.topic("t"), cluster.image.topic("t"), "a snapshot has the move");
-    assert_eq!(cluster.topic("t").factor(0), 3);
+    assert_eq!(cluster.topic("t").replication_factor(0), 3);
     assert_eq!(cluster.tend_with(&[1, 2, 3, 4]), (1, vec![1, 2, 3, 5, 4]));
     assert_eq!(cluster.tend_with(&[1, 2, 4, 5]), (5, vec![5, 4, 3]));
-    assert_eq!(cluster.reassign(None), Err(Refusal::NotMoving));
+    assert_eq!(cluster.reassign(None), Err(ControllerError::NotMoving));
 }
 
 /// A move from 2 to 4, while only 4 is in sync and 2 is eligible.
@@ -80,7 +80,10 @@ fn a_cancel_returns_to_the_first_replicas_if_they_have_the_records() {
     cluster.reassign(Some(&[1, 3])).unwrap();
     cluster.reassign(Some(&[4, 5])).unwrap();
     cluster.tend_with(&[2, 4]);
-    assert!(matches!(cluster.reassign(None), Err(Refusal::InvalidReplicaAssignment { .. })));
+    assert!(matches!(
+        cluster.reassign(None),
+        Err(ControllerError::InvalidReplicaAssignment { .. })
+    ));
     cluster.tend_with(&[2, 1, 4]);
     cluster.reassign(None).unwrap();
     assert_eq!(cluster.tend_with(&[2, 1]), (2, vec![2, 1]));

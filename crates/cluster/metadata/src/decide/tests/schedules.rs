@@ -78,10 +78,10 @@ impl World {
 
     fn run(&mut self, operation: &Operation, expect: Expect) -> Outcome {
         let (records, outcome) =
-            decide(&self.image, operation, &crate::Defaults::default(), &self.random);
+            decide(&self.image, operation, &crate::ControllerDefaults::default(), &self.random);
         if let Operation::AlterPartitions { changes, .. } = operation
             && let Outcome::PartitionsAltered(results) = &outcome
-            && let ([change], [Err(crate::Refusal::IneligibleReplica { .. })], [record]) =
+            && let ([change], [Err(crate::ControllerError::IneligibleReplica { .. })], [record]) =
                 (&changes[..], &results[..], &records[..])
         {
             // Such a refusal may raise the partition epoch, and changes nothing else.
@@ -128,7 +128,7 @@ impl World {
                 let complete = self.complete.entry(id).or_insert_with(all);
                 if let (Some(old), Some(leader)) = (old, now.leader)
                     && now.leader != old.leader
-                    && old.complete().all(|node| node != leader)
+                    && old.isr_and_elr().all(|node| node != leader)
                 {
                     // What an unclean leader has is what counts from now on.
                     *complete = BTreeSet::from([leader]);
@@ -137,7 +137,7 @@ impl World {
                 // A replica that was dropped deletes its records.
                 complete.retain(|node| now.replicas.contains(node));
                 assert!(
-                    now.complete().all(|node| complete.contains(&node)),
+                    now.isr_and_elr().all(|node| complete.contains(&node)),
                     "only {complete:?} have all of {id:?}, which is {now:?} after {operation:?}"
                 );
             }
@@ -166,12 +166,12 @@ impl World {
 
         let operation = Operation::RegisterBroker {
             node,
-            previous,
+            previous_epoch: previous,
             incarnation: Uuid::from_u128(self.processes),
             endpoints: vec![],
             rack: Some(format!("r{}", node.0 % 2)),
             directories,
-            replaced: replaced.clone(),
+            replaced_directories: replaced.clone(),
             fenced: true,
         };
 
@@ -181,7 +181,10 @@ impl World {
             self.report_crash(node);
         } else if wiped && unfenced {
             let refused = self.run(&operation, Expect::Nothing);
-            assert_eq!(refused, Outcome::BrokerRegistered(Err(Refusal::DuplicateBroker { node })));
+            assert_eq!(
+                refused,
+                Outcome::BrokerRegistered(Err(ControllerError::DuplicateBroker { node }))
+            );
             self.fence(node);
         }
 
@@ -322,7 +325,7 @@ impl World {
         let expect = match &operation {
             // Removed by an administrator. The request is like that of a new broker.
             Operation::RegisterBroker { node, .. } if self.image.broker(*node).is_none() => return,
-            Operation::ReportLoss { node, previous, .. }
+            Operation::ReportLoss { node, previous_epoch: previous, .. }
                 if *previous == self.image.broker(*node).map(|it| it.epoch) =>
             {
                 return;
@@ -362,7 +365,7 @@ impl World {
             } else {
                 BTreeMap::new()
             },
-            fixed_factor,
+            has_fixed_replication_factor: fixed_factor,
             ..spread(
                 &name,
                 1 + i32::try_from(self.below(6)).unwrap(),
@@ -457,7 +460,7 @@ impl World {
                 self.run(&Operation::ElectLeaders { partitions: None, unclean }, expect);
             }
             21 | 22 => {
-                self.run(&Operation::Tend, Expect::Anything);
+                self.run(&Operation::Reconcile, Expect::Anything);
             }
             23..27 => self.reassign(),
             27 => self.change_directory(node),
@@ -502,15 +505,20 @@ impl World {
                 self.report_partition(id, &partition, true, false);
             }
 
-            if decide(&self.image, &Operation::Tend, &crate::Defaults::default(), &self.random)
-                .0
-                .is_empty()
+            if decide(
+                &self.image,
+                &Operation::Reconcile,
+                &crate::ControllerDefaults::default(),
+                &self.random,
+            )
+            .0
+            .is_empty()
             {
                 return round;
             }
 
             assert!(round < 10, "the controller does not come to rest: {:?}", self.image);
-            self.run(&Operation::Tend, Expect::Anything);
+            self.run(&Operation::Reconcile, Expect::Anything);
         }
         unreachable!()
     }
@@ -536,14 +544,18 @@ impl World {
                 *leads.get_mut(&leader).unwrap() += 1;
                 // A topic with a fixed factor keeps replicas on removed brokers while there are no others.
                 let preferred = partition.replicas.first().copied().unwrap();
-                let is_gone = topic.fixed_factor && self.image.broker(preferred).is_none();
+                let is_gone =
+                    topic.has_fixed_replication_factor && self.image.broker(preferred).is_none();
                 assert!(leader == preferred || is_gone, "{topic:?}");
 
                 let copies = partition.replicas.iter().filter(|node| self.image.is_alive(**node));
-                assert!(topic.fixed_factor || copies.count() >= brokers.min(3), "{topic:?}");
+                assert!(
+                    topic.has_fixed_replication_factor || copies.count() >= brokers.min(3),
+                    "{topic:?}"
+                );
             }
 
-            if !topic.fixed_factor && led && brokers <= 3 {
+            if !topic.has_fixed_replication_factor && led && brokers <= 3 {
                 let most = leads.values().max().unwrap_or(&0);
                 let fewest = leads.values().min().unwrap_or(&0);
                 assert!(most - fewest <= 1, "{leads:?}: {topic:?}");
@@ -570,7 +582,7 @@ fn wrong_change(
     if let Some(old) = old {
         let is_new_leader = now.leader != old.leader;
         let is_clean =
-            !is_new_leader || now.leader.is_none_or(|node| old.complete().any(|it| it == node));
+            !is_new_leader || now.leader.is_none_or(|node| old.isr_and_elr().any(|it| it == node));
         let has_clean =
             !old.awaits_log_comparison() && old.isr.iter().any(|node| image.is_alive(*node));
         let drops = old

@@ -49,12 +49,15 @@ async fn the_founder_knows_of_a_crash_from_the_moment_it_has_company() {
     first.kill_and_wait().await;
 
     let first = cluster.open(1, &[]).await;
-    assert_eq!(first.quorum.loss(false), Some(crate::Loss::Crash { is_relaxed: false }));
+    assert_eq!(
+        first.quorum.data_loss_report(false),
+        Some(crate::DataLossReport::Crash { is_relaxed: false })
+    );
     first.quorum.ready().await.unwrap();
     first.register().await;
     first.stop().await;
     let first = cluster.open(1, &[]).await;
-    assert_eq!(first.quorum.loss(false), None);
+    assert_eq!(first.quorum.data_loss_report(false), None);
     stop_all([first, second]).await;
 }
 
@@ -62,10 +65,10 @@ async fn the_founder_knows_of_a_crash_from_the_moment_it_has_company() {
 async fn a_copied_cluster_protects_the_bucket_before_its_leader_has_registered() {
     let mut cluster = TestCluster::new("copied", 3);
     let nodes = three(&cluster).await;
-    let claim = Operation::Tier(crate::Tier::Claim(Uuid::from_u128(1)));
+    let claim = Operation::Tier(crate::TierOperation::ClaimPrefix(Uuid::from_u128(1)));
     assert!(matches!(nodes[0].quorum.submit(claim).await, Ok(Outcome::Noted(Ok(())))));
 
-    until("the claim", || nodes.iter().all(|it| it.quorum.image().bucket_folder().is_some())).await;
+    until("the claim", || nodes.iter().all(|it| it.quorum.image().bucket_prefix().is_some())).await;
     for node in nodes {
         node.kill_and_wait().await;
     }
@@ -201,7 +204,7 @@ async fn a_node_that_has_itself_fenced_does_not_act_until_it_knows_the_outcome()
     let epoch = leaving.quorum.image().broker(leaving.id).unwrap().epoch;
 
     {
-        let fence = Operation::HandOver { node: leaving.id, epoch };
+        let fence = Operation::ControlledShutdown { node: leaving.id, epoch };
         let mut fencing = std::pin::pin!(leaving.quorum.submit(fence));
         cluster.late.lock().insert(leaving.id);
         assert!(env::clock::timeout(Duration::ZERO, &mut fencing).await.is_none());
@@ -243,7 +246,7 @@ async fn a_minority_refuses_and_recovers() {
     let first = left.quorum.submit(create("first", 1)).await;
     assert!(matches!(first, Err(QuorumError::Unconfirmed { .. })), "{first:?}");
     let first_took = clock.monotonic();
-    assert!(left.quorum.is_cut_off());
+    assert!(left.quorum.has_lost_contact());
     let (second, third) = tokio::join!(
         left.quorum.submit(create("second", 1)),
         left.quorum.submit(create("third", 1))
@@ -417,7 +420,7 @@ async fn a_cut_off_node_is_fenced_and_comes_back() {
 
         let mut knew = None;
         until("the node is fenced", || {
-            if cut.quorum.is_cut_off() {
+            if cut.quorum.has_lost_contact() {
                 knew.get_or_insert_with(|| clock.monotonic());
             }
             others.iter().any(|node| !node.quorum.image().is_alive(cut.id))
@@ -432,7 +435,7 @@ async fn a_cut_off_node_is_fenced_and_comes_back() {
         create_topic(&others[0].quorum, &format!("meanwhile-{round}")).await;
         cluster.cut.lock().clear();
         until("the node is back", || {
-            !cut.quorum.is_cut_off() && topics(cut).contains(&format!("meanwhile-{round}"))
+            !cut.quorum.has_lost_contact() && topics(cut).contains(&format!("meanwhile-{round}"))
         })
         .await;
         println!("it is back after {:?}", clock.monotonic() - fenced);
@@ -497,16 +500,24 @@ async fn nodes_ask_before_they_join() {
     let env = Env::system();
     let seek = async |member: &TestNode, wanted: Option<i32>| {
         let members = vec![member.address.clone()];
-        match Seeker::new(&env, "127.0.0.1:1".to_owned(), members, false, wanted.map(NodeId))
-            .seek()
-            .await?
+        match ClusterDiscovery::new(
+            &env,
+            "127.0.0.1:1".to_owned(),
+            members,
+            false,
+            wanted.map(NodeId),
+        )
+        .discover()
+        .await?
         {
-            SeekOutcome::Cluster(admission) => {
+            DiscoveryOutcome::Cluster(admission) => {
                 assert_eq!(admission.cluster_id, first.quorum.image().cluster_id());
                 assert_eq!(admission.identity.as_ref(), first.quorum.image().identity());
                 Ok(admission.node.0)
             }
-            SeekOutcome::Nothing => panic!("a node that is not on its list founds a cluster"),
+            DiscoveryOutcome::NoCluster => {
+                panic!("a node that is not on its list founds a cluster")
+            }
         }
     };
 
@@ -539,7 +550,12 @@ async fn misdirected_messages_are_refused() {
             to: Some(NodeId(to)),
             ..Envelope::anonymous(Message::PreVote { last: None })
         };
-        node.quorum.link().call_at(&node.address, &envelope, START_TIMEOUT).await.unwrap().reply
+        node.quorum
+            .link()
+            .call_address(&node.address, &envelope, START_TIMEOUT)
+            .await
+            .unwrap()
+            .reply
     };
 
     let own = node.quorum.image().cluster_id().to_owned();

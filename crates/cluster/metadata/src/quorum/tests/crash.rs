@@ -186,7 +186,7 @@ async fn undisturbed() -> (Arc<SimDisk>, Vec<Summary>) {
 #[tokio::test]
 async fn crash_at_any_change_keeps_acknowledged_operations() {
     let (disk, expected) = undisturbed().await;
-    let changes = disk.changes();
+    let changes = disk.change_count();
     let names = env::Disk::read_dir(&*disk, Path::new("/data/metadata")).unwrap();
     let count = |suffix: &str| names.iter().filter(|entry| entry.name.ends_with(suffix)).count();
     assert_eq!(count(".snapshot"), 2, "{names:?}");
@@ -289,7 +289,7 @@ async fn failed_sync_keeps_acknowledged_operations() {
 #[tokio::test]
 async fn failure_of_any_change_keeps_acknowledged_operations() {
     let (disk, expected) = undisturbed().await;
-    let changes = disk.changes();
+    let changes = disk.change_count();
     let mut delivered = 0;
     for nth in 1..=changes {
         let disk = empty_disk();

@@ -118,11 +118,11 @@ impl env::Disk for Faulty {
     fn lock(&self, path: &Path) -> std::io::Result<env::disk::Lock> {
         self.disk.lock(path)
     }
-    fn space(&self, path: &Path) -> std::io::Result<env::disk::Space> {
+    fn space(&self, path: &Path) -> std::io::Result<env::disk::DiskSpace> {
         self.disk.space(path)
     }
 
-    fn handles_max(&self) -> usize {
-        self.disk.handles_max()
+    fn open_files_max(&self) -> usize {
+        self.disk.open_files_max()
     }
 }

@@ -9,7 +9,7 @@ async fn start(disk: &Arc<SimDisk>) -> Quorum {
     // Each process draws other topic ids.
     static SEED: AtomicU32 = AtomicU32::new(1);
     let sim = Sim::new(SEED.fetch_add(1, Ordering::Relaxed).into());
-    let env = Env { disk: Arc::new(disk.of_process()), ..sim.env() };
+    let env = Env { disk: Arc::new(disk.for_new_process()), ..sim.env() };
     let config = QuorumConfig { segment_bytes: 2000, ..QuorumConfig::default() };
     Quorum::start(env, PathBuf::from("/metadata"), NODE, config).await.unwrap()
 }
@@ -26,12 +26,12 @@ async fn start_and_register(disk: &Arc<SimDisk>) -> Quorum {
     let incarnation = Uuid::from_u128(u128::from(quorum.image().version()) + 1000);
     let new = Operation::RegisterBroker {
         node: NODE,
-        previous: quorum.image().broker(NODE).map(|before| before.epoch),
+        previous_epoch: quorum.image().broker(NODE).map(|before| before.epoch),
         incarnation,
         endpoints: vec![],
         rack: None,
         directories: vec![],
-        replaced: vec![],
+        replaced_directories: vec![],
         fenced: false,
     };
     quorum.submit(new).await.unwrap();
@@ -62,7 +62,7 @@ async fn delete(quorum: &Quorum, name: &str) -> Result<Outcome, QuorumError> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_disk_may_become_full_at_every_change_of_a_start() {
     let killed = killed(12).await;
-    let before = killed.changes();
+    let before = killed.change_count();
     let all = {
         let disk = Arc::new(killed.duplicate());
         let quorum = start_and_register(&disk).await;
@@ -127,7 +127,7 @@ async fn operations_that_free_space_are_refused_last() {
     deleted.unwrap();
     assert_eq!(others, Err(QuorumError::Full));
 
-    disk.free_space();
+    disk.remove_space_limit();
     create_topic(&quorum, "later").await;
     let known = topics(&quorum);
     quorum.shutdown().await;
@@ -149,7 +149,7 @@ async fn without_allocated_space_a_node_starts_and_waits_for_room() {
     assert_eq!(topics(&quorum).len(), 3);
     assert_eq!(delete(&quorum, "t0").await, Err(QuorumError::Full));
 
-    disk.free_space();
+    disk.remove_space_limit();
     delete(&quorum, "t0").await.unwrap();
     quorum.shutdown().await;
     disk.crash(CrashLoss::Everything);
@@ -197,7 +197,7 @@ async fn a_frame_that_a_full_disk_has_cut_short_is_no_damage_after_a_power_loss(
         disk.crash(CrashLoss::Everything);
         disk.fill_at(1);
         let quorum = start_and_register(&disk).await;
-        disk.free_space();
+        disk.remove_space_limit();
         create_topic(&quorum, "last").await;
         quorum.shutdown().await;
 

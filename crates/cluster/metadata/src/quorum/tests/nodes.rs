@@ -11,7 +11,7 @@ use wire::messages::envelope::{EnvelopeRequest, EnvelopeResponse};
 use wire::{Message as _, frame};
 
 use super::*;
-use crate::{Endpoint, Security};
+use crate::{Endpoint, SecurityProtocol};
 
 /// Nodes whose messages get lost, in both directions.
 pub(super) type Cut = Arc<Mutex<BTreeSet<NodeId>>>;
@@ -107,28 +107,28 @@ impl TestNode {
             name: "NODES".to_owned(),
             host: host.to_owned(),
             port: port.parse().unwrap(),
-            security: Security::Plaintext,
+            security: SecurityProtocol::Plaintext,
         };
 
         let incarnation = uuid::Builder::from_random_bytes(Env::system().random.id()).into_uuid();
         let operation = Operation::RegisterBroker {
             node: self.id,
-            previous: self.quorum.image().broker(self.id).map(|broker| broker.epoch),
+            previous_epoch: self.quorum.image().broker(self.id).map(|broker| broker.epoch),
             incarnation,
             endpoints: vec![endpoint],
             rack: None,
             directories: vec![],
-            replaced: vec![],
+            replaced_directories: vec![],
             fenced: false,
         };
         let outcome = self.quorum.submit(operation).await;
         assert!(matches!(outcome, Ok(Outcome::BrokerRegistered(Ok(_)))), "{outcome:?}");
-        self.quorum.confirm_folder().await.unwrap();
+        self.quorum.confirm_data_directory().await.unwrap();
     }
 
     /// Whether its coordinators would answer from their own state.
     pub(super) fn is_acting(&self) -> bool {
-        self.quorum.current_image().is_some() && !self.quorum.is_cut_off()
+        self.quorum.current_image().is_some() && !self.quorum.has_lost_contact()
     }
 
     /// How often the node's worker thread went to sleep.
@@ -170,7 +170,7 @@ pub(super) async fn agreed_leader(nodes: &[TestNode]) -> NodeId {
     let agreed = || {
         let leader = nodes.first()?.quorum.status().leader?;
         let agree = |node: &TestNode| {
-            node.quorum.status().leader == Some(leader) && !node.quorum.is_cut_off()
+            node.quorum.status().leader == Some(leader) && !node.quorum.has_lost_contact()
         };
         (nodes.iter().any(|node| node.id == leader) && nodes.iter().all(agree)).then_some(leader)
     };

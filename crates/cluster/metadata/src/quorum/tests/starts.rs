@@ -49,11 +49,11 @@ async fn start_makes_few_disk_changes() {
     env.disk.create_dir_all(Path::new("/data")).unwrap();
     let mut changes = Vec::new();
     for round in 0..6 {
-        let before = sim.disk.changes();
+        let before = sim.disk.change_count();
         let quorum =
             Quorum::start(env.clone(), "/data/metadata".into(), NODE, QuorumConfig::default());
         let quorum = quorum.await.unwrap();
-        changes.push(sim.disk.changes() - before);
+        changes.push(sim.disk.change_count() - before);
         if round == 0 {
             quorum.submit(register()).await.unwrap();
         }
@@ -80,7 +80,7 @@ async fn many_topics_start_quickly() {
                 placement: Placement::Spread { partitions: 2, replication_factor: 1 },
                 configs: BTreeMap::new(),
                 internal: false,
-                fixed_factor: false,
+                has_fixed_replication_factor: false,
             })
             .collect();
         let done = quorum.submit(Operation::CreateTopics { topics, directories: None }).await;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::quorum::types::Batch;
-use crate::{Delta, Refusal};
+use crate::{ControllerError, Delta};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_arrive_complete_and_in_order() {
@@ -66,7 +66,7 @@ async fn refused_items_are_part_of_the_outcome() {
     create_topic(&quorum, "t").await;
     let version = quorum.image().version();
     let again = quorum.submit(create("t", 3)).await.unwrap();
-    let refused = Refusal::TopicExists { name: "t".to_owned() };
+    let refused = ControllerError::TopicExists { name: "t".to_owned() };
     assert_eq!(again, Outcome::TopicsCreated(vec![Err(refused)]));
     assert_eq!(quorum.image().version(), version, "a refusal was written");
     quorum.shutdown().await;
@@ -110,7 +110,7 @@ async fn oversized_operation_is_refused_without_affecting_others() {
             placement: Placement::Spread { partitions: 1, replication_factor: 1 },
             configs: BTreeMap::from([("k".to_owned(), value.clone())]),
             internal: false,
-            fixed_factor: false,
+            has_fixed_replication_factor: false,
         })
         .collect();
 

@@ -3,7 +3,7 @@
 use metadata::{NodeId, NodeList, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
-use crate::machine::leader::Members;
+use crate::machine::leader::IsrFollowers;
 
 /// A version of the metadata.
 #[derive(Clone, Debug)]
@@ -15,19 +15,17 @@ pub struct Version {
 
 /// A leader's request for another ISR.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:7959970:Request:AlterIsrRequest"]
-pub struct Request {
+pub struct AlterIsrRequest {
     pub node: usize,
     pub node_epoch: i64,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
-    pub members: Members,
+    pub members: IsrFollowers,
 }
 
 /// Why a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[deprecated = "RN:pub:131766:Refused:AlterIsrError"]
-pub enum Refused {
+pub enum AlterIsrError {
     /// The partition has changed.
     Stale,
     /// A replica may not join.
@@ -42,25 +40,23 @@ pub struct Controller {
     pub min_in_sync: usize,
 }
 
-#[deprecated = "RN:pub:6718002:id:node_id"]
-pub fn id(node: usize) -> NodeId {
+pub fn node_id(node: usize) -> NodeId {
     NodeId(i32::try_from(node).unwrap())
 }
 
-#[deprecated = "RN:pub:3910218:index:node_index"]
-pub fn index(node: NodeId) -> usize {
+pub fn node_index(node: NodeId) -> usize {
     usize::try_from(node.0).unwrap()
 }
 
 impl Controller {
     /// A controller for one partition with `node_count` replicas, all alive and in sync. Node 0 leads.
     pub fn new(node_count: usize) -> Controller {
-        let replicas: NodeList = (0..node_count).map(id).collect();
+        let replicas: NodeList = (0..node_count).map(node_id).collect();
         let image = PartitionImage {
             safety: Default::default(),
             remote: None,
             mirror: None,
-            leader: Some(id(0)),
+            leader: Some(node_id(0)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,
             replicas: replicas.clone(),
@@ -70,8 +66,7 @@ impl Controller {
         Controller { versions: vec![Version { image, nodes }], elections: 0, min_in_sync: 1 }
     }
 
-    #[deprecated = "RN:pub:4487997:now:latest"]
-    pub fn now(&self) -> &Version {
+    pub fn latest(&self) -> &Version {
         self.versions.last().unwrap()
     }
 
@@ -81,9 +76,9 @@ impl Controller {
 
     /// Publishes a new version of the metadata with `change` applied. Replicas that leave the ISR stay eligible to lead (KIP-966) while the partition cannot commit, except for `lost`, which has lost its log.
     fn change_without(&mut self, lost: Option<NodeId>, change: impl FnOnce(&mut Version)) {
-        let mut next = self.now().clone();
+        let mut next = self.latest().clone();
         change(&mut next);
-        let previous = &self.now().image;
+        let previous = &self.latest().image;
         let image = &mut next.image;
         let candidates = previous.isr.iter().chain(image.safety.eligible.iter()).copied();
         let mut eligible: Vec<NodeId> =
@@ -93,10 +88,10 @@ impl Controller {
         let can_commit = image.leader.is_some() && image.isr.len() >= self.min_in_sync;
         image.safety.eligible =
             if can_commit { NodeList::default() } else { eligible.as_slice().into() };
-        if next.image != self.now().image {
+        if next.image != self.latest().image {
             next.image.partition_epoch += 1;
         }
-        if next.image.leader_epoch > self.now().image.leader_epoch {
+        if next.image.leader_epoch > self.latest().image.leader_epoch {
             self.elections += 1;
         }
         self.versions.push(next);
@@ -109,9 +104,9 @@ impl Controller {
             let image = &mut next.image;
             if image.isr.len() > 1 {
                 image.isr =
-                    image.isr.iter().copied().filter(|member| *member != id(node)).collect();
+                    image.isr.iter().copied().filter(|member| *member != node_id(node)).collect();
             }
-            if image.leader == Some(id(node)) {
+            if image.leader == Some(node_id(node)) {
                 elect_leader(next);
             }
         });
@@ -122,7 +117,7 @@ impl Controller {
         self.change(|next| {
             next.nodes[node].1 = true;
             if next.image.leader.is_none()
-                && next.image.complete().any(|replica| replica == id(node))
+                && next.image.isr_and_elr().any(|replica| replica == node_id(node))
             {
                 elect_leader(next);
             }
@@ -132,20 +127,19 @@ impl Controller {
     /// Registers a new process of the node, with a new broker epoch. A node that lost its log leaves the ISR and is not eligible to lead.
     pub fn register(&mut self, node: usize, is_log_lost: bool) {
         self.fence(node);
-        self.change_without(is_log_lost.then_some(id(node)), |next| {
+        self.change_without(is_log_lost.then_some(node_id(node)), |next| {
             next.nodes[node].0 += 1;
             if is_log_lost {
-                remove_lost_replica(next, id(node));
+                remove_lost_replica(next, node_id(node));
             }
         });
         self.unfence(node);
     }
 
     /// Deposes the leader of `epoch`, because a follower has committed records that it lacks.
-    #[deprecated = "RN:pub:5118775:dispute:depose_leader"]
-    pub fn dispute(&mut self, epoch: LeaderEpoch) {
+    pub fn depose_leader(&mut self, epoch: LeaderEpoch) {
         if let Some(leader) =
-            self.now().image.leader.filter(|_| self.now().image.leader_epoch == epoch)
+            self.latest().image.leader.filter(|_| self.latest().image.leader_epoch == epoch)
         {
             self.change_without(Some(leader), |next| remove_lost_replica(next, leader));
         }
@@ -153,8 +147,10 @@ impl Controller {
 
     /// Lets compaction remove tombstones below `offset`, if all replicas are in sync.
     pub fn settle(&mut self, offset: Offset) {
-        if self.now().image.is_whole() {
-            self.change(|next| next.image.safety = next.image.safety.settled_at(offset));
+        if self.latest().image.is_fully_in_sync() {
+            self.change(|next| {
+                next.image.safety = next.image.safety.with_replicated_offset(offset)
+            });
         }
     }
 
@@ -165,40 +161,40 @@ impl Controller {
 
     /// Makes another live member of the in-sync set the leader.
     pub fn move_leadership(&mut self, new_leader: usize) {
-        let latest = self.now();
-        let is_electable = latest.image.isr.contains(&id(new_leader)) && latest.nodes[new_leader].1;
-        if is_electable && latest.image.leader != Some(id(new_leader)) {
+        let latest = self.latest();
+        let is_electable =
+            latest.image.isr.contains(&node_id(new_leader)) && latest.nodes[new_leader].1;
+        if is_electable && latest.image.leader != Some(node_id(new_leader)) {
             self.change(|next| {
-                next.image.leader = Some(id(new_leader));
+                next.image.leader = Some(node_id(new_leader));
                 next.image.leader_epoch.0 += 1;
             });
         }
     }
 
     /// Handles a leader's request for another ISR (AlterPartition). All its epochs have to be current, and all members alive.
-    #[deprecated = "RN:pub:3720832:alter:alter_isr"]
-    pub fn alter(&mut self, request: &Request) -> Result<(), Refused> {
-        let latest = self.now();
+    pub fn alter_isr(&mut self, request: &AlterIsrRequest) -> Result<(), AlterIsrError> {
+        let latest = self.latest();
         let image = &latest.image;
         if latest.nodes[request.node].0 != request.node_epoch
-            || image.leader != Some(id(request.node))
+            || image.leader != Some(node_id(request.node))
             || image.leader_epoch != request.leader_epoch
             || image.partition_epoch != request.partition_epoch
         {
-            return Err(Refused::Stale);
+            return Err(AlterIsrError::Stale);
         }
 
         let is_eligible =
-            |(node, epoch): &(NodeId, i64)| latest.nodes[index(*node)] == (*epoch, true);
+            |(node, epoch): &(NodeId, i64)| latest.nodes[node_index(*node)] == (*epoch, true);
         if let Some((node, epoch)) = request.members.iter().find(|member| !is_eligible(member)) {
             // The member is only fenced, so a delayed copy of the request could succeed later.
-            if latest.nodes[index(*node)].0 == *epoch {
+            if latest.nodes[node_index(*node)].0 == *epoch {
                 self.change(|next| next.image.partition_epoch += 1);
             }
-            return Err(Refused::Ineligible);
+            return Err(AlterIsrError::Ineligible);
         }
 
-        let leader = id(request.node);
+        let leader = node_id(request.node);
         let members = request.members.iter().map(|(node, _)| *node);
         let isr: NodeList = std::iter::once(leader).chain(members).collect();
         self.change(|next| next.image.isr = isr);
@@ -225,7 +221,7 @@ fn elect_leader(next: &mut Version) {
             .replicas
             .iter()
             .copied()
-            .find(|replica| candidates.contains(replica) && nodes[index(*replica)].1)
+            .find(|replica| candidates.contains(replica) && nodes[node_index(*replica)].1)
     };
     let leader = first_alive(&image.isr).or_else(|| first_alive(&image.safety.eligible));
     if let Some(leader) = leader.filter(|leader| !image.isr.contains(leader)) {

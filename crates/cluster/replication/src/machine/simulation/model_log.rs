@@ -1,10 +1,10 @@
 //! A log in memory that knows what a crash would take.
 
-use log::Epochs;
+use log::LeaderEpochCache;
 use records::{LeaderEpoch, Offset};
 
-use crate::machine::ends::Ends;
-use crate::machine::history::History;
+use crate::machine::ends::LogEnds;
+use crate::machine::history::EpochHistory;
 
 /// A record, with a value that no other record has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct ModelLog {
     start: i64,
     entries: Vec<Entry>,
     durable: i64,
-    epochs: Epochs,
+    epochs: LeaderEpochCache,
     /// Below this offset, tombstones may be missing. So are the records that they delete.
     pub compacted: i64,
 }
@@ -41,8 +41,7 @@ impl ModelLog {
         self.entries.get(usize::try_from(offset - self.start).ok()?).copied()
     }
 
-    #[deprecated = "RN:pub:6584085:from:read_from"]
-    pub fn from(&self, offset: i64, count: usize) -> Vec<Entry> {
+    pub fn read_from(&self, offset: i64, count: usize) -> Vec<Entry> {
         let index = usize::try_from(offset - self.start).unwrap();
         self.entries[index..].iter().take(count).copied().collect()
     }
@@ -90,13 +89,13 @@ impl ModelLog {
         }
     }
 
-    pub fn ends(&self, is_relaxed: bool) -> Ends {
+    pub fn ends(&self, is_relaxed: bool) -> LogEnds {
         let held = if is_relaxed { self.end() } else { self.durable };
-        Ends { log_end: Offset(self.end()), held: Offset(held) }
+        LogEnds { log_end: Offset(self.end()), stored_end: Offset(held) }
     }
 }
 
-impl History for ModelLog {
+impl EpochHistory for ModelLog {
     fn log_start(&self) -> Offset {
         Offset(self.start)
     }
@@ -114,6 +113,6 @@ impl History for ModelLog {
     }
 
     fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.epochs.end_of(epoch, Offset(self.end()))
+        self.epochs.end_offset_for(epoch, Offset(self.end()))
     }
 }

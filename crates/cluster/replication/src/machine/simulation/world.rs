@@ -10,12 +10,12 @@ use env::random::Random as _;
 use env::sim::SimRandom;
 use records::{LeaderEpoch, Offset};
 
-use super::controller::{Controller, Refused, Request, id, index};
+use super::controller::{AlterIsrError, AlterIsrRequest, Controller, node_id, node_index};
 use super::model_log::{Entry, ModelLog};
-use crate::machine::follower::{CommittedRecords, FetchPosition, LeaderState, Step};
-use crate::machine::history::{LogComparison, stand};
+use crate::machine::follower::{CommittedRecords, FetchPosition, FollowerAction, LeaderLogState};
+use crate::machine::history::{LogComparison, compare_logs};
 use crate::machine::leader::FollowerFetch;
-use crate::machine::{History as _, Replica, Role};
+use crate::machine::{EpochHistory as _, Replica, Role};
 
 const LAG_MAX: Duration = Duration::from_secs(10);
 
@@ -39,7 +39,7 @@ struct Node {
     /// Appended records whose producers wait.
     pending_acks: Vec<(Offset, LeaderEpoch, u32)>,
     /// Requests to the controller, in order.
-    requests: VecDeque<Request>,
+    requests: VecDeque<AlterIsrRequest>,
     /// Records below this offset were compared with the committed ones.
     verified_end: i64,
     /// Its `min.insync.replicas`. Nodes hear of a change at different times.
@@ -58,7 +58,7 @@ enum Message {
     FetchResponse {
         epoch: LeaderEpoch,
         asked: FetchPosition,
-        leader: LeaderState,
+        leader: LeaderLogState,
         entries: Vec<Entry>,
         /// See [`ModelLog::compacted`].
         compacted: i64,
@@ -122,7 +122,7 @@ impl World {
         world.controller.min_in_sync = if has_operator { min_in_sync } else { 1 };
 
         for node in 0..node_count {
-            let replica = Replica::new(id(node), Offset::ZERO);
+            let replica = Replica::new(node_id(node), Offset::ZERO);
             world.nodes.push(Node {
                 is_up: true,
                 process: 0,
@@ -175,7 +175,7 @@ impl World {
             80..86 => self.apply_newer_metadata(node),
             86..89 => self.request_isr_change(node),
             89..92 => self.handle_isr_request(node),
-            92 => self.nodes[node].replica.unanswered(),
+            92 => self.nodes[node].replica.on_isr_change_unanswered(),
             93 => self.tick(node),
             94 => self.delete_records(node),
             95 => self.crash(node),
@@ -202,7 +202,7 @@ impl World {
         let start = log.start();
         let durable = log.durable();
         let end = log.end();
-        let epoch = replica.epoch();
+        let epoch = replica.leader_epoch();
         let high_watermark = replica.high_watermark();
         let role = match (is_up, replica.role()) {
             (false, _) => "down",
@@ -211,7 +211,7 @@ impl World {
             (true, Role::None) => "none",
         };
 
-        let image = &self.controller.now().image;
+        let image = &self.controller.latest().image;
         format!(
             "{role} in {epoch}, {start}..{high_watermark}..{durable}..{end}; leader {:?} in {}, isr {:?}",
             image.leader, image.leader_epoch, image.isr
@@ -229,18 +229,18 @@ impl World {
             return;
         }
 
-        log.push(Entry { epoch: replica.epoch(), value });
-        waits.push((Offset(log.end()), replica.epoch(), value));
+        log.push(Entry { epoch: replica.leader_epoch(), value });
+        waits.push((Offset(log.end()), replica.leader_epoch(), value));
         self.next_value += 1;
         if self.is_relaxed {
-            replica.held(Offset(log.end()));
+            replica.on_stored(Offset(log.end()));
         }
     }
 
     fn sync(&mut self, node: usize) {
         let Node { is_up: true, replica, log, .. } = &mut self.nodes[node] else { return };
         log.sync();
-        replica.held(Offset(log.durable()));
+        replica.on_stored(Offset(log.durable()));
     }
 
     /// A follower sends a fetch to its leader, once it has stored all its records.
@@ -248,18 +248,18 @@ impl World {
         let Node { is_up: true, replica, log, .. } = &self.nodes[node] else { return };
         let Role::Follower(follower) = replica.role() else { return };
         let ends = log.ends(self.is_relaxed);
-        if ends.held < ends.log_end {
+        if ends.stored_end < ends.log_end {
             return;
         }
 
         let message = Message::Fetch {
             node,
             node_epoch: self.nodes[node].node_epoch,
-            epoch: replica.epoch(),
+            epoch: replica.leader_epoch(),
             offset: log.end(),
             last_epoch: log.last_epoch(),
         };
-        self.send(node, index(follower.leader()), message);
+        self.send(node, node_index(follower.leader()), message);
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
@@ -325,23 +325,23 @@ impl World {
         let count = 1 + self.random_below(4);
         let Node { replica, log, version, .. } = &mut self.nodes[leader];
         let is_alive = self.controller.versions[*version].nodes[node] == (node_epoch, true);
-        if replica.epoch() != epoch || !matches!(replica.role(), Role::Leader(_)) {
+        if replica.leader_epoch() != epoch || !matches!(replica.role(), Role::Leader(_)) {
             return None;
         }
 
         let mut diverging = None;
         let mut entries = Vec::new();
-        match stand(log, epoch, Offset(offset), last_epoch) {
+        match compare_logs(log, epoch, Offset(offset), last_epoch) {
             LogComparison::Matches => {
                 let follower_fetch = FollowerFetch {
-                    node: id(node),
-                    node_epoch,
+                    node: node_id(node),
+                    broker_epoch: node_epoch,
                     offset: Offset(offset),
                     is_alive,
-                    starts_later: false,
+                    starts_after_leader: false,
                 };
-                replica.fetched(follower_fetch, Offset(log.end()));
-                entries = log.from(offset, count);
+                replica.on_follower_fetch(follower_fetch, Offset(log.end()));
+                entries = log.read_from(offset, count);
             }
             LogComparison::BeforeStart => {}
             LogComparison::Diverges(epoch, end) => diverging = Some((epoch, end)),
@@ -349,7 +349,7 @@ impl World {
         }
 
         let high_watermark = replica.high_watermark();
-        let leader = LeaderState { high_watermark, log_start: Offset(log.start()), diverging };
+        let leader = LeaderLogState { high_watermark, log_start: Offset(log.start()), diverging };
         Some(Message::FetchResponse {
             epoch,
             asked: FetchPosition { log_end: Offset(offset), last_epoch },
@@ -365,20 +365,21 @@ impl World {
         node: usize,
         epoch: LeaderEpoch,
         fetch_position: FetchPosition,
-        leader: &LeaderState,
+        leader: &LeaderLogState,
         entries: &[Entry],
         compacted: i64,
     ) -> Result<(), String> {
         let Node { replica, log, verified_end: compared, checkpoint: saved, .. } =
             &mut self.nodes[node];
-        if replica.epoch() != epoch {
+        if replica.leader_epoch() != epoch {
             return Ok(());
         }
 
-        let (action, _) = replica.answered(log, fetch_position, leader, CommittedRecords::Keep);
+        let (action, _) =
+            replica.on_fetch_response(log, fetch_position, leader, CommittedRecords::Keep);
         match action {
-            Step::Append if entries.is_empty() => {}
-            Step::Append => {
+            FollowerAction::Append if entries.is_empty() => {}
+            FollowerAction::Append => {
                 if log.start() == log.end() {
                     log.compacted = compacted;
                 } else if log.end() < compacted && log.compacted < compacted && !self.is_forked {
@@ -388,31 +389,35 @@ impl World {
                 }
                 entries.iter().for_each(|entry| log.push_copied(*entry));
             }
-            Step::Truncate(to) | Step::GiveUp(to) if to < replica.high_watermark() => {
+            FollowerAction::Truncate(to) | FollowerAction::QuarantineAndTruncate(to)
+                if to < replica.high_watermark() =>
+            {
                 return Err(format!("node {node} removes committed records from {to} on"));
             }
-            Step::Truncate(to) | Step::GiveUp(to) => log.truncate(to.0),
-            Step::Restart(log_start) => log.restart_at(log_start.0),
-            Step::KeepCommitted(_) if self.is_forked => {
+            FollowerAction::Truncate(to) | FollowerAction::QuarantineAndTruncate(to) => {
+                log.truncate(to.0)
+            }
+            FollowerAction::TruncateFully(log_start) => log.restart_at(log_start.0),
+            FollowerAction::KeepCommitted(_) if self.is_forked => {
                 self.summary.disputes += 1;
-                self.controller.dispute(epoch);
+                self.controller.depose_leader(epoch);
                 return Ok(());
             }
-            Step::KeepCommitted(end) => {
+            FollowerAction::KeepCommitted(end) => {
                 return Err(format!(
                     "node {node} has committed records that end at {end} at its leader"
                 ));
             }
-            Step::Ignore => return Ok(()),
+            FollowerAction::Ignore => return Ok(()),
         }
 
-        if action != Step::Append {
-            self.summary.truncations += u64::from(matches!(action, Step::Truncate(_)));
-            self.summary.restarts += u64::from(matches!(action, Step::Restart(_)));
-            *saved = replica.cut(Offset(log.start()), Offset(log.end())).min(*saved);
+        if action != FollowerAction::Append {
+            self.summary.truncations += u64::from(matches!(action, FollowerAction::Truncate(_)));
+            self.summary.restarts += u64::from(matches!(action, FollowerAction::TruncateFully(_)));
+            *saved = replica.on_truncated(Offset(log.start()), Offset(log.end())).min(*saved);
             *compared = log.start();
         } else if self.is_relaxed {
-            replica.held(Offset(log.end()));
+            replica.on_stored(Offset(log.end()));
         }
 
         let start = leader.log_start.0.min(replica.high_watermark().0);
@@ -434,9 +439,9 @@ impl World {
         let image = &self.controller.versions[version].image;
         let Node { replica, log, version: applied, .. } = &mut self.nodes[node];
         *applied = version;
-        replica.assign(image, Some(log.ends(self.is_relaxed)));
+        replica.apply_metadata(image, Some(log.ends(self.is_relaxed)));
         if matches!(replica.role(), Role::Leader(_)) {
-            log.begin_epoch(replica.epoch());
+            log.begin_epoch(replica.leader_epoch());
         }
     }
 
@@ -444,7 +449,8 @@ impl World {
     fn apply_stale_metadata(&mut self, node: usize) {
         let old = self.random_below(self.nodes[node].version + 1);
         let Node { is_up: true, replica, log, .. } = &mut self.nodes[node] else { return };
-        replica.assign(&self.controller.versions[old].image, Some(log.ends(self.is_relaxed)));
+        replica
+            .apply_metadata(&self.controller.versions[old].image, Some(log.ends(self.is_relaxed)));
     }
 
     /// Changes `min.insync.replicas` either on the controller or on one node, as they hear of a change at different times.
@@ -467,12 +473,12 @@ impl World {
         };
 
         let nodes = &self.controller.versions[*version].nodes;
-        let is_eligible = |node, epoch| nodes[index(node)] == (epoch, true);
-        if let Some(members) = replica.ask(is_eligible) {
-            requests.push_back(Request {
+        let is_eligible = |node, epoch| nodes[node_index(node)] == (epoch, true);
+        if let Some(members) = replica.propose_isr(is_eligible) {
+            requests.push_back(AlterIsrRequest {
                 node,
                 node_epoch: *node_epoch,
-                leader_epoch: replica.epoch(),
+                leader_epoch: replica.leader_epoch(),
                 partition_epoch: replica.partition_epoch(),
                 members,
             });
@@ -483,20 +489,22 @@ impl World {
     fn handle_isr_request(&mut self, node: usize) {
         let is_lost = self.random_below(4) == 0;
         let Some(request) = self.nodes[node].requests.pop_front() else { return };
-        let result = self.controller.alter(&request);
+        let result = self.controller.alter_isr(&request);
         let Node { is_up, replica, node_epoch, .. } = &mut self.nodes[node];
         let request_epochs = (request.node_epoch, request.leader_epoch, request.partition_epoch);
-        if !*is_up || request_epochs != (*node_epoch, replica.epoch(), replica.partition_epoch()) {
+        if !*is_up
+            || request_epochs != (*node_epoch, replica.leader_epoch(), replica.partition_epoch())
+        {
             return;
         }
 
         match result {
-            _ if is_lost => replica.unanswered(),
-            Err(Refused::Ineligible) => {
-                replica.refused();
+            _ if is_lost => replica.on_isr_change_unanswered(),
+            Err(AlterIsrError::Ineligible) => {
+                replica.on_isr_change_rejected();
             }
             // The node learns the outcome from the metadata.
-            Ok(()) | Err(Refused::Stale) => {}
+            Ok(()) | Err(AlterIsrError::Stale) => {}
         }
     }
 
@@ -504,7 +512,7 @@ impl World {
         self.now += Duration::from_secs(u64::try_from(self.random_below(8)).unwrap());
         if self.nodes[node].is_up {
             let end = Offset(self.nodes[node].log.end());
-            self.nodes[node].replica.tick(self.now, LAG_MAX, end);
+            self.nodes[node].replica.check_follower_lag(self.now, LAG_MAX, end);
         }
     }
 
@@ -555,7 +563,7 @@ impl World {
         }
 
         self.controller.register(node, self.nodes[node].is_log_lost);
-        let node_epoch = self.controller.now().nodes[node].0;
+        let node_epoch = self.controller.latest().nodes[node].0;
         let restarted = &mut self.nodes[node];
         restarted.is_up = true;
         restarted.is_log_lost = false;
@@ -563,8 +571,8 @@ impl World {
         restarted.node_epoch = node_epoch;
         restarted.log.sync();
         restarted.verified_end = 0;
-        restarted.replica =
-            Replica::new(id(node), Offset(restarted.log.start())).remembering(restarted.checkpoint);
+        restarted.replica = Replica::new(node_id(node), Offset(restarted.log.start()))
+            .with_checkpoint(restarted.checkpoint);
         restarted.replica.set_min_in_sync(restarted.min_in_sync);
         self.apply_metadata(node, self.controller.versions.len() - 1);
         self.check_restored_checkpoint(node)
@@ -581,7 +589,7 @@ impl World {
             }
         }
 
-        if self.controller.now().image.isr.is_empty() || self.is_forked {
+        if self.controller.latest().image.isr.is_empty() || self.is_forked {
             // The last complete replica lost its disk, or there are two histories. Only a person helps.
             return Ok(());
         }
@@ -621,7 +629,7 @@ impl World {
 
             self.now += Duration::from_millis(200);
             let end = Offset(self.nodes[node].log.end());
-            self.nodes[node].replica.tick(self.now, LAG_MAX, end);
+            self.nodes[node].replica.check_follower_lag(self.now, LAG_MAX, end);
             self.request_isr_change(node);
             while !self.nodes[node].requests.is_empty() {
                 self.handle_isr_request(node);

@@ -89,21 +89,24 @@ async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
     leader.is_cut_off.store(true, Ordering::Release);
 
     let NextFetch::Ready(position) =
-        cluster.nodes[1].partition(0).next_fetch_position(NodeId(0), Wait::ForDisk)
+        cluster.nodes[1].partition(0).next_fetch_position(NodeId(0), DiskWait::Allowed)
     else {
         panic!("no position")
     };
     let session = FetchSession::new(NodeId(1), 0);
     partition.attach_follower(&session, client::ReplicaPosition { serial: 7, ..position });
     leader.append(0, "sent").unwrap();
-    session.answer(&leader.replicator.context, 1 << 20, async {}, &|_, _| None).await.unwrap();
+    session
+        .next_response(&leader.replicator.context, 1 << 20, async {}, &|_, _| None)
+        .await
+        .unwrap();
     leader.append(0, "not sent").unwrap();
-    log::DurableListener::durable(&*partition, partition.log().unwrap().commit().unwrap());
+    log::DurableListener::on_durable(&*partition, partition.log().unwrap().commit().unwrap());
 
     for (serial, held, high_watermark) in [(6, 1, 0), (7, 2, 0), (7, 1, 1)] {
         partition.handle_follower_ack(
             &session,
-            FollowerAck { serial, held: Offset(held), log_start: Offset::ZERO },
+            FollowerAck { serial, stored_end: Offset(held), log_start: Offset::ZERO },
         );
         assert_eq!(
             partition.high_watermark(),
@@ -120,7 +123,7 @@ async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
     let leader = &cluster.nodes[0];
     leader.is_cut_off.store(true, Ordering::Release);
     let NextFetch::Ready(position) =
-        cluster.nodes[1].partition(0).next_fetch_position(NodeId(0), Wait::ForDisk)
+        cluster.nodes[1].partition(0).next_fetch_position(NodeId(0), DiskWait::Allowed)
     else {
         panic!("no position")
     };
@@ -130,8 +133,9 @@ async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
         leader
             .partition(0)
             .attach_follower(&session, client::ReplicaPosition { serial, ..position });
-        let parts =
-            session.answer(&leader.replicator.context, 1 << 20, async {}, &|_, _| None).await;
+        let parts = session
+            .next_response(&leader.replicator.context, 1 << 20, async {}, &|_, _| None)
+            .await;
         assert_eq!(Vec::from_iter(parts.unwrap().iter().map(|it| it.position.serial)), [serial]);
     }
     cluster.stop().await;
@@ -145,9 +149,9 @@ async fn a_paused_leader_replicates_and_acknowledges_nothing() {
 
     let appended = cluster.nodes[0].append(0, "late").unwrap();
     for node in &cluster.nodes {
-        until("the copies", || node.partition(0).own_end() == appended.acknowledged_at).await;
+        until("the copies", || node.partition(0).stored_end() == appended.end_offset).await;
     }
-    assert_eq!(leader.outcome_here(appended.acknowledged_at, appended.epoch), None);
+    assert_eq!(leader.leader_ack_outcome(appended.end_offset, appended.epoch), None);
 
     leader.set_paused(false);
     assert_eq!(outcome(&leader, &appended).await, Ok(()));

@@ -6,11 +6,12 @@ use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use crate::json::tests::{LATER, parsed};
-use crate::{Budget, TooMuchWork};
+use crate::{BudgetExceeded, WorkBudget};
 
 /// Each break as its rule, and its path if it has one.
 fn verdict(reader: &Value, writer: &Value) -> String {
-    let breaks = parsed(reader).incompatibilities(&parsed(writer), &mut Budget::default()).unwrap();
+    let breaks =
+        parsed(reader).incompatibilities(&parsed(writer), &mut WorkBudget::default()).unwrap();
     Vec::from_iter(breaks.iter().map(|it| format!("{} {}", it.rule, it.path).trim().to_owned()))
         .join(", ")
 }
@@ -71,11 +72,11 @@ fn an_added_property_needs_a_closed_object() {
     assert_eq!(verdict(&reader, &closed), "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL a");
     let reader = parsed(&reader);
     let open = parsed(&json!({}));
-    let breaks = reader.incompatibilities(&open, &mut Budget::default()).unwrap();
+    let breaks = reader.incompatibilities(&open, &mut WorkBudget::default()).unwrap();
     assert!(breaks[0].fix.contains("open unless it has \"additionalProperties\": false"));
-    let mut spent = Budget::default();
+    let mut spent = WorkBudget::default();
     spent.spend(crate::limits::STEPS_MAX - 5).unwrap();
-    assert_eq!(reader.incompatibilities(&open, &mut spent), Err(TooMuchWork));
+    assert_eq!(reader.incompatibilities(&open, &mut spent), Err(BudgetExceeded));
 }
 
 #[test]

@@ -59,8 +59,8 @@ fn only_the_issuers_key_signs() {
     assert_eq!(check(&with(json!({"alg": "none"})), b""), Err(TokenRejection::Signature));
 
     let signed = with(json!({"alg": "HS256"}));
-    let with_public_key =
-        access::Hash::Sha256.sign(&access::Secret::new(pair(1).public_key()), signed.as_bytes());
+    let with_public_key = access::ScramHash::Sha256
+        .sign(&access::Secret::new(pair(1).public_key()), signed.as_bytes());
     assert_eq!(check(&signed, with_public_key.expose()), Err(TokenRejection::Signature));
 
     let signed = with(json!({"alg": "EdDSA", "jwk": public(2)}));

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use env::clock::{Deadline, sleep};
 
-use super::{Awaited, Budget, Demand, Intake, READ_BYTES, UNCOUNTED_BYTES};
+use super::{
+    AwaitedFromPeer, Budget, InputAccount, InputUsage, SOCKET_READ_BYTES_MAX, UNCOUNTED_INPUT_BYTES,
+};
 use crate::limits::{HOLDER_STALL_MAX, LOAN_TIME_MAX};
 
 const MIB: usize = 1 << 20;
@@ -47,7 +49,7 @@ struct Frame {
 /// A connection with its peer. It runs only when the budget or its socket wakes it.
 #[derive(Default)]
 struct Connection {
-    intake: Intake,
+    intake: InputAccount,
     woken: Arc<Woken>,
     /// The frames that the connection has not taken yet.
     frames: VecDeque<Frame>,
@@ -92,13 +94,14 @@ impl Connection {
         Connection { announced, ..Connection::new(frames) }
     }
 
-    fn demand(&self) -> Demand {
+    fn demand(&self) -> InputUsage {
         let frame_len = self.frames.front().filter(|_| self.buffered > 0).map_or(0, |it| it.len);
-        Demand {
-            requests: self.requests.iter().sum(),
-            partial: self.arrived.iter().sum(),
-            buffered: self.buffered,
-            missing: self.announced.iter().flatten().sum::<usize>() + frame_len - self.buffered,
+        InputUsage {
+            request_bytes: self.requests.iter().sum(),
+            partial_bytes: self.arrived.iter().sum(),
+            buffered_bytes: self.buffered,
+            missing_bytes: self.announced.iter().flatten().sum::<usize>() + frame_len
+                - self.buffered,
         }
     }
 
@@ -125,8 +128,8 @@ impl Connection {
         let waker = Waker::from(self.woken.clone());
         let context = &mut Context::from_waker(&waker);
         self.awaits_socket = false;
-        while self.intake.poll_room(context, budget, self.demand()).is_ready() {
-            let read = self.in_socket.min(READ_BYTES);
+        while self.intake.poll_reserve(context, budget, self.demand()).is_ready() {
+            let read = self.in_socket.min(SOCKET_READ_BYTES_MAX);
             if read == 0 {
                 self.awaits_socket = true;
                 break;
@@ -135,12 +138,12 @@ impl Connection {
             self.buffered += read;
             self.take_frames();
         }
-        self.intake.settle(self.demand());
+        self.intake.release_unused(self.demand());
     }
 
     fn take_frames(&mut self) {
         while let Some(frame) = self.frames.pop_front_if(|frame| frame.len <= self.buffered) {
-            self.intake.note_frame();
+            self.intake.record_frame();
             self.buffered -= frame.len;
             self.arrived[frame.channel] += frame.len;
             if let Some(announced) = &mut self.announced {
@@ -166,14 +169,15 @@ fn while_all_peers_keep_sending_all_messages_finish() {
         let mut all = Vec::from_iter((0..dice.roll(24)).map(|_| Connection::random(dice)));
         for connection in &mut all {
             if let user @ 1..=2 = dice.roll(3) {
-                let payer = budget.0.users.lock().payer(&user.to_string().into(), "intake-test");
-                connection.intake = Intake::new(payer);
+                let payer =
+                    budget.0.users.lock().quota_owner(&user.to_string().into(), "intake-test");
+                connection.intake = InputAccount::new(payer);
             }
         }
 
         // One loan may exceed the reserve, one connection may overdraw it, and each holds one read.
         let overdraft = 2 * CHANNELS_MAX * MESSAGE_BYTES_MAX;
-        let uncovered_max = all.len() * (READ_BYTES + UNCOUNTED_BYTES);
+        let uncovered_max = all.len() * (SOCKET_READ_BYTES_MAX + UNCOUNTED_INPUT_BYTES);
         while all.iter().any(Connection::can_go_on) {
             let chosen = dice.roll(all.len()) - 1;
             let connection = &mut all[chosen];
@@ -181,11 +185,11 @@ fn while_all_peers_keep_sending_all_messages_finish() {
             match dice.roll(8) {
                 1 => connection.store_one(),
                 2 | 3 => connection.send(to_end_of_frame),
-                4 => connection.send(dice.roll(4 * READ_BYTES)),
+                4 => connection.send(dice.roll(4 * SOCKET_READ_BYTES_MAX)),
                 _ => connection.run(&budget),
             }
 
-            let counted = usize::try_from(budget.total() - budget.left()).unwrap();
+            let counted = usize::try_from(budget.total() - budget.free_bytes()).unwrap();
             let held: usize = all.iter().map(|connection| connection.demand().total_bytes()).sum();
             assert!(counted <= total + overdraft, "seed {seed}: {counted} of {total} are taken");
             assert!(held <= counted + uncovered_max, "seed {seed}: {held} held, {counted} counted");
@@ -193,7 +197,11 @@ fn while_all_peers_keep_sending_all_messages_finish() {
 
         let stuck = all.iter().filter(|connection| !connection.frames.is_empty()).count();
         assert_eq!(stuck, 0, "seed {seed}: connections wait for each other");
-        assert_eq!((budget.left(), budget.has_line()), (budget.total(), false), "seed {seed}");
+        assert_eq!(
+            (budget.free_bytes(), budget.has_waiting_requests()),
+            (budget.total(), false),
+            "seed {seed}"
+        );
     }
 }
 
@@ -208,7 +216,7 @@ fn a_publisher_that_never_pauses_returns_its_loan_between_messages() {
     while !other.frames.is_empty() {
         assert!(endless.frames.len() > 96 * 20, "one connection keeps the reserve");
         for connection in [&mut endless, &mut other] {
-            connection.send(3 * READ_BYTES);
+            connection.send(3 * SOCKET_READ_BYTES_MAX);
             connection.run(&budget);
             connection.store_one();
         }
@@ -223,22 +231,27 @@ async fn time_until_closed(
     overlaps: bool,
 ) -> Option<Duration> {
     let began = Deadline::after(Duration::ZERO);
-    let demand = Demand { partial: MIB, missing: MIB, ..Demand::default() };
-    let mut intake = Intake::default();
-    poll_fn(|context| intake.poll_room(context, budget, demand)).await;
+    let demand = InputUsage { partial_bytes: MIB, missing_bytes: MIB, ..InputUsage::default() };
+    let mut intake = InputAccount::default();
+    poll_fn(|context| intake.poll_reserve(context, budget, demand)).await;
     if overlaps {
-        intake.settle(Demand { partial: MIB - 1, ..demand });
+        intake.release_unused(InputUsage { partial_bytes: MIB - 1, ..demand });
     }
-    assert!(intake.borrows());
+    assert!(intake.has_loan());
 
     for _ in 0..3600 {
         let checked = poll_fn(|context| {
-            Poll::Ready(intake.poll_peer(context, "intake-test", Awaited::Input, || None))
+            Poll::Ready(intake.poll_peer_progress(
+                context,
+                "intake-test",
+                AwaitedFromPeer::Input,
+                || None,
+            ))
         });
         if checked.await.is_err() {
             return Some(began.elapsed());
         }
-        intake.note_received(bytes_per_second);
+        intake.record_received(bytes_per_second);
         sleep(Duration::from_secs(1)).await;
     }
     None
@@ -251,9 +264,9 @@ async fn a_peer_that_stalls_is_closed_only_while_others_wait() {
 
     for (bytes_per_second, is_closed) in [(0, true), (1_000, true), (5_000, false)] {
         let waiting = async {
-            let mut intake = Intake::default();
-            let demand = Demand { buffered: MIB, ..Demand::default() };
-            poll_fn(|context| intake.poll_room(context, &budget, demand)).await;
+            let mut intake = InputAccount::default();
+            let demand = InputUsage { buffered_bytes: MIB, ..InputUsage::default() };
+            poll_fn(|context| intake.poll_reserve(context, &budget, demand)).await;
         };
         let (closed, ()) =
             tokio::join!(biased; time_until_closed(&budget, bytes_per_second, false), waiting);
@@ -266,9 +279,9 @@ async fn a_peer_that_stalls_is_closed_only_while_others_wait() {
 async fn a_loan_for_messages_that_always_overlap_ends() {
     let budget = Budget::new(MIB, MIB);
     let waiting = async {
-        let mut intake = Intake::default();
-        let demand = Demand { buffered: MIB, ..Demand::default() };
-        poll_fn(|context| intake.poll_room(context, &budget, demand)).await;
+        let mut intake = InputAccount::default();
+        let demand = InputUsage { buffered_bytes: MIB, ..InputUsage::default() };
+        poll_fn(|context| intake.poll_reserve(context, &budget, demand)).await;
     };
     let (closed, ()) = tokio::join!(biased; time_until_closed(&budget, 20_000, true), waiting);
     let in_time = LOAN_TIME_MAX..LOAN_TIME_MAX + HOLDER_STALL_MAX;
@@ -280,50 +293,58 @@ async fn small_requests_finish_while_large_ones_wait() {
     let budget = Budget::new(256 * MIB, 100 * MIB);
     let mut large = Vec::new();
     for bytes in [[13 * MIB; 12], [10 * MIB; 12]].concat() {
-        let intake: &mut Intake = large.push_mut(Intake::default());
-        let demand = Demand { buffered: bytes, ..Demand::default() };
-        let _ = poll_fn(|context| Poll::Ready(intake.poll_room(context, &budget, demand))).await;
+        let intake: &mut InputAccount = large.push_mut(InputAccount::default());
+        let demand = InputUsage { buffered_bytes: bytes, ..InputUsage::default() };
+        let _ = poll_fn(|context| Poll::Ready(intake.poll_reserve(context, &budget, demand))).await;
     }
-    assert!(budget.left() == 0 && budget.has_line());
+    assert!(budget.free_bytes() == 0 && budget.has_waiting_requests());
 
     // Together, they need several times the margin.
     let mut small = env::JoinSet::new();
     for _ in 0..60 {
         let budget = budget.clone();
         small.spawn(async move {
-            let mut intake = Intake::default();
-            for buffered in (1..=16).map(|reads| reads * READ_BYTES) {
-                let demand = Demand { buffered, missing: MIB - buffered, ..Demand::default() };
-                poll_fn(|context| intake.poll_room(context, &budget, demand)).await;
-                intake.settle(demand);
+            let mut intake = InputAccount::default();
+            for buffered in (1..=16).map(|reads| reads * SOCKET_READ_BYTES_MAX) {
+                let demand = InputUsage {
+                    buffered_bytes: buffered,
+                    missing_bytes: MIB - buffered,
+                    ..InputUsage::default()
+                };
+                poll_fn(|context| intake.poll_reserve(context, &budget, demand)).await;
+                intake.release_unused(demand);
                 sleep(Duration::from_millis(10)).await;
             }
         });
     }
     assert!(env::clock::timeout(Duration::from_secs(2), small.join_all()).await.is_some());
-    assert_eq!((budget.left(), budget.pressure().waiters), (0, 2));
+    assert_eq!((budget.free_bytes(), budget.wait_stats().waiters), (0, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_pressure_shows_a_line_that_stands_still() {
     let budget = Budget::new(MIB, MIB);
     let context = &mut Context::from_waker(Waker::noop());
-    let demand = Demand { buffered: MIB, ..Demand::default() };
-    let [mut holder, mut first, mut second] = [(); 3].map(|()| Intake::default());
-    assert!(holder.poll_room(context, &budget, demand).is_ready());
-    assert!(first.poll_room(context, &budget, demand).is_pending());
-    assert!(second.poll_room(context, &budget, demand).is_pending());
+    let demand = InputUsage { buffered_bytes: MIB, ..InputUsage::default() };
+    let [mut holder, mut first, mut second] = [(); 3].map(|()| InputAccount::default());
+    assert!(holder.poll_reserve(context, &budget, demand).is_ready());
+    assert!(first.poll_reserve(context, &budget, demand).is_pending());
+    assert!(second.poll_reserve(context, &budget, demand).is_pending());
     let seconds = || {
-        let pressure = budget.pressure();
-        (pressure.waiters, pressure.longest_wait.as_secs(), pressure.standstill.as_secs())
+        let pressure = budget.wait_stats();
+        (
+            pressure.waiters,
+            pressure.longest_wait.as_secs(),
+            pressure.time_without_progress.as_secs(),
+        )
     };
 
     sleep(Duration::from_secs(20)).await;
-    assert!(first.poll_room(context, &budget, demand).is_pending());
+    assert!(first.poll_reserve(context, &budget, demand).is_pending());
     assert_eq!(seconds(), (2, 20, 20));
 
     drop(holder);
-    assert!(first.poll_room(context, &budget, demand).is_ready());
+    assert!(first.poll_reserve(context, &budget, demand).is_ready());
     assert_eq!(seconds(), (1, 20, 0));
 
     drop(second);

@@ -36,7 +36,7 @@ impl Dispatcher {
             return Duration::MAX;
         }
 
-        let expires_at = match self.queue.rules.expires_ms {
+        let expires_at = match self.queue.arguments.expires_ms {
             Some(ms) => (self.last_used_at + Duration::from_millis(ms.unsigned_abs()))
                 .max(self.dispatch_starts_at),
             None => Duration::MAX,
@@ -60,19 +60,19 @@ impl Dispatcher {
     /// Nothing stores that a dead letter waits. So it is a ready message again for the next dispatcher, or after its policy has been removed.
     pub(super) fn may_have_requeued_dead_letters(&self) -> bool {
         let mut guaranteed_end = self.retained_dead_letters_end();
-        if self.queue.rules.is_at_least_once() {
+        if self.queue.arguments.is_at_least_once() {
             guaranteed_end = guaranteed_end.max(self.earlier_dead_letters_end);
         }
 
         let log_end = self.partition.high_watermark().max(self.epoch_start_offset);
         guaranteed_end > Offset::ZERO
-            && !self.queue.rules.is_stream()
+            && !self.queue.arguments.is_stream()
             && self.first_unfinished_offset() < guaranteed_end.min(log_end)
     }
 
     /// Whether the deletion of the queue could lose an at-least-once dead letter, pending or ready.
     pub(super) fn may_have_guaranteed_dead_letters(&self) -> bool {
-        let has_pending = self.queue.rules.is_at_least_once() && self.dead_letters.len() > 0;
+        let has_pending = self.queue.arguments.is_at_least_once() && self.dead_letters.len() > 0;
         has_pending || self.may_have_requeued_dead_letters()
     }
 
@@ -123,12 +123,13 @@ impl Dispatcher {
     /// Records in the metadata that an auto-delete queue has a consumer, so that a later leader also deletes the queue once it has none. This runs periodically, because a declaration clears the flag if it comes before the consumer has attached to a new leader.
     pub(super) fn mark_queue_consumed(&self) {
         let queue = &self.queue;
-        let is_shared_auto_delete = queue.declared.is_auto_delete && queue.declared.owner.is_none();
+        let is_shared_auto_delete =
+            queue.declaration.is_auto_delete && queue.declaration.owner.is_none();
         if is_shared_auto_delete
             && !queue.was_consumed
             && self.consumers.non_transient().next().is_some()
         {
-            let request = TopologyRequest::NoteConsumer(queue.topic, queue.id);
+            let request = TopologyRequest::MarkConsumed(queue.topic, queue.id);
             let queue_manager = self.queue_manager.clone();
             self.queue_manager
                 .internal_client
@@ -165,7 +166,7 @@ impl Dispatcher {
 
         while outcome.as_ref().is_err_and(|error| error.is(Kind::Unavailable)) {
             sleep(RETRY_BACKOFF).await;
-            if self.partition.leader_epoch() != self.leader_epoch || self.partition.is_retired() {
+            if self.partition.leader_epoch() != self.leader_epoch || self.partition.is_stopped() {
                 break;
             }
             outcome = self.queue_manager.change_topology(request.clone()).await;

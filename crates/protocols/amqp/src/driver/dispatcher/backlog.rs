@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use broker::entries::Window;
+use broker::entries::RecordWindow;
 use broker::topology::QueueArguments;
 use records::Offset;
 
@@ -12,11 +12,9 @@ use crate::message::DispatchInfo;
 /// The counts of the records that were never delivered: those from the end of each priority's progress up to `end`.
 #[derive(Default)]
 pub(super) struct Backlog {
-    #[deprecated = "RN:pub:5720768:end:counted_end"]
-    pub end: Offset,
+    pub counted_end: Offset,
     /// The records and the bytes of each priority. Empty if they have to be counted anew.
-    #[deprecated = "RN:pub:8722431:sums:count_and_bytes_by_level"]
-    pub sums: Vec<(i64, i64)>,
+    pub count_and_bytes_by_level: Vec<(i64, i64)>,
     /// Only for a queue with a limit on bytes.
     requeued: Option<RequeuedRecords>,
 }
@@ -34,8 +32,8 @@ impl Backlog {
     /// Creates an empty count of a queue's waiting records. `progress_ends` has, for each priority level, the offset from which its records were never delivered. Counting starts at the lowest of them.
     pub(super) fn new(progress_ends: &[Offset], queue_arguments: &QueueArguments) -> Backlog {
         let mut backlog = Backlog {
-            end: progress_ends.iter().copied().min().unwrap_or_default(),
-            sums: vec![(0, 0); progress_ends.len()],
+            counted_end: progress_ends.iter().copied().min().unwrap_or_default(),
+            count_and_bytes_by_level: vec![(0, 0); progress_ends.len()],
             requeued: queue_arguments.bytes_max.map(|_| RequeuedRecords::default()),
         };
         backlog.mark_requeued(Offset::ZERO..Offset::MAX);
@@ -45,27 +43,27 @@ impl Backlog {
     /// Adds the never-delivered records of a read from the log to the counts, and moves `counted_end` past that read. `progress_ends` has, for each priority level, the offset from which its records were never delivered.
     pub(super) fn count_window(
         &mut self,
-        window: &Window,
+        window: &RecordWindow,
         progress_ends: &[Offset],
         queue_arguments: &QueueArguments,
     ) {
         for entry in &window.entries {
             let info = DispatchInfo::from_record(&entry.record());
-            let priority_level = usize::from(queue_arguments.level_of(info.priority));
+            let priority_level = usize::from(queue_arguments.priority_level(info.priority));
             if entry.offset >= progress_ends[priority_level] {
-                let (count, bytes) = &mut self.sums[priority_level];
+                let (count, bytes) = &mut self.count_and_bytes_by_level[priority_level];
                 *count += 1;
-                *bytes += info.bytes;
+                *bytes += info.body_bytes;
             }
         }
-        self.end = window.offsets.end;
+        self.counted_end = window.offsets.end;
     }
 
     /// Subtracts a record that no longer counts as never delivered.
     pub(super) fn remove_undelivered(&mut self, priority_level: usize, info: DispatchInfo) {
-        if let Some((count, bytes)) = self.sums.get_mut(priority_level) {
+        if let Some((count, bytes)) = self.count_and_bytes_by_level.get_mut(priority_level) {
             *count -= 1;
-            *bytes -= info.bytes;
+            *bytes -= info.body_bytes;
         }
     }
 
@@ -79,7 +77,7 @@ impl Backlog {
     /// Counts the bytes of a ready record that was requeued, or that a selector has skipped.
     pub(super) fn add_requeued(&mut self, offset: Offset, info: DispatchInfo) {
         if let Some(RequeuedRecords { sizes, bytes, .. }) = &mut self.requeued {
-            *bytes += info.bytes - sizes.insert(offset, info.bytes).unwrap_or(0);
+            *bytes += info.body_bytes - sizes.insert(offset, info.body_bytes).unwrap_or(0);
         }
     }
 
@@ -93,15 +91,17 @@ impl Backlog {
     }
 
     pub(super) fn undelivered_count(&self, priority_level: usize) -> i64 {
-        self.sums.get(priority_level).map_or(0, |(count, _)| *count)
+        self.count_and_bytes_by_level.get(priority_level).map_or(0, |(count, _)| *count)
     }
 
     /// Returns the number of records that were never delivered, and the bytes of all ready records.
     pub(super) fn count_and_bytes(&self) -> (i64, i64) {
         let requeued_bytes = self.requeued.as_ref().map_or(0, |returned| returned.bytes);
-        self.sums.iter().fold((0, requeued_bytes), |(total_count, total_bytes), (count, bytes)| {
-            (total_count + count, total_bytes + bytes)
-        })
+        self.count_and_bytes_by_level
+            .iter()
+            .fold((0, requeued_bytes), |(total_count, total_bytes), (count, bytes)| {
+                (total_count + count, total_bytes + bytes)
+            })
     }
 
     /// Removes and returns the next range of offsets whose requeued records have no known size yet.

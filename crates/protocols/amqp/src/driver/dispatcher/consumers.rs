@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use broker::budget::{Deliveries, DeliveryReservation, FREE_BYTES};
-use broker::entries::{Entry, Window};
-use broker::queues::Holder;
+use broker::budget::{Deliveries, DeliveryReservation, SMALL_DELIVERY_BYTES_MAX};
+use broker::entries::{Entry, RecordWindow};
+use broker::queues::ConsumerId;
 use broker::topology::{QueueArguments, QueueType};
 use broker::{NodeId, Partition};
 use gateway::filter::Selector;
@@ -17,8 +17,8 @@ use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use records::{LeaderEpoch, Offset};
 
 use crate::driver::rpc::{
-    ConsumerView, DispatchedRecord, Origin, QueueReply, StreamCursor, SubscriptionOptions,
-    keeps_round_robin_turn,
+    ConsumerOrigin, ConsumerView, DispatchedRecord, QueueResponse, StreamCursor,
+    SubscriptionOptions, keeps_round_robin_turn,
 };
 use crate::driver::slots::Responder;
 use crate::limits::DELIVERY_WINDOW;
@@ -27,57 +27,45 @@ use crate::message::Message;
 /// A consumer as the dispatcher of one partition knows it. `basic.get` and queue browsers attach as *transient* consumers.
 pub(super) struct PartitionConsumer {
     pub id: u64,
-    pub holder: Holder,
+    pub holder: ConsumerId,
     /// The node that its client is connected to, with the epoch of that node's registration.
     pub node: (NodeId, i64),
     pub options: SubscriptionOptions,
-    #[deprecated = "RN:pub:4567969:who:identity"]
-    pub who: ConsumerView,
-    pub origin: Origin,
+    pub identity: ConsumerView,
+    pub origin: ConsumerOrigin,
     /// Its selector, with the partition from which the ids of messages are derived.
-    #[deprecated = "RN:pub:5792012:filter:selector"]
-    pub filter: Option<(Selector, Arc<Partition>)>,
+    pub selector: Option<(Selector, Arc<Partition>)>,
     /// For each priority, a consumer with a selector or a browser has looked at all ready records below this offset.
     pub cursors: Vec<Offset>,
     /// In a stream queue, the consumer's position. `cached_read` contains its next record.
     pub stream: StreamCursor,
-    #[deprecated = "RN:pub:7454975:read:cached_read"]
-    pub read: Option<Arc<CachedRead>>,
+    pub cached_read: Option<Arc<CachedRead>>,
     /// In a stream queue, the consumer could take records that have not been read from the log yet.
     pub awaits_read: bool,
     /// The sequence number of the last update that was applied.
-    #[deprecated = "RN:pub:5029888:sequence:last_update_sequence"]
-    pub sequence: u64,
+    pub last_update_sequence: u64,
     /// The consumer gets no more than so many deliveries in all.
-    #[deprecated = "RN:pub:3327911:limit:send_limit"]
-    pub limit: u64,
-    #[deprecated = "RN:pub:9061876:sent:sent_count"]
-    pub sent: u64,
+    pub send_limit: u64,
+    pub sent_count: u64,
     /// How many of its deliveries it has settled. This is negative while the consumer holds records of an earlier dispatcher.
-    #[deprecated = "RN:pub:2694988:settled:settled_count"]
-    pub settled: i64,
+    pub settled_count: i64,
     /// The last deliveries, until the consumer's node confirms that it has them.
-    #[deprecated = "RN:pub:9450181:outbox:send_buffer"]
-    pub outbox: VecDeque<DispatchedRecord>,
-    #[deprecated = "RN:pub:2001551:outbox_bytes:send_buffer_bytes"]
-    pub outbox_bytes: usize,
+    pub send_buffer: VecDeque<DispatchedRecord>,
+    pub send_buffer_bytes: usize,
     /// The send buffer's reservation in `memory_pool`.
-    #[deprecated = "RN:pub:8324468:room:reservation"]
-    pub room: DeliveryReservation,
+    pub reservation: DeliveryReservation,
     /// The node's memory budget for all send buffers.
     pub memory_pool: Deliveries,
     /// Its last update has asked for a drain: only the records that are ready now.
     pub is_draining: bool,
     /// The responder of a [`QueueRequest::Fetch`](crate::driver::rpc::QueueRequest::Fetch) that waits for records.
-    #[deprecated = "RN:pub:3833033:parked:waiting_fetch"]
-    pub parked: Option<Responder>,
-    #[deprecated = "RN:pub:6668013:heard_at:last_heard_at"]
-    pub heard_at: Duration,
+    pub waiting_fetch: Option<Responder>,
+    pub last_heard_at: Duration,
 }
 
 /// Records of a stream queue that consumers have yet to take.
 pub(super) struct CachedRead {
-    pub window: Window,
+    pub window: RecordWindow,
     /// Counts the window in the read-ahead of the node.
     pub permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
@@ -127,103 +115,108 @@ pub(super) struct ConsumerSet {
 impl PartitionConsumer {
     /// Whether the consumer can take another record: it has credit, its send buffer is not full, and it is not waiting for memory.
     pub(super) fn has_capacity(&self) -> bool {
-        self.sent < self.limit
-            && self.outbox_bytes < WAITING_DELIVERY_BYTES_MAX
-            && !self.room.is_refused()
+        self.sent_count < self.send_limit
+            && self.send_buffer_bytes < WAITING_DELIVERY_BYTES_MAX
+            && !self.reservation.is_pending()
     }
 
     /// Reserves memory for one more record in the consumer's send buffer, and returns whether that has worked. While the node's memory is scarce, only a consumer whose node is waiting for messages gets any.
     pub(super) fn try_reserve_memory(&mut self, entry: &Entry) -> bool {
-        let bytes = self.outbox_bytes + entry.bytes.len();
-        let (reservation, memory_pool) = (&mut self.room, &self.memory_pool);
-        if bytes <= reservation.bytes().max(FREE_BYTES) {
+        let bytes = self.send_buffer_bytes + entry.bytes.len();
+        let (reservation, memory_pool) = (&mut self.reservation, &self.memory_pool);
+        if bytes <= reservation.bytes().max(SMALL_DELIVERY_BYTES_MAX) {
             return true;
         }
 
-        let bytes = bytes.next_multiple_of(FREE_BYTES);
+        let bytes = bytes.next_multiple_of(SMALL_DELIVERY_BYTES_MAX);
         // A failure would make `basic.get` or a drain report an empty queue. And a consumer that was granted memory after a wait must not lose it because the next record is larger.
-        if self.outbox.is_empty()
+        if self.send_buffer.is_empty()
             && ((self.options.is_transient && !self.options.is_browser)
                 || (self.is_draining && !memory_pool.is_overrun())
                 || reservation.bytes() > 0)
         {
-            reservation.count(bytes);
+            reservation.force_resize(bytes);
             return true;
         }
 
-        let fits =
-            (self.parked.is_some() || memory_pool.is_plentiful()) && reservation.try_count(bytes);
+        let fits = (self.waiting_fetch.is_some() || memory_pool.is_mostly_free())
+            && reservation.try_resize(bytes);
         // A consumer that still has records to send does not queue for memory.
-        if !self.outbox.is_empty() {
-            reservation.give_up();
+        if !self.send_buffer.is_empty() {
+            reservation.cancel_wait();
         }
         fits
     }
 
     /// Reserves memory in the send buffer without waiting behind other consumers, for a record that is discarded unless it is delivered now. Returns false if the consumer has no credit, its send buffer is full, or the node's budget is overrun.
     fn force_reserve_memory(&mut self, entry: &Entry) -> bool {
-        let fits = self.sent < self.limit
-            && self.outbox_bytes < WAITING_DELIVERY_BYTES_MAX
+        let fits = self.sent_count < self.send_limit
+            && self.send_buffer_bytes < WAITING_DELIVERY_BYTES_MAX
             && !self.memory_pool.is_overrun();
         if fits {
-            self.room.give_up();
-            self.room.count(self.outbox_bytes + entry.bytes.len());
+            self.reservation.cancel_wait();
+            self.reservation.force_resize(self.send_buffer_bytes + entry.bytes.len());
         }
         fits
     }
 
     /// Whether a record passes the consumer's JMS selector. Every record does if the consumer has none.
     pub(super) fn matches_selector(&self, entry: &Entry) -> bool {
-        self.filter.as_ref().is_none_or(|(selector, partition)| {
+        self.selector.as_ref().is_none_or(|(selector, partition)| {
             let record = entry.record();
             let topic_partition = (&*partition.id().topic, partition.id().index);
             let message_id = || {
-                messages::full_id_of(&record, topic_partition, entry.offset.0, entry.timestamp.0)
+                messages::full_message_id(
+                    &record,
+                    topic_partition,
+                    entry.offset.0,
+                    entry.timestamp.0,
+                )
             };
             let message =
                 Message::from_record(&record, entry.timestamp, "").with_default_id(message_id);
-            selector.matches(&SelectorInput(&message.parsed(), message.jms))
+            selector.matches(&SelectorInput(&message.parsed_properties(), message.jms))
         })
     }
 
     /// Whether the client would accept another message, and only the deliveries in transit to it hold the consumer back.
     fn is_only_held_up_by_transit(&self) -> bool {
-        let allowed = self.limit.saturating_add_signed(-self.settled);
+        let allowed = self.send_limit.saturating_add_signed(-self.settled_count);
         !self.options.is_transient
-            && (self.sent < self.limit || allowed >= u64::from(DELIVERY_WINDOW))
+            && (self.sent_count < self.send_limit || allowed >= u64::from(DELIVERY_WINDOW))
     }
 
     /// Returns how many records the consumer has got and not settled.
     pub(super) fn unsettled_count(&self) -> i64 {
-        self.sent.cast_signed() - self.settled
+        self.sent_count.cast_signed() - self.settled_count
     }
 
     /// Adds this consumer's deliveries and settlements to `totals`.
     fn add_to_totals(&self, totals: DeliveryTotals) -> DeliveryTotals {
         DeliveryTotals {
-            delivered: totals.delivered + self.sent.cast_signed(),
-            settled: totals.settled + self.settled.max(0),
+            delivered: totals.delivered + self.sent_count.cast_signed(),
+            settled: totals.settled + self.settled_count.max(0),
         }
     }
 
     pub(super) fn push_delivery(&mut self, dispatched: DispatchedRecord) {
-        self.outbox_bytes += dispatched.record.len();
-        self.outbox.push_back(dispatched);
-        self.sent += 1;
+        self.send_buffer_bytes += dispatched.record.len();
+        self.send_buffer.push_back(dispatched);
+        self.sent_count += 1;
     }
 
     /// Drops the deliveries from the send buffer that have reached the consumer's node. `received_count` counts all deliveries that it has got so far. An empty buffer gives its memory back.
     pub(super) fn confirm_received(&mut self, received_count: u64) {
         let unconfirmed_count =
-            usize::try_from(self.sent.saturating_sub(received_count)).unwrap_or(usize::MAX);
-        self.outbox_bytes -= self
-            .outbox
-            .drain(..self.outbox.len().saturating_sub(unconfirmed_count))
+            usize::try_from(self.sent_count.saturating_sub(received_count)).unwrap_or(usize::MAX);
+        self.send_buffer_bytes -= self
+            .send_buffer
+            .drain(..self.send_buffer.len().saturating_sub(unconfirmed_count))
             .map(|delivery| delivery.record.len())
             .sum::<usize>();
-        if self.outbox.is_empty() {
-            self.outbox = VecDeque::new();
-            self.room.count(0);
+        if self.send_buffer.is_empty() {
+            self.send_buffer = VecDeque::new();
+            self.reservation.force_resize(0);
         }
     }
 }
@@ -240,7 +233,7 @@ impl ConsumerSet {
 
     /// Returns how many deliveries have not yet reached the nodes of their consumers.
     pub(super) fn in_transit_count(&self) -> usize {
-        self.list.iter().map(|consumer| consumer.outbox.len()).sum()
+        self.list.iter().map(|consumer| consumer.send_buffer.len()).sum()
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionConsumer> {
@@ -320,12 +313,12 @@ impl ConsumerSet {
     pub(super) fn remove_where(
         &mut self,
         should_remove: impl Fn(&PartitionConsumer) -> bool,
-    ) -> Vec<Holder> {
+    ) -> Vec<ConsumerId> {
         let departed_totals = &mut self.departed_totals;
         let detach = |consumer: PartitionConsumer| {
             *departed_totals = consumer.add_to_totals(*departed_totals);
-            if let Some(responder) = consumer.parked {
-                drop(responder.send(QueueReply::Unknown));
+            if let Some(responder) = consumer.waiting_fetch {
+                drop(responder.send(QueueResponse::UnknownConsumer));
             }
             consumer.holder
         };
@@ -405,8 +398,8 @@ impl ConsumerSet {
         let id = *self.group_owners.get(&group?)?;
         let is_active = |consumer: &PartitionConsumer| {
             !consumer.options.is_transient
-                && (consumer.sent < consumer.limit
-                    || consumer.settled < consumer.sent.cast_signed())
+                && (consumer.sent_count < consumer.send_limit
+                    || consumer.settled_count < consumer.sent_count.cast_signed())
         };
         self.list
             .iter()
@@ -456,7 +449,8 @@ impl ConsumerSet {
         }
 
         let (chosen_index, _) = best?;
-        let PartitionConsumer { sent, settled, .. } = self.list.get(chosen_index)?;
+        let PartitionConsumer { sent_count: sent, settled_count: settled, .. } =
+            self.list.get(chosen_index)?;
         let unsettled = sent.cast_signed() - settled;
         self.next_index =
             if keeps_round_robin_turn(unsettled, *sent) { chosen_index } else { chosen_index + 1 };
@@ -473,10 +467,10 @@ impl ConsumerSet {
         let waiting_reservations = self
             .list
             .iter_mut()
-            .map(|consumer| &mut consumer.room)
-            .filter(|reservation| reservation.is_refused());
+            .map(|consumer| &mut consumer.reservation)
+            .filter(|reservation| reservation.is_pending());
         match waiting_reservations
-            .map(|reservation| reservation.poll_turn(context))
+            .map(|reservation| reservation.poll_memory(context))
             .filter(Poll::is_ready)
             .count()
         {
@@ -492,22 +486,22 @@ impl ConsumerSet {
         }
 
         for consumer in &mut self.list {
-            let Some(first) = consumer.outbox.front() else {
+            let Some(first) = consumer.send_buffer.front() else {
                 // The consumer may have been granted memory for a record that is gone by now, so that is released.
-                consumer.room.count(0);
-                self.may_have_output |= consumer.room.is_refused();
+                consumer.reservation.force_resize(0);
+                self.may_have_output |= consumer.reservation.is_pending();
                 continue;
             };
             self.may_have_output = true;
-            let Some(responder) = consumer.parked.take() else { continue };
+            let Some(responder) = consumer.waiting_fetch.take() else { continue };
 
             let epoch = epoch_of(Offset(first.offset));
             let same_epoch = consumer
-                .outbox
+                .send_buffer
                 .iter()
                 .take_while(|delivery| epoch_of(Offset(delivery.offset)) == epoch);
-            let messages = consumer.outbox.range(..same_epoch.count()).cloned().collect();
-            let _ = responder.send(QueueReply::Taken { epoch: epoch.0, messages });
+            let messages = consumer.send_buffer.range(..same_epoch.count()).cloned().collect();
+            let _ = responder.send(QueueResponse::Fetched { epoch: epoch.0, messages });
         }
     }
 }

@@ -18,7 +18,7 @@ impl Dispatcher {
     fn progress_ends(&self) -> Vec<Offset> {
         self.priority_levels
             .iter()
-            .map(|priority_level| priority_level.progress.with(|progress| progress.end()))
+            .map(|priority_level| priority_level.progress.update(|progress| progress.end_offset()))
             .collect()
     }
 
@@ -26,18 +26,18 @@ impl Dispatcher {
     pub(super) async fn count_backlog(&mut self, end: Offset) -> Result<bool> {
         let progress_ends = if self.backlog.is_some() { self.progress_ends() } else { Vec::new() };
         let Some(backlog) = &mut self.backlog else { return Ok(true) };
-        let queue_arguments = &self.queue.rules;
+        let queue_arguments = &self.queue.arguments;
         // The counts were reset, so counting starts anew.
-        if backlog.sums.is_empty() {
+        if backlog.count_and_bytes_by_level.is_empty() {
             *backlog = Backlog::new(&progress_ends, queue_arguments);
         }
 
         let mut reads_left = 0..READS_PER_PASS_MAX;
-        while backlog.end < end {
+        while backlog.counted_end < end {
             let window = super::read_committed(
                 &self.queue_manager,
                 &self.partition,
-                backlog.end,
+                backlog.counted_end,
                 &mut self.read_stall,
             )
             .await?;
@@ -59,9 +59,9 @@ impl Dispatcher {
     /// Adds the sizes of requeued records to the queue's count of waiting bytes, with one read from the first ready record in `offsets`. The part of the range beyond that read is left for a later call.
     async fn count_requeued_bytes(&mut self, offsets: Range<Offset>) -> Result<()> {
         let first_ready_by_level = self.priority_levels.iter().filter_map(|priority_level| {
-            priority_level.progress.with(|progress| {
-                Some(progress.head(offsets.start).0)
-                    .filter(|ready_offset| *ready_offset < progress.end())
+            priority_level.progress.update(|progress| {
+                Some(progress.first_available(offsets.start).0)
+                    .filter(|ready_offset| *ready_offset < progress.end_offset())
             })
         });
         let first_ready = first_ready_by_level.min().filter(|offset| *offset < offsets.end);
@@ -81,10 +81,11 @@ impl Dispatcher {
         for entry in window.entries.iter().take_while(|entry| entry.offset < offsets.end) {
             let ready_offset = entry.offset;
             let info = DispatchInfo::from_record(&entry.record());
-            let priority_level =
-                &self.priority_levels[usize::from(self.queue.rules.level_of(info.priority))];
-            if priority_level.progress.with(|progress| {
-                ready_offset < progress.end() && progress.head(ready_offset).0 == ready_offset
+            let priority_level = &self.priority_levels
+                [usize::from(self.queue.arguments.priority_level(info.priority))];
+            if priority_level.progress.update(|progress| {
+                ready_offset < progress.end_offset()
+                    && progress.first_available(ready_offset).0 == ready_offset
             }) {
                 backlog.add_requeued(ready_offset, info);
             }
@@ -101,7 +102,7 @@ impl Dispatcher {
         let may_need_count = !self.postponed_requests.is_empty() || self.consumers.is_empty();
         if self.backlog.is_some()
             || !may_need_count
-            || self.priority_levels[0].progress.with(|progress| progress.end()) >= end
+            || self.priority_levels[0].progress.update(|progress| progress.end_offset()) >= end
             || self.gap_check_end == end
         {
             return false;
@@ -116,21 +117,26 @@ impl Dispatcher {
 
     /// Returns the counts that the next dispatcher can reuse.
     pub(super) fn backlog_counts(&self) -> Option<Box<BacklogCounts>> {
-        let Backlog { end, sums, .. } = self.backlog.as_ref()?;
-        Some(Box::new(BacklogCounts { ends: self.progress_ends(), sums: sums.clone(), end: *end }))
+        let Backlog { counted_end: end, count_and_bytes_by_level: sums, .. } =
+            self.backlog.as_ref()?;
+        Some(Box::new(BacklogCounts {
+            progress_ends: self.progress_ends(),
+            count_and_bytes_by_level: sums.clone(),
+            counted_end: *end,
+        }))
     }
 
     /// Reuses the counts of waiting messages from the previous dispatcher, to save reading the log again. They are dropped if the progress has moved, if retention has deleted counted records, or if the queue has a length limit.
     pub(super) fn restore_backlog_counts(
         &mut self,
-        BacklogCounts { ends, sums, end }: BacklogCounts,
+        BacklogCounts { progress_ends: ends, count_and_bytes_by_level: sums, counted_end: end }: BacklogCounts,
     ) {
         let is_still_in_log =
             ends.iter().all(|progress_end| *progress_end >= self.partition.log_start());
-        if is_still_in_log && ends == self.progress_ends() && !self.queue.rules.is_limited() {
+        if is_still_in_log && ends == self.progress_ends() && !self.queue.arguments.is_limited() {
             let backlog = self.backlog.insert(Backlog::default());
-            backlog.end = end;
-            backlog.sums = sums;
+            backlog.counted_end = end;
+            backlog.count_and_bytes_by_level = sums;
         }
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use broker::budget::FREE_BYTES;
-use broker::entries::{Entry, Window};
-use broker::queues::{DirectQueue, Holder, Queue as Progress};
+use broker::budget::SMALL_DELIVERY_BYTES_MAX;
+use broker::entries::{Entry, RecordWindow};
+use broker::queues::{ConsumerId, DirectQueue, SharePartition as Progress};
 use broker::topology::{Overflow, QueueArguments};
 use bytes::Bytes;
 use gateway::Result;
@@ -35,11 +35,11 @@ struct PriorityDispatch<'a> {
     partition: &'a broker::Partition,
     priority_level: usize,
     progress_store: &'a DirectQueue,
-    read_window: &'a Window,
+    read_window: &'a RecordWindow,
     waiting_head: &'a mut Option<WaitingHead>,
     consumers: &'a mut ConsumerSet,
     backlog: &'a mut Option<Backlog>,
-    dead_letter_holder: &'a Holder,
+    dead_letter_holder: &'a ConsumerId,
     dead_letters: &'a mut VecDeque<DeadLetter>,
     /// How many records of the other priorities were requeued.
     requeued_in_other_levels: i64,
@@ -61,8 +61,8 @@ enum WindowLookup<'a> {
 }
 
 /// Returns the bytes of a record for delivery. They are copied if the read `window` is large: the memory budget counts only the record, so the record must not keep a whole batch alive.
-pub(super) fn delivery_bytes(window: &Window, entry: &Entry) -> Bytes {
-    if window.bytes > IDLE_WINDOW_BYTES_MAX.max(2 * entry.bytes.len()) {
+pub(super) fn delivery_bytes(window: &RecordWindow, entry: &Entry) -> Bytes {
+    if window.retained_bytes > IDLE_WINDOW_BYTES_MAX.max(2 * entry.bytes.len()) {
         Bytes::copy_from_slice(&entry.bytes)
     } else {
         entry.bytes.clone()
@@ -72,31 +72,35 @@ pub(super) fn delivery_bytes(window: &Window, entry: &Entry) -> Bytes {
 impl Dispatcher {
     /// Returns how many messages of this partition wait for a consumer: those that were requeued, and those that were never delivered.
     pub(super) fn ready_count(&self) -> i64 {
-        if self.queue.rules.is_stream() {
+        if self.queue.arguments.is_stream() {
             let offsets = self.stream_offsets();
             return (offsets.end - offsets.start - self.stream_gap_count).max(0);
         }
 
         let requeued: i64 = self.priority_levels.iter().map(PriorityLevel::requeued_count).sum();
         let undelivered_by_offsets = || {
-            (self.partition.last_stable()
-                - self.priority_levels[0].progress.with(|progress| progress.end()))
+            (self.partition.last_stable_offset()
+                - self.priority_levels[0].progress.update(|progress| progress.end_offset()))
             .max(0)
         };
         // While a read is stalled, each offset that could not be counted stands for one message.
         let uncounted = |end| {
-            if self.read_stall.is_some() { self.partition.last_stable().max(end) - end } else { 0 }
+            if self.read_stall.is_some() {
+                self.partition.last_stable_offset().max(end) - end
+            } else {
+                0
+            }
         };
         requeued
             + self.backlog.as_ref().map_or_else(undelivered_by_offsets, |backlog| {
                 let (count, _) = backlog.count_and_bytes();
-                count + uncounted(backlog.end)
+                count + uncounted(backlog.counted_end)
             })
     }
 
     /// Dispatches all records that can go now. Returns false if the pass is incomplete, and has to be repeated.
     pub(super) async fn dispatch(&mut self) -> Result<bool> {
-        if self.queue.rules.is_stream() {
+        if self.queue.arguments.is_stream() {
             self.count_stream_gaps().await;
             return self.dispatch_stream().await.map(|()| true);
         }
@@ -117,12 +121,15 @@ impl Dispatcher {
             &mut self.priority_levels
         {
             let is_used = !self.consumers.is_empty() && window.entries.len() > 1 && head.is_some();
-            let should_keep = is_used || !is_pass_complete || window.bytes <= IDLE_WINDOW_BYTES_MAX;
-            cache_permit.take_if(|permit| !should_keep || permit.num_permits() != window.bytes);
-            if window.bytes > FREE_BYTES && cache_permit.is_none() {
-                *cache_permit = should_keep.then(|| read_cache.keep_read(window.bytes)).flatten();
+            let should_keep =
+                is_used || !is_pass_complete || window.retained_bytes <= IDLE_WINDOW_BYTES_MAX;
+            cache_permit
+                .take_if(|permit| !should_keep || permit.num_permits() != window.retained_bytes);
+            if window.retained_bytes > SMALL_DELIVERY_BYTES_MAX && cache_permit.is_none() {
+                *cache_permit =
+                    should_keep.then(|| read_cache.reserve_cache(window.retained_bytes)).flatten();
                 if cache_permit.is_none() {
-                    *window = Window::default();
+                    *window = RecordWindow::default();
                 }
             }
         }
@@ -132,7 +139,7 @@ impl Dispatcher {
     async fn dispatch_priority_levels(&mut self) -> Result<bool> {
         let mut reads_left = 0..READS_PER_PASS_MAX;
         let log_start = self.partition.log_start();
-        let end = self.partition.last_stable();
+        let end = self.partition.last_stable_offset();
 
         // Retention or an operator has deleted records. The engine may have passed them already.
         let has_lost_records =
@@ -140,10 +147,12 @@ impl Dispatcher {
         self.last_log_start = log_start;
         if has_lost_records
             || self.priority_levels.iter().any(|priority_level| {
-                priority_level.progress.with(|progress| progress.head(Offset::ZERO).0 < log_start)
+                priority_level
+                    .progress
+                    .update(|progress| progress.first_available(Offset::ZERO).0 < log_start)
             })
         {
-            DirectQueue::pass_deleted(
+            DirectQueue::skip_deleted(
                 self.priority_levels.iter().map(|priority_level| &priority_level.progress),
             );
             self.reset_backlog();
@@ -152,7 +161,7 @@ impl Dispatcher {
         let is_counted = self.count_backlog(end).await?;
         // Priorities and length limits cannot be applied before all waiting records are counted.
         let needs_count = || {
-            let queue_arguments = &self.queue.rules;
+            let queue_arguments = &self.queue.arguments;
             let is_early = self.queue_manager.now() < self.started_at + PRIORITY_SCAN_TIMEOUT;
             queue_arguments.priority_max > 0
                 || queue_arguments.is_limited()
@@ -162,9 +171,9 @@ impl Dispatcher {
             return Ok(false);
         }
 
-        let end = self.backlog.as_ref().map_or(end, |backlog| backlog.end);
+        let end = self.backlog.as_ref().map_or(end, |backlog| backlog.counted_end);
         let mut next_new_arrivals_start = end;
-        let is_limited = self.queue.rules.is_limited();
+        let is_limited = self.queue.arguments.is_limited();
         // Only a length limit needs the number of requeued records.
         let requeued_count = |priority_level: &PriorityLevel| {
             if is_limited { priority_level.requeued_count() } else { 0 }
@@ -214,7 +223,7 @@ impl Dispatcher {
             progress: progress_store, read_window: window, waiting_head: head, ..
         } = &mut self.priority_levels[priority_level];
         let mut pass = PriorityDispatch {
-            arguments: &self.queue.rules,
+            arguments: &self.queue.arguments,
             earlier_ttls: &self.earlier_ttls,
             partition: &self.partition,
             priority_level,
@@ -233,7 +242,7 @@ impl Dispatcher {
             queue_manager: &self.queue_manager,
             now_ms: self.queue_manager.internal_client.now_ms(),
         };
-        progress_store.with(|progress| {
+        progress_store.update(|progress| {
             pass.dispatch_head(progress)
                 .or_else(|| pass.dispatch_to_cursors(progress))
                 .or_else(|| pass.skip_other_priorities(progress))
@@ -248,10 +257,10 @@ impl<'a> PriorityDispatch<'a> {
     /// Delivers the ready records of this priority in order, or discards those that are expired, over the delivery limit or over the length limit. Stops at the first record that has to wait for a consumer. Returns an offset if the log has to be read there first.
     fn dispatch_head(&mut self, progress: &mut Progress) -> Option<Offset> {
         loop {
-            let (offset, failed_deliveries) = progress.head(Offset::ZERO);
+            let (offset, failed_deliveries) = progress.first_available(Offset::ZERO);
             // Nothing of this priority is left.
             if offset >= self.end_offset
-                || (offset == progress.end()
+                || (offset == progress.end_offset()
                     && self
                         .backlog
                         .as_ref()
@@ -285,22 +294,26 @@ impl<'a> PriorityDispatch<'a> {
             };
 
             let expires_ms = self.expiry_ms(entry, info);
-            let is_first_delivery = offset >= progress.end();
+            let is_first_delivery = offset >= progress.end_offset();
             let is_expired = expires_ms.is_some_and(|ms| ms <= self.now_ms);
             let exceeds_delivery_limit = self.exceeds_delivery_limit(failed_deliveries);
 
             // A message with a TTL of zero is still delivered if a consumer is waiting for it.
             let is_deliverable = !exceeds_delivery_limit
                 && (!is_expired || (is_first_delivery && offset >= self.new_arrivals_start))
-                && progress.reaches(offset);
+                && progress.can_track(offset);
             let dispatched = self.to_dispatched(entry, failed_deliveries, is_first_delivery);
             let urgency =
                 if is_expired || is_overflowing { Urgency::LastChance } else { Urgency::CanWait };
             if is_deliverable
-                && let Some(consumer) =
-                    self.consumers.choose_for_record(entry, info.group, self.arguments, urgency)
+                && let Some(consumer) = self.consumers.choose_for_record(
+                    entry,
+                    info.group_hash,
+                    self.arguments,
+                    urgency,
+                )
             {
-                progress.hold(offset, &consumer.holder);
+                progress.acquire_record(offset, &consumer.holder);
                 consumer.push_delivery(dispatched);
             } else if is_deliverable
                 && is_expired
@@ -360,13 +373,14 @@ impl<'a> PriorityDispatch<'a> {
             while let Some(consumer) = self
                 .consumers
                 .get_for_delivery(consumer_id)
-                .filter(|consumer| consumer.sent < consumer.limit)
+                .filter(|consumer| consumer.sent_count < consumer.send_limit)
             {
                 let is_browser = consumer.options.is_browser;
-                let (offset, failed_deliveries) = progress.head(consumer.cursors[priority_level]);
+                let (offset, failed_deliveries) =
+                    progress.first_available(consumer.cursors[priority_level]);
                 if offset >= self.end_offset
                     || !consumer.has_capacity()
-                    || !(is_browser || progress.reaches(offset))
+                    || !(is_browser || progress.can_track(offset))
                 {
                     break;
                 }
@@ -396,10 +410,10 @@ impl<'a> PriorityDispatch<'a> {
                 let is_unexpired = record.is_some_and(|(entry, info)| {
                     self.expiry_ms(entry, info).is_none_or(|ms| ms > self.now_ms)
                 });
-                let group_owner =
-                    record.and_then(|(entry, info)| self.consumers.group_owner(entry, info.group));
+                let group_owner = record
+                    .and_then(|(entry, info)| self.consumers.group_owner(entry, info.group_hash));
                 let dispatched = record.map(|(entry, _)| {
-                    self.to_dispatched(entry, failed_deliveries, offset >= progress.end())
+                    self.to_dispatched(entry, failed_deliveries, offset >= progress.end_offset())
                 });
                 let consumer = self.consumers.get_for_delivery(consumer_id)?;
                 let is_match = is_unexpired
@@ -416,14 +430,14 @@ impl<'a> PriorityDispatch<'a> {
 
                 consumer.cursors[priority_level] = offset.next();
                 let Some(((_, info), dispatched)) = record.zip(dispatched) else { continue };
-                if !is_browser && offset >= progress.end() {
+                if !is_browser && offset >= progress.end_offset() {
                     self.track_ready_record(progress, offset, info);
                 }
 
                 let consumer = self.consumers.get_for_delivery(consumer_id)?;
-                if is_match && (is_browser || progress.hold(offset, &consumer.holder)) {
+                if is_match && (is_browser || progress.acquire_record(offset, &consumer.holder)) {
                     consumer.push_delivery(dispatched);
-                    let group = if is_browser { None } else { info.group };
+                    let group = if is_browser { None } else { info.group_hash };
                     self.consumers.assign_group(group, consumer_id);
                     if !is_browser && let Some(backlog) = &mut self.backlog {
                         backlog.remove_requeued(offset..offset.next());
@@ -446,21 +460,21 @@ impl<'a> PriorityDispatch<'a> {
     /// Returns an offset if the log has to be read there first.
     fn skip_other_priorities(&mut self, progress: &mut Progress) -> Option<Offset> {
         // A consumer that can take a record would move the read window back.
-        let has_priorities = self.arguments.level_of(u8::MAX) > 0;
+        let has_priorities = self.arguments.priority_level(u8::MAX) > 0;
         if !has_priorities
             || self.waiting_head.is_none()
             || self
                 .consumers
                 .eligible_in_turn(self.arguments)
                 .any(|(_, consumer)| consumer.has_capacity())
-            || !self.is_mostly_finished(progress.end())
+            || !self.is_mostly_finished(progress.end_offset())
         {
             return None;
         }
         loop {
-            let offset = progress.end();
+            let offset = progress.end_offset();
             let backlog = self.backlog.as_ref()?;
-            if offset >= self.end_offset || !progress.reaches(offset) {
+            if offset >= self.end_offset || !progress.can_track(offset) {
                 return None;
             }
             if backlog.undelivered_count(self.priority_level) == 0 {
@@ -485,7 +499,7 @@ impl<'a> PriorityDispatch<'a> {
         let stored_bytes = || {
             let size = self
                 .partition
-                .log_at_hand()
+                .touch_log_if_open()
                 .map_or(0, |log| log.size_of_segments(from..self.end_offset));
             i64::try_from(size).unwrap_or(i64::MAX)
         };
@@ -497,7 +511,7 @@ impl<'a> PriorityDispatch<'a> {
 
     /// Moves the progress past a never-delivered record, but leaves that record ready. It then counts like a requeued one.
     fn track_ready_record(&mut self, progress: &mut Progress, offset: Offset, info: DispatchInfo) {
-        progress.open_until(offset.next());
+        progress.track_until(offset.next());
         if let Some(backlog) = &mut self.backlog {
             backlog.remove_undelivered(self.priority_level, info);
             backlog.add_requeued(offset, info);
@@ -510,10 +524,10 @@ impl<'a> PriorityDispatch<'a> {
             return WindowLookup::NotInWindow;
         }
 
-        let gap_end = match self.read_window.since(offset) {
+        let gap_end = match self.read_window.first_at_or_after(offset) {
             Some(entry) if entry.offset == offset => {
                 match DispatchInfo::from_record(&entry.record()) {
-                    info if usize::from(self.arguments.level_of(info.priority))
+                    info if usize::from(self.arguments.priority_level(info.priority))
                         == self.priority_level =>
                     {
                         return WindowLookup::Record(entry, info);
@@ -526,9 +540,9 @@ impl<'a> PriorityDispatch<'a> {
 
         // Every priority passes the same gap, so only the lowest one counts it.
         if self.priority_level == 0
-            && self.read_window.since(offset).is_none_or(|entry| entry.offset > offset)
+            && self.read_window.first_at_or_after(offset).is_none_or(|entry| entry.offset > offset)
         {
-            self.progress_store.pass(progress, offset..gap_end);
+            self.progress_store.skip_missing(progress, offset..gap_end);
         } else {
             progress.skip(offset..gap_end);
         }
@@ -563,10 +577,10 @@ impl<'a> PriorityDispatch<'a> {
         DispatchedRecord {
             offset,
             timestamp,
-            level: priority_level,
-            failures: failed_deliveries,
-            is_first: is_first_delivery,
-            is_inherited: entry.offset < self.epoch_start_offset,
+            priority_level,
+            failed_deliveries,
+            is_first_delivery,
+            is_from_earlier_leader: entry.offset < self.epoch_start_offset,
             record: delivery_bytes(self.read_window, entry),
         }
     }
@@ -581,7 +595,7 @@ impl<'a> PriorityDispatch<'a> {
 
         self.backlog.as_ref().map(Backlog::count_and_bytes).is_some_and(
             |(undelivered_count, bytes)| {
-                let (requeued_count, _) = progress.open_counts();
+                let (requeued_count, _) = progress.in_flight_counts();
                 let ready_count =
                     undelivered_count + self.requeued_in_other_levels + requeued_count;
                 self.arguments.length_max.is_some_and(|max| ready_count > max)
@@ -602,11 +616,11 @@ impl<'a> PriorityDispatch<'a> {
         let missing_queues = Vec::new();
         let dead_letter = DeadLetter {
             offset,
-            level: priority_level,
+            priority_level,
             cause,
-            deliveries: delivery_count,
+            delivery_count,
             missing_queues,
-            was_refused: false,
+            was_rejected: false,
         };
         let partition_id = self.partition.id();
         // Messages below this offset keep the guarantee of an at-least-once policy that has been removed.
@@ -615,7 +629,7 @@ impl<'a> PriorityDispatch<'a> {
                 .node()
                 .image()
                 .topology()
-                .kept_letters_end(partition_id.topic_id, partition_id.index)
+                .retained_dead_letters_end(partition_id.topic_id, partition_id.index)
         };
 
         if self.arguments.dead_letter_exchange.is_none() && offset.0 >= retained_end() {
@@ -624,7 +638,7 @@ impl<'a> PriorityDispatch<'a> {
             return true;
         }
 
-        let is_acquired = progress.hold(dead_letter.offset, self.dead_letter_holder);
+        let is_acquired = progress.acquire_record(dead_letter.offset, self.dead_letter_holder);
         if is_acquired {
             self.dead_letters.push_back(dead_letter);
         }

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::driver::dead_letters::{DeadLetter, DeadLetterAttempt};
-use crate::driver::rpc::QueueReply;
+use crate::driver::rpc::QueueResponse;
 
-type ResponseSender = tokio::sync::oneshot::Sender<QueueReply>;
+type ResponseSender = tokio::sync::oneshot::Sender<QueueResponse>;
 
 /// The first and the longest backoff while a target queue cannot take dead letters.
 const BACKOFF_MIN: Duration = Duration::from_millis(4);
@@ -72,14 +72,8 @@ impl PendingDeadLetters {
     /// Makes all dead letters of an attempt count as finished, if the queue was purged while the attempt ran.
     pub(super) fn apply_purge(&mut self, attempt: &mut DeadLetterAttempt) {
         if std::mem::take(&mut self.is_attempt_purged) {
-            let DeadLetterAttempt {
-                done: finished,
-                left: to_retry,
-                refused: rejected,
-                unroutable,
-                orphaned,
-                ..
-            } = attempt;
+            let DeadLetterAttempt { finished, to_retry, rejected, unroutable, orphaned, .. } =
+                attempt;
             for unfinished in [to_retry, rejected, unroutable, orphaned] {
                 finished.append(unfinished);
             }
@@ -120,9 +114,9 @@ impl PendingDeadLetters {
             let must_keep_queue = may_have_more || self.blocks_deletion();
             for responder in self.active_flush_requests.drain(..) {
                 drop(responder.send(if must_keep_queue {
-                    QueueReply::InUse
+                    QueueResponse::InUse
                 } else {
-                    QueueReply::Stored
+                    QueueResponse::DeadLettersStored
                 }));
             }
         }
@@ -147,18 +141,18 @@ impl PendingDeadLetters {
 
     /// Returns the backoff after the current attempt, if that fails.
     pub(super) fn backoff(&self) -> Duration {
-        env::doubled(BACKOFF_MIN, BACKOFF_MAX, self.failed_attempts.min(8))
+        env::exponential_backoff(BACKOFF_MIN, BACKOFF_MAX, self.failed_attempts.min(8))
     }
 
     /// Ends the current attempt to publish dead letters, and queues its unfinished ones again. Returns the finished ones, and whether this is the first failure after an attempt that has succeeded.
     pub(super) fn finish_attempt(&mut self, attempt: DeadLetterAttempt) -> (Vec<DeadLetter>, bool) {
         let DeadLetterAttempt {
-            done: finished,
-            left: to_retry,
-            refused: rejected,
+            finished,
+            to_retry,
+            rejected,
             unroutable,
             has_failed,
-            is_last: is_last_attempt,
+            is_last_attempt,
             has_protected,
             has_undeliverable,
             orphaned: _,
@@ -169,7 +163,7 @@ impl PendingDeadLetters {
         self.has_undeliverable = has_undeliverable || (self.has_undeliverable && self.len() > 0);
 
         // A dead letter that was rejected before has been stored. The cause is probably gone, so all rejected ones are retried at once.
-        if finished.iter().any(|dead_letter| dead_letter.was_refused) {
+        if finished.iter().any(|dead_letter| dead_letter.was_rejected) {
             self.waiting.append(&mut self.rejected);
         }
 
@@ -203,11 +197,11 @@ mod tests {
         let cause = DeadLetterCause::Rejected;
         DeadLetter {
             offset,
-            level: 0,
+            priority_level: 0,
             cause,
-            deliveries: 1,
+            delivery_count: 1,
             missing_queues: Vec::new(),
-            was_refused: false,
+            was_rejected: false,
         }
     }
 
@@ -220,7 +214,7 @@ mod tests {
         letters.request_flush(reply);
         assert!(letters.start_attempt(false).is_none());
         letters.finish_attempt(DeadLetterAttempt {
-            left,
+            to_retry: left,
             has_failed: true,
             ..DeadLetterAttempt::default()
         });
@@ -229,9 +223,9 @@ mod tests {
         assert_eq!((done.len(), is_last), (2, true));
         letters.waiting.push_back(dead(2));
         letters.finish_attempt(DeadLetterAttempt {
-            left: done.split_off(1),
-            done,
-            is_last,
+            to_retry: done.split_off(1),
+            finished: done,
+            is_last_attempt: is_last,
             ..DeadLetterAttempt::default()
         });
 
@@ -240,7 +234,7 @@ mod tests {
         assert!(answer.try_recv().is_err());
         letters.finish_attempt(DeadLetterAttempt {
             unroutable,
-            is_last,
+            is_last_attempt: is_last,
             ..DeadLetterAttempt::default()
         });
 
@@ -258,15 +252,15 @@ mod tests {
         letters.waiting.push_back(dead(2));
 
         let mut attempt = DeadLetterAttempt {
-            left: refused.split_off(1),
-            refused,
+            to_retry: refused.split_off(1),
+            rejected: refused,
             ..DeadLetterAttempt::default()
         };
         letters.apply_purge(&mut attempt);
         assert_eq!((letters.finish_attempt(attempt).0.len(), letters.len()), (2, 1));
 
         let (left, _) = letters.start_attempt(false).unwrap();
-        let mut attempt = DeadLetterAttempt { left, ..DeadLetterAttempt::default() };
+        let mut attempt = DeadLetterAttempt { to_retry: left, ..DeadLetterAttempt::default() };
         letters.apply_purge(&mut attempt);
         assert_eq!((letters.finish_attempt(attempt).0.len(), letters.len()), (0, 1));
     }
@@ -278,7 +272,7 @@ mod tests {
         letters.request_flush(reply);
 
         assert!(letters.start_attempt(true).is_none());
-        assert!(matches!(answer.try_recv(), Ok(QueueReply::InUse)));
+        assert!(matches!(answer.try_recv(), Ok(QueueResponse::InUse)));
     }
 
     #[test]
@@ -289,20 +283,21 @@ mod tests {
         letters.request_flush(reply);
         let (refused, is_last) = letters.start_attempt(false).unwrap();
         letters.finish_attempt(DeadLetterAttempt {
-            refused,
-            is_last,
+            rejected: refused,
+            is_last_attempt: is_last,
             has_undeliverable: true,
             ..DeadLetterAttempt::default()
         });
 
         assert!(letters.start_attempt(false).is_none());
-        assert!(matches!(answer.try_recv(), Ok(QueueReply::InUse)));
+        assert!(matches!(answer.try_recv(), Ok(QueueResponse::InUse)));
         assert!(letters.blocks_deletion());
         assert!(!letters.has_protected(), "a purge would drop the letter");
 
         letters.retry_rejected();
         let (done, _) = letters.start_attempt(false).unwrap();
-        letters.finish_attempt(DeadLetterAttempt { done, ..DeadLetterAttempt::default() });
+        letters
+            .finish_attempt(DeadLetterAttempt { finished: done, ..DeadLetterAttempt::default() });
         assert!(!letters.blocks_deletion());
     }
 }

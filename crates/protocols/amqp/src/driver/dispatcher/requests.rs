@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use broker::queues::Holder;
+use broker::queues::ConsumerId;
 use futures_util::future::join_all;
 use gateway::filter::Selector;
 use records::{LeaderEpoch, Offset};
@@ -14,7 +14,7 @@ use super::consumers::PartitionConsumer;
 use super::{Dispatcher, PriorityLevel, ReleaseKind};
 use crate::driver::dead_letters::{DeadLetter, DeadLetterCause};
 use crate::driver::rpc::{
-    AttachRequest, ConsumerUpdate, DeliveredRange, Depth, Outcome, QueueReply, QueueRequest,
+    AttachRequest, ConsumerUpdate, DeliveredRange, Depth, Outcome, QueueRequest, QueueResponse,
 };
 use crate::driver::slots::{DispatcherMessage, Responder};
 use crate::limits::MEMBER_SILENCE_MAX;
@@ -38,48 +38,50 @@ impl Dispatcher {
             QueueRequest::Attach(attach) => drop(responder.send(self.attach_consumer(*attach))),
             QueueRequest::Activity => {
                 let consumers = self.consumers.non_transient().map(|consumer| {
-                    (consumer.who.clone(), consumer.origin.clone(), consumer.unsettled_count())
+                    (consumer.identity.clone(), consumer.origin.clone(), consumer.unsettled_count())
                 });
                 let rates =
                     self.consumers.rates_since(now.saturating_sub(2 * super::TICK_INTERVAL));
-                drop(responder.send(QueueReply::Active(rates, consumers.collect())));
+                drop(responder.send(QueueResponse::Activity(rates, consumers.collect())));
             }
             QueueRequest::Fetch { consumer_id, received_count, wants_records } => {
                 match self.consumers.get_mut(consumer_id) {
                     Some(consumer) => {
                         consumer.confirm_received(received_count);
-                        consumer.heard_at = now;
+                        consumer.last_heard_at = now;
                         if wants_records {
-                            consumer.parked = Some(responder);
+                            consumer.waiting_fetch = Some(responder);
                         } else {
-                            drop(responder.send(QueueReply::Taken {
+                            drop(responder.send(QueueResponse::Fetched {
                                 epoch: self.leader_epoch.0,
                                 messages: Vec::new(),
                             }));
                         }
                     }
-                    None => drop(responder.send(QueueReply::Unknown)),
+                    None => drop(responder.send(QueueResponse::UnknownConsumer)),
                 }
             }
             QueueRequest::Update { consumer_id, ref update } => {
                 match self.apply_consumer_update(consumer_id, update) {
-                    None => drop(responder.send(QueueReply::Unknown)),
+                    None => drop(responder.send(QueueResponse::UnknownConsumer)),
                     // The last consumer of an auto-delete queue gets its response once the queue is deleted.
                     Some(sent_count) if self.has_lost_last_consumer() => {
-                        self.responses_after_deletion
-                            .push((responder, QueueReply::Updated { sent: sent_count, ready: 0 }));
+                        self.responses_after_deletion.push((
+                            responder,
+                            QueueResponse::Updated { sent_count, ready_count: 0 },
+                        ));
                     }
-                    Some(_) if update.drains && !update.leaves => {
+                    Some(_) if update.is_drain && !update.is_leaving => {
                         self.postponed_requests.push((request, responder));
                     }
-                    Some(sent_count) if update.leaves || update.syncs => {
+                    Some(sent_count) if update.is_leaving || update.needs_sync => {
                         self.respond_once_stored(
                             responder,
-                            QueueReply::Updated { sent: sent_count, ready: 0 },
+                            QueueResponse::Updated { sent_count, ready_count: 0 },
                         );
                     }
                     Some(sent_count) => {
-                        drop(responder.send(QueueReply::Updated { sent: sent_count, ready: 0 }));
+                        drop(responder.send(QueueResponse::Updated { sent_count, ready_count: 0 }));
                     }
                 }
             }
@@ -95,27 +97,34 @@ impl Dispatcher {
                             .connection
                             .as_ref()
                             .map(|id| format!(", connection {id}"));
-                        let address =
-                            format!("{}{}", consumer.who.address, connection.unwrap_or_default());
-                        crate::driver::rpc::ConsumerView { address, ..consumer.who.clone() }
+                        let address = format!(
+                            "{}{}",
+                            consumer.identity.address,
+                            connection.unwrap_or_default()
+                        );
+                        crate::driver::rpc::ConsumerView { address, ..consumer.identity.clone() }
                     }));
-                drop(responder.send(QueueReply::Counted(Depth { consumers, ..Depth::default() })));
+                drop(
+                    responder.send(QueueResponse::Counted(Depth { consumers, ..Depth::default() })),
+                );
             }
         }
     }
 
     /// Whether an auto-delete queue has lost its last consumer. Only the first partition decides that.
     pub(super) fn has_lost_last_consumer(&self) -> bool {
-        self.queue.declared.is_auto_delete
+        self.queue.declaration.is_auto_delete
             && self.partition.id().index == 0
             && self.consumers.had_consumer
             && self.consumers.non_transient().next().is_none()
     }
 
     /// Sends a response once all progress so far is stored, and never if storing fails.
-    pub(super) fn respond_once_stored(&self, responder: Responder, response: QueueReply) {
+    pub(super) fn respond_once_stored(&self, responder: Responder, response: QueueResponse) {
         let storing = join_all(
-            self.priority_levels.iter().map(|priority_level| priority_level.progress.stored()),
+            self.priority_levels
+                .iter()
+                .map(|priority_level| priority_level.progress.await_stored()),
         );
         self.queue_manager.internal_client.spawn(async move {
             if storing.await.into_iter().all(|is_stored| is_stored) {
@@ -126,7 +135,7 @@ impl Dispatcher {
 
     /// Whether records for a consumer have yet to be read from the log.
     fn awaits_read(&mut self, consumer_id: u64) -> bool {
-        if self.queue.rules.is_stream() {
+        if self.queue.arguments.is_stream() {
             self.consumers.get_mut(consumer_id).is_some_and(|consumer| consumer.awaits_read)
         } else {
             self.read_stall.is_some()
@@ -161,13 +170,18 @@ impl Dispatcher {
 
             let ready = self.ready_count();
             if let QueueRequest::Update { consumer_id, update } = request {
-                let response =
-                    self.consumers.get_mut(consumer_id).map_or(QueueReply::Unknown, |consumer| {
+                let response = self.consumers.get_mut(consumer_id).map_or(
+                    QueueResponse::UnknownConsumer,
+                    |consumer| {
                         // The drain is complete, so the rest of the consumer's credit is forfeited.
-                        consumer.limit = consumer.sent;
-                        QueueReply::Updated { sent: consumer.sent, ready }
-                    });
-                if update.syncs {
+                        consumer.send_limit = consumer.sent_count;
+                        QueueResponse::Updated {
+                            sent_count: consumer.sent_count,
+                            ready_count: ready,
+                        }
+                    },
+                );
+                if update.needs_sync {
                     self.respond_once_stored(responder, response);
                 } else {
                     drop(responder.send(response));
@@ -195,15 +209,15 @@ impl Dispatcher {
                 consumers: self
                     .consumers
                     .non_transient()
-                    .map(|consumer| consumer.who.clone())
+                    .map(|consumer| consumer.identity.clone())
                     .collect(),
             };
 
             if matches!(request, QueueRequest::Purge) {
                 self.purge_ready_messages();
-                self.respond_once_stored(responder, QueueReply::Counted(depth));
+                self.respond_once_stored(responder, QueueResponse::Counted(depth));
             } else {
-                drop(responder.send(QueueReply::Counted(depth)));
+                drop(responder.send(QueueResponse::Counted(depth)));
             }
         }
     }
@@ -212,23 +226,24 @@ impl Dispatcher {
     fn size_behind_open_transactions(&self) -> (i64, i64) {
         let counted_end = match &self.backlog {
             Some(backlog) if self.read_stall.is_none() => {
-                backlog.end.max(self.partition.log_start())
+                backlog.counted_end.max(self.partition.log_start())
             }
-            _ => self.partition.last_stable(),
+            _ => self.partition.last_stable_offset(),
         };
         let end = self.partition.high_watermark();
         let count = (end - counted_end).max(0);
-        let Some(bytes_max) = self.queue.rules.bytes_max.filter(|_| count > 0) else {
+        let Some(bytes_max) = self.queue.arguments.bytes_max.filter(|_| count > 0) else {
             return (count, 0);
         };
 
         // Records that cannot be measured at once count as a full queue.
         // The limit of the read, and that it returns at least one batch.
         let read_size = (usize::try_from(bytes_max).unwrap_or(usize::MAX), true);
-        let log = self.partition.log_at_hand();
-        let slice = log
-            .and_then(|log| log.try_read(counted_end..end, read_size, broker::Wait::Never).ok()?);
-        let complete_slice = slice.filter(|slice| slice.next >= end);
+        let log = self.partition.touch_log_if_open();
+        let slice = log.and_then(|log| {
+            log.try_read(counted_end..end, read_size, broker::DiskWait::Never).ok()?
+        });
+        let complete_slice = slice.filter(|slice| slice.next_offset >= end);
         (count, complete_slice.and_then(|slice| slice.len().try_into().ok()).unwrap_or(bytes_max))
     }
 
@@ -240,20 +255,21 @@ impl Dispatcher {
             self.last_used_at = now;
         }
 
-        if self.dead_letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none() {
-            for DeadLetter { level: priority_level, offset, .. } in self.dead_letters.purge() {
+        if self.dead_letters.has_protected() || self.queue.arguments.dead_letter_exchange.is_none()
+        {
+            for DeadLetter { priority_level, offset, .. } in self.dead_letters.purge() {
                 self.priority_levels[priority_level]
                     .progress
-                    .with(|progress| progress.finish(offset..offset.next()));
+                    .update(|progress| progress.mark_done(offset..offset.next()));
             }
         }
 
         let end = match &self.backlog {
-            Some(backlog) if self.read_stall.is_none() => backlog.end,
-            _ => self.partition.last_stable(),
+            Some(backlog) if self.read_stall.is_none() => backlog.counted_end,
+            _ => self.partition.last_stable_offset(),
         };
         for priority_level in &self.priority_levels {
-            priority_level.progress.with(|progress| _ = progress.skip(Offset::ZERO..end));
+            priority_level.progress.update(|progress| _ = progress.skip(Offset::ZERO..end));
         }
         self.reset_backlog();
     }
@@ -266,19 +282,19 @@ impl Dispatcher {
     }
 
     /// Adds a consumer, and lets it acquire the unsettled records that it claims from an earlier dispatcher. A repeated request has no effect. Returns `InUse` if that conflicts with an exclusive consumer.
-    fn attach_consumer(&mut self, attach: AttachRequest) -> QueueReply {
+    fn attach_consumer(&mut self, attach: AttachRequest) -> QueueResponse {
         let AttachRequest {
-            member: id,
+            consumer_id: id,
             node,
             options,
-            who: identity,
+            identity,
             was_active,
             claims,
             origin,
             stream,
         } = attach;
         if self.consumers.get_mut(id).is_some() {
-            return QueueReply::Attached;
+            return QueueResponse::Attached;
         }
 
         // An exclusive consumer is the only one.
@@ -287,25 +303,25 @@ impl Dispatcher {
             && first_consumer
                 .is_some_and(|existing| existing.options.is_exclusive || options.is_exclusive)
         {
-            return QueueReply::InUse;
+            return QueueResponse::InUse;
         }
 
-        let holder: Holder = id.to_string().into();
+        let holder: ConsumerId = id.to_string().into();
         for (priority_level, offsets) in claims
             .iter()
             .filter_map(|claim| self.validate_delivered_range(claim))
             .collect::<Vec<_>>()
         {
-            self.priority_levels[priority_level].progress.with(|progress| {
+            self.priority_levels[priority_level].progress.update(|progress| {
                 for offset in offsets.start.0..offsets.end.0 {
-                    _ = progress.hold(Offset(offset), &holder);
+                    _ = progress.acquire_record(Offset(offset), &holder);
                 }
             });
             self.reset_backlog();
         }
 
         let filter = options.selector.as_deref().and_then(|text| Selector::parse(text).ok());
-        let memory_pool = self.queue_manager.internal_client.replicas.budget.outboxes();
+        let memory_pool = self.queue_manager.internal_client.replicas.budget.dispatch_pool();
         let reads_past_head = filter.is_some() || options.is_browser;
         let cursor_count = if reads_past_head { self.priority_levels.len() } else { 0 };
         let consumer = PartitionConsumer {
@@ -314,34 +330,35 @@ impl Dispatcher {
             node,
             cursors: vec![Offset::ZERO; cursor_count],
             stream: self.rewind_after_truncation(stream),
-            read: None,
+            cached_read: None,
             awaits_read: false,
-            filter: filter.map(|selector| (selector, self.partition.clone())),
+            selector: filter.map(|selector| (selector, self.partition.clone())),
             options: *options,
-            room: memory_pool.room_for(&identity.user, &self.partition.id().topic),
+            reservation: memory_pool
+                .new_reservation_for(&identity.user, &self.partition.id().topic),
             memory_pool: memory_pool.clone(),
             is_draining: false,
-            who: *identity,
+            identity: *identity,
             origin,
-            sequence: 0,
-            limit: 0,
-            sent: 0,
+            last_update_sequence: 0,
+            send_limit: 0,
+            sent_count: 0,
             // The claimed records will be settled although this dispatcher has not sent them.
-            settled: -claims.iter().map(DeliveredRange::len).sum::<i64>(),
-            outbox: VecDeque::new(),
-            outbox_bytes: 0,
-            parked: None,
-            heard_at: self.last_request_at,
+            settled_count: -claims.iter().map(DeliveredRange::len).sum::<i64>(),
+            send_buffer: VecDeque::new(),
+            send_buffer_bytes: 0,
+            waiting_fetch: None,
+            last_heard_at: self.last_request_at,
         };
         // Only a consumer that returns before dispatching starts keeps its place as the single active one.
         self.consumers.add(consumer, was_active && self.last_request_at < self.dispatch_starts_at);
-        QueueReply::Attached
+        QueueResponse::Attached
     }
 
     /// Checks that a range of delivered records still means the same records, and returns its priority level and offsets. `None` if an unclean election since the delivery has given those offsets to other records.
     fn validate_delivered_range(
         &self,
-        DeliveredRange { offsets, level: priority_level, epoch }: &DeliveredRange,
+        DeliveredRange { offsets, priority_level, epoch }: &DeliveredRange,
     ) -> Option<(usize, Range<Offset>)> {
         let priority_level = usize::from(*priority_level);
         let offsets = Offset(offsets.start)..Offset(offsets.end);
@@ -359,22 +376,23 @@ impl Dispatcher {
     fn apply_consumer_update(&mut self, consumer_id: u64, update: &ConsumerUpdate) -> Option<u64> {
         let consumer = self.consumers.get_mut(consumer_id)?;
         let holder = consumer.holder.clone();
-        let sent_count = consumer.sent;
-        let last_sequence = std::mem::replace(&mut consumer.sequence, update.sequence);
+        let sent_count = consumer.sent_count;
+        let last_sequence = std::mem::replace(&mut consumer.last_update_sequence, update.sequence);
         if update.sequence <= last_sequence {
             return Some(sent_count);
         }
 
-        consumer.limit = if update.cancels { sent_count } else { update.limit };
-        consumer.heard_at = self.last_request_at;
-        consumer.is_draining = update.drains;
-        consumer.settled += update.settlements.iter().map(|(range, _)| range.len()).sum::<i64>();
-        if update.drains {
-            consumer.room.give_up();
+        consumer.send_limit = if update.is_cancel { sent_count } else { update.send_limit };
+        consumer.last_heard_at = self.last_request_at;
+        consumer.is_draining = update.is_drain;
+        consumer.settled_count +=
+            update.settlements.iter().map(|(range, _)| range.len()).sum::<i64>();
+        if update.is_drain {
+            consumer.reservation.cancel_wait();
         }
 
-        consumer.options.is_transient |= update.cancels;
-        if self.queue.rules.is_stream() {
+        consumer.options.is_transient |= update.is_cancel;
+        if self.queue.arguments.is_stream() {
             // The consumer's node releases only records that the client has not seen, and then all later ones too. So the position can go back.
             for (range, outcome) in &update.settlements {
                 if *outcome == Outcome::Release {
@@ -389,7 +407,7 @@ impl Dispatcher {
             }
         }
 
-        if update.leaves {
+        if update.is_leaving {
             self.consumers.remove_where(|consumer| consumer.id == consumer_id);
             // The consumer has settled all that its client has seen, so the other records do not count as failed deliveries.
             self.release_records(&holder, ReleaseKind::NotDelivered);
@@ -401,14 +419,14 @@ impl Dispatcher {
     /// Applies an AMQP outcome to records that the consumer `holder` was given: finishes them, requeues them, or turns them into dead letters. An acknowledgement counts even if another consumer holds the record by now.
     fn settle_records(
         &mut self,
-        holder: &Holder,
+        holder: &ConsumerId,
         priority_level: usize,
         offsets: Range<Offset>,
         outcome: Outcome,
     ) {
         // A rejected record below this offset becomes a dead letter.
         let dead_letters_end = match outcome {
-            Outcome::Reject if self.queue.rules.dead_letter_exchange.is_none() => {
+            Outcome::Reject if self.queue.arguments.dead_letter_exchange.is_none() => {
                 self.retained_dead_letters_end()
             }
             _ => Offset::MAX,
@@ -416,12 +434,12 @@ impl Dispatcher {
         let dead_letter_holder = &self.dead_letter_holder;
         let pending_dead_letters = &mut self.dead_letters.waiting;
         let partition = &self.partition;
-        let has_moved_end = self.priority_levels[priority_level].progress.with(|progress| {
-            let end = progress.end();
+        let has_moved_end = self.priority_levels[priority_level].progress.update(|progress| {
+            let end = progress.end_offset();
             match outcome {
-                Outcome::Accept => progress.finish(offsets.clone()),
+                Outcome::Accept => progress.mark_done(offsets.clone()),
                 Outcome::Requeue | Outcome::Release => {
-                    progress.put_back(holder, offsets.clone(), outcome == Outcome::Requeue);
+                    progress.release_records(holder, offsets.clone(), outcome == Outcome::Requeue);
                 }
                 Outcome::Reject => {
                     for offset in (offsets.start.0..offsets.end.0).map(Offset) {
@@ -430,26 +448,28 @@ impl Dispatcher {
                         }
 
                         // `false`: the delivery is not stored as a failed one.
-                        progress.put_back(holder, offset..offset.next(), false);
-                        let (_, earlier_deliveries) = progress.head(offset);
+                        progress.release_records(holder, offset..offset.next(), false);
+                        let (_, earlier_deliveries) = progress.first_available(offset);
                         let delivery_count = earlier_deliveries.saturating_add(1);
-                        if offset < dead_letters_end && progress.hold(offset, dead_letter_holder) {
+                        if offset < dead_letters_end
+                            && progress.acquire_record(offset, dead_letter_holder)
+                        {
                             pending_dead_letters.push_back(DeadLetter {
                                 offset,
-                                level: priority_level,
+                                priority_level,
                                 cause: DeadLetterCause::Rejected,
-                                deliveries: delivery_count,
+                                delivery_count,
                                 missing_queues: Vec::new(),
-                                was_refused: false,
+                                was_rejected: false,
                             });
                         } else {
                             DeadLetterCause::Rejected.count_dropped(partition, offset);
-                            progress.finish(offset..offset.next());
+                            progress.mark_done(offset..offset.next());
                         }
                     }
                 }
             }
-            progress.end() > end
+            progress.end_offset() > end
         });
 
         // The settlement has passed records that were counted as never delivered.
@@ -484,7 +504,7 @@ impl Dispatcher {
         }
 
         for holder in self.consumers.remove_where(|consumer| {
-            is_node_gone(consumer.node) || now > consumer.heard_at + MEMBER_SILENCE_MAX
+            is_node_gone(consumer.node) || now > consumer.last_heard_at + MEMBER_SILENCE_MAX
         }) {
             self.release_records(&holder, ReleaseKind::FailedDelivery);
         }

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use broker::budget::FREE_BYTES;
-use broker::entries::{Entry, Window};
+use broker::budget::SMALL_DELIVERY_BYTES_MAX;
+use broker::entries::{Entry, RecordWindow};
 use fields::Value;
 use gateway::Result;
 use records::{LeaderEpoch, Offset};
@@ -29,7 +29,7 @@ impl Dispatcher {
         let topic = image.topic_by_id(self.queue.topic);
         let partition = topic.and_then(|topic| topic.partition(self.partition.id().index));
         let has_lost_data =
-            partition.is_some_and(|partition| partition.safety.last_loss() > last_read_epoch);
+            partition.is_some_and(|partition| partition.safety.last_loss_epoch() > last_read_epoch);
         let fallback_offset =
             if has_lost_data { Offset::ZERO } else { self.partition.local_start() };
 
@@ -41,7 +41,7 @@ impl Dispatcher {
     /// Responds to the waiting fetches of consumers with their records. In a stream queue, a response has the epoch in which its records were written, which the consumer needs to find its position after an unclean election.
     pub(super) fn respond_to_fetches(&mut self) {
         let earlier_epochs =
-            if self.queue.rules.is_stream() { &self.earlier_epochs[..] } else { &[] };
+            if self.queue.arguments.is_stream() { &self.earlier_epochs[..] } else { &[] };
         let current_epoch = self.leader_epoch;
         self.consumers.complete_waiting_fetches(|offset| {
             epoch_at_offset(earlier_epochs, current_epoch, offset)
@@ -52,7 +52,7 @@ impl Dispatcher {
     pub(super) fn stream_offsets(&self) -> Range<Offset> {
         let id = self.partition.id();
         let first = self.queue_manager.node().image().topology().queue_start(id.topic_id, id.index);
-        let end = self.partition.last_stable();
+        let end = self.partition.last_stable_offset();
         self.partition.log_start().max(first).min(end)..end
     }
 
@@ -76,7 +76,7 @@ impl Dispatcher {
     /// Sends each consumer of a stream queue its next records. It reads at most once for each consumer, so that one that replays the log delays no other. Consumers at the same position share a read.
     pub(super) async fn dispatch_stream(&mut self) -> Result<()> {
         let start = self.partition.log_start();
-        let end = self.partition.last_stable();
+        let end = self.partition.last_stable_offset();
         self.has_more_to_stream = false;
         let mut last_read = None::<Arc<CachedRead>>;
 
@@ -89,7 +89,7 @@ impl Dispatcher {
 
             let has_position = |read: &Arc<CachedRead>| read.window.offsets.contains(&position);
             let cached = consumer
-                .read
+                .cached_read
                 .clone()
                 .filter(has_position)
                 .or_else(|| last_read.clone().filter(has_position));
@@ -111,7 +111,7 @@ impl Dispatcher {
                                 .internal_client
                                 .drivers
                                 .leases
-                                .keep_read(window.bytes);
+                                .reserve_cache(window.retained_bytes);
                             Arc::new(CachedRead { window, permit })
                         }
                         // Tiered storage cannot serve this consumer yet, but the others go on.
@@ -129,8 +129,9 @@ impl Dispatcher {
             consumer.awaits_read = has_taken_all && consumer.stream.position < end.0;
             self.has_more_to_stream |= consumer.awaits_read;
             // A large read stays cached only if the node's read-ahead budget covers it.
-            let may_keep = read.permit.is_some() || read.window.bytes <= FREE_BYTES;
-            consumer.read = (may_keep && !has_taken_all).then(|| read.clone());
+            let may_keep =
+                read.permit.is_some() || read.window.retained_bytes <= SMALL_DELIVERY_BYTES_MAX;
+            consumer.cached_read = (may_keep && !has_taken_all).then(|| read.clone());
             last_read = Some(read);
         }
         Ok(())
@@ -139,7 +140,7 @@ impl Dispatcher {
 
 impl PartitionConsumer {
     /// Sends the consumer the matching records of a read, from its position in the stream on. Returns false if it has no capacity for all of them.
-    fn deliver_from_window(&mut self, window: &Window) -> bool {
+    fn deliver_from_window(&mut self, window: &RecordWindow) -> bool {
         let first = window.entries.partition_point(|entry| entry.offset.0 < self.stream.position);
         for entry in &window.entries[first..] {
             self.stream.position = entry.offset.0;
@@ -159,10 +160,10 @@ impl PartitionConsumer {
             self.push_delivery(DispatchedRecord {
                 offset: entry.offset.0,
                 timestamp: entry.timestamp.0,
-                level: 0,
-                failures: 0,
-                is_inherited: false,
-                is_first: true,
+                priority_level: 0,
+                failed_deliveries: 0,
+                is_from_earlier_leader: false,
+                is_first_delivery: true,
                 record: delivery_bytes(window, entry),
             });
         }
@@ -181,7 +182,7 @@ impl PartitionConsumer {
 fn matches_stream_filter(filter: &StreamFilter, entry: &Entry) -> bool {
     let record = entry.record();
     let message = Message::from_record(&record, entry.timestamp, "");
-    match message.parsed().header("x-stream-filter-value").and_then(Value::as_text) {
+    match message.parsed_properties().header("x-stream-filter-value").and_then(Value::as_text) {
         Some(value) => filter.values.iter().any(|filter_value| filter_value == value),
         None => filter.matches_unfiltered,
     }

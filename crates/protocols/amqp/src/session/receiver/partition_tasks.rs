@@ -6,22 +6,22 @@ use std::task::Poll;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind};
-use broker::budget::FREE_BYTES;
+use broker::budget::SMALL_DELIVERY_BYTES_MAX;
 use broker::topology::Queue;
 use env::clock::{sleep, timeout};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
-use gateway::{Kind, PartitionId, Position, Result, incomplete};
+use gateway::{Kind, PartitionId, Position, Result, incomplete_response};
 
-use super::events::Subscription;
+use super::events::SubscriptionId;
 use super::state::SharedChannelState;
 use super::subscription::{StreamPosition, SubscribedPartition, SubscriptionState};
 use crate::driver::rpc::{
-    ConsumerView, Origin, QueueReply, QueueRequest, StreamCursor, StreamStart,
+    ConsumerOrigin, ConsumerView, QueueRequest, QueueResponse, StreamCursor, StreamStart,
 };
 use crate::limits::TAKE_WAIT;
-use crate::session::connection::HostConnection;
+use crate::session::connection::VhostConnection;
 
 /// The backoff before a consumer attaches again.
 const REATTACH_BACKOFF: Duration = Duration::from_millis(10);
@@ -31,11 +31,11 @@ const CONFIRM_DELAY: Duration = Duration::from_millis(20);
 
 /// Consumes one partition of a queue for a subscription, through the dispatcher at that partition's leader.
 struct PartitionTask<'a> {
-    connection: &'a HostConnection,
+    connection: &'a VhostConnection,
     shared: &'a SharedChannelState,
     queue: &'a Queue,
     partition: SubscribedPartition,
-    /// See [`Origin::number`].
+    /// See [`ConsumerOrigin::subscription_token`].
     subscription_token: u64,
     /// The topic has got the partition after the subscription began.
     is_new_partition: bool,
@@ -49,9 +49,9 @@ enum ConsumerEnd {
 
 /// Runs a task for each partition of a subscription's queue, also for those that are added later. Removes the subscription once all tasks have ended.
 pub(super) async fn run_subscription(
-    connection: HostConnection,
+    connection: VhostConnection,
     shared: Arc<SharedChannelState>,
-    id: Subscription,
+    id: SubscriptionId,
     queue: Arc<Queue>,
 ) {
     let mut tasks = FuturesUnordered::new();
@@ -100,7 +100,7 @@ impl PartitionTask<'_> {
                 // An exclusive consumer was faster after a failover. A stopped one may attach, and settle what it has.
                 Err(error) if error.is(Kind::Denied) && was_attached => {
                     was_attached = false;
-                    self.shared.lock().fail(self.partition.subscription, error);
+                    self.shared.lock().fail_subscription(self.partition.subscription, error);
                     Ok(ConsumerEnd::UnknownToDispatcher)
                 }
                 Err(error) => Err(error),
@@ -108,13 +108,13 @@ impl PartitionTask<'_> {
             match outcome {
                 Ok(ConsumerEnd::Left) => return,
                 Ok(ConsumerEnd::UnknownToDispatcher) => sleep(REATTACH_BACKOFF).await,
-                Err(error) => return self.shared.lock().abandon(self.partition, error),
+                Err(error) => return self.shared.lock().on_dispatcher_lost(self.partition, error),
             }
         }
     }
 
     /// Sends a request to the partition's dispatcher. Retries for as long as the partition has no leader, unless the queue is deleted or the subscription is ending.
-    async fn call_dispatcher(&self, request: QueueRequest) -> Result<QueueReply> {
+    async fn call_dispatcher(&self, request: QueueRequest) -> Result<QueueResponse> {
         let partition = self.partition.partition.try_into().unwrap_or(0);
         loop {
             match self
@@ -145,7 +145,7 @@ impl PartitionTask<'_> {
             let mut state = self.shared.lock();
             let shared_prefetch = state.shared_prefetch_for(self.partition.subscription);
             let Some(subscription) = state.subscription(self.partition.subscription) else {
-                return Poll::Ready(Err(incomplete()));
+                return Poll::Ready(Err(incomplete_response()));
             };
 
             match probe(subscription, shared_prefetch) {
@@ -165,13 +165,13 @@ impl PartitionTask<'_> {
         }
 
         let internal_client = &self.connection.queue_manager().internal_client;
-        let topic = self.connection.agent().gateway().current(self.queue.topic)?;
+        let topic = self.connection.agent().gateway().topic_by_id(self.queue.topic)?;
         let partition = PartitionId::of(&topic, index.try_into().unwrap_or(0));
-        let locate = |target| internal_client.locate(partition, target);
+        let locate = |target| internal_client.resolve_offset(partition, target);
         // Everything in a partition that was added after the subscription began is new to it.
         let start = if self.is_new_partition { StreamStart::First } else { start };
         // An election during the search must count as one after it.
-        let epoch = internal_client.epoch(partition);
+        let epoch = internal_client.leader_epoch(partition);
         let offset = match start {
             StreamStart::First => 0,
             StreamStart::Last => locate(Position::End).await? - 1,
@@ -199,7 +199,7 @@ impl PartitionTask<'_> {
     /// Attaches a new consumer to the partition's dispatcher, and returns its id. The consumer claims the messages that the client has not settled. `was_active` says that it got messages from the previous dispatcher, which matters for a single active consumer.
     async fn attach(&self, was_active: bool) -> Result<u64> {
         let (options, claims) =
-            self.shared.lock().begin_member(self.partition).ok_or_else(incomplete)?;
+            self.shared.lock().prepare_attach(self.partition).ok_or_else(incomplete_response)?;
         let caller = self.connection.agent().caller();
         let owner = self.connection.owner();
         let identity = ConsumerView {
@@ -210,12 +210,13 @@ impl PartitionTask<'_> {
         };
 
         let consumer_id = self.connection.queue_manager().node().env.random.next_u64();
-        let no_ack = options.is_settled;
-        let stream = if self.queue.rules.is_stream() {
+        let no_ack = options.no_ack;
+        let stream = if self.queue.arguments.is_stream() {
             let default_start =
                 if options.is_browser { StreamStart::First } else { StreamStart::Next };
             let StreamPosition { offset, epoch } =
-                Box::pin(self.stream_position(options.start.unwrap_or(default_start))).await?;
+                Box::pin(self.stream_position(options.stream_start.unwrap_or(default_start)))
+                    .await?;
             Some(Box::new(StreamCursor {
                 position: offset,
                 epoch,
@@ -225,29 +226,29 @@ impl PartitionTask<'_> {
             None
         };
 
-        let origin = Origin {
+        let origin = ConsumerOrigin {
             connection: self.connection.id(),
-            number: self.subscription_token,
+            subscription_token: self.subscription_token,
             prefetch: self.read_state(SubscriptionState::prefetch).flatten(),
-            is_settled: no_ack,
+            no_ack,
         };
         let request = QueueRequest::Attach(Box::new(crate::driver::rpc::AttachRequest {
-            member: consumer_id,
+            consumer_id,
             node: (owner.node, owner.epoch),
             options: Box::new(options),
-            who: Box::new(identity),
+            identity: Box::new(identity),
             was_active,
             claims,
             origin,
             stream: stream.map(|cursor| *cursor).unwrap_or_default(),
         }));
 
-        let is_attached = matches!(self.call_dispatcher(request).await?, QueueReply::Attached);
-        Kind::Denied.unless(
+        let is_attached = matches!(self.call_dispatcher(request).await?, QueueResponse::Attached);
+        Kind::Denied.ensure(
             is_attached,
-            format_args!("queue {} in exclusive use", self.queue.declared.name),
+            format_args!("queue {} in exclusive use", self.queue.declaration.name),
         )?;
-        self.shared.lock().attached(self.partition);
+        self.shared.lock().on_attached(self.partition);
         Ok(consumer_id)
     }
 
@@ -255,15 +256,16 @@ impl PartitionTask<'_> {
     async fn fetch_messages(&self, consumer_id: u64, was_active: &mut bool) -> Result<ConsumerEnd> {
         let agent = self.connection.agent();
         let mut received_count = 0;
-        let mut reservation = agent.room(&self.queue.declared.name.local);
-        let mut quota_pause = None::<broker::security::Pause>;
+        let mut reservation = agent.new_delivery_reservation(&self.queue.declaration.name.local);
+        let mut quota_pause = None::<broker::security::ClientThrottle>;
         let mut next_timeout = TAKE_WAIT;
         loop {
             let has_buffer_space = |subscription: &mut SubscriptionState, _| {
-                let is_plentiful = || agent.gateway().budget().deliveries().is_plentiful();
-                let bytes = subscription.mailbox_bytes;
-                (bytes < FREE_BYTES || (bytes < WAITING_DELIVERY_BYTES_MAX && is_plentiful()))
-                    .then_some(())
+                let is_plentiful = || agent.gateway().budget().deliveries().is_mostly_free();
+                let bytes = subscription.buffer_bytes;
+                (bytes < SMALL_DELIVERY_BYTES_MAX
+                    || (bytes < WAITING_DELIVERY_BYTES_MAX && is_plentiful()))
+                .then_some(())
             };
 
             let until_capacity = async {
@@ -271,8 +273,8 @@ impl PartitionTask<'_> {
                     quota_pause.as_mut().map_or(Poll::Ready(()), |pause| pause.poll(context))
                 })
                 .await;
-                if reservation.is_refused() {
-                    reservation.turn().await;
+                if reservation.is_pending() {
+                    reservation.wait_for_memory().await;
                     return Ok(());
                 }
                 self.wait_for(has_buffer_space).await
@@ -289,17 +291,17 @@ impl PartitionTask<'_> {
             let response = tokio::select! {
                 biased;
                 response = self.call_dispatcher(QueueRequest::Fetch { consumer_id, received_count, wants_records }) => response?,
-                never = reservation.turn().then(|()| std::future::pending()) => never,
+                never = reservation.wait_for_memory().then(|()| std::future::pending()) => never,
             };
 
             // The ACLs may have changed during the wait.
             if let Err(error) =
-                self.connection.require_on_queue(Action::Read, &self.queue.declared.name.local)
+                self.connection.require_on_queue(Action::Read, &self.queue.declaration.name.local)
             {
-                self.shared.lock().fail(self.partition.subscription, error);
+                self.shared.lock().fail_subscription(self.partition.subscription, error);
             }
 
-            let QueueReply::Taken { epoch, mut messages } = response else {
+            let QueueResponse::Fetched { epoch, mut messages } = response else {
                 // A consumer that leaves is removed before its last update gets its response.
                 return if self.read_state(SubscriptionState::is_leaving) == Some(true) {
                     std::future::pending().await
@@ -310,17 +312,17 @@ impl PartitionTask<'_> {
 
             // The dispatcher sends the messages again until they are confirmed.
             if wants_records
-                && reservation.keep(&mut messages, |message| &mut message.record)
+                && reservation.try_attach_to(&mut messages, |message| &mut message.record)
                 && !messages.is_empty()
             {
-                quota_pause = agent.pause_for(
+                quota_pause = agent.charge_quota_and_get_pause(
                     QuotaKind::Fetch,
                     messages.iter().map(|message| message.record.len()).sum(),
                 );
                 next_timeout = CONFIRM_DELAY;
                 received_count += messages.len() as u64;
                 *was_active = true;
-                self.shared.lock().arrive(self.partition, epoch, messages);
+                self.shared.lock().buffer_messages(self.partition, epoch, messages);
             }
         }
     }
@@ -333,14 +335,14 @@ impl PartitionTask<'_> {
                     subscription.next_update(self.partition.partition, shared_prefetch)
                 })
                 .await?;
-            let is_leaving = update.leaves;
-            let QueueReply::Updated { sent: sent_count, ready: ready_count } =
+            let is_leaving = update.is_leaving;
+            let QueueResponse::Updated { sent_count, ready_count } =
                 self.call_dispatcher(QueueRequest::Update { consumer_id, update }).await?
             else {
                 return Ok(ConsumerEnd::UnknownToDispatcher);
             };
 
-            self.shared.lock().updated(self.partition, sent_count, ready_count);
+            self.shared.lock().on_update_confirmed(self.partition, sent_count, ready_count);
             if is_leaving {
                 return Ok(ConsumerEnd::Left);
             }

@@ -18,7 +18,7 @@ use gateway::{Error, Kind, Result};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::unsettled::{DeliveryRun, UnsettledDeliveries};
-use super::events::{Allowance, Delivery, Event, Subscription};
+use super::events::{Delivery, FlowControl, ReceiverEvent, SubscriptionId};
 use super::subscription::{
     BufferedMessage, FlowState, Phase, StreamPosition, SubscribedPartition, SubscriptionKind,
     SubscriptionState,
@@ -33,25 +33,23 @@ pub(super) struct SharedChannelState(Mutex<ChannelState>);
 
 #[derive(Default)]
 pub(super) struct ChannelState {
-    subscriptions: BTreeMap<Subscription, SubscriptionState>,
+    subscriptions: BTreeMap<SubscriptionId, SubscriptionState>,
     last_subscription_id: u64,
     pub last_tag: u64,
     unsettled: UnsettledDeliveries,
     unsent: VecDeque<UnsentDelivery>,
     /// The subscriptions that may have an event, in round-robin order.
-    pollable: VecDeque<Subscription>,
+    pollable: VecDeque<SubscriptionId>,
     /// The failures that the channel has not heard of yet.
     failures: Vec<FailedSubscription>,
     /// The subscriptions in [`FlowState::Paused`].
-    paused: Vec<Subscription>,
+    paused: Vec<SubscriptionId>,
     /// A subscription's buffer may have messages.
-    #[deprecated = "RN:pub:8290238:has_mail:may_have_buffered"]
-    pub has_mail: bool,
+    pub may_have_buffered: bool,
     /// A browser's buffer had messages at the last check for stalls. A browser cannot give them back.
-    #[deprecated = "RN:pub:8174991:has_copies:has_buffered_browser_messages"]
-    pub has_copies: bool,
+    pub has_buffered_browser_messages: bool,
     /// The subscriptions that have lost a dispatcher while the client had their messages.
-    disconnected: Vec<Subscription>,
+    disconnected: Vec<SubscriptionId>,
     /// How many settlements of the client were lost, so that their messages will be delivered again.
     pub lost_settlements: usize,
     /// The client has settled, fetched or cancelled something since the last flush.
@@ -60,14 +58,14 @@ pub(super) struct ChannelState {
     /// The partitions were told that the shared prefetch is used up. They must be woken when some of it is free again.
     was_prefetch_full: bool,
     /// The subscriptions that have given messages back because the shared prefetch was used up. The first one gets it next.
-    prefetch_waiters: VecDeque<Subscription>,
+    prefetch_waiters: VecDeque<SubscriptionId>,
     channel_waker: Option<Waker>,
     traffic: Arc<VhostTraffic>,
 }
 
 /// A subscription that has failed.
 struct FailedSubscription {
-    id: Subscription,
+    id: SubscriptionId,
     error: Error,
 }
 
@@ -101,12 +99,12 @@ impl ReplyConsumer for SharedChannelState {
             else {
                 return None;
             };
-            if *subscription_token != token || subscription.mailbox_bytes >= REPLIES_BYTES_MAX {
+            if *subscription_token != token || subscription.buffer_bytes >= REPLIES_BYTES_MAX {
                 return None;
             }
 
             let budget = queue_manager.internal_client.replicas.budget.deliveries();
-            Some((id, budget.admit_reply(&record, subscription.mailbox.is_empty())?))
+            Some((id, budget.try_copy_reply(&record, subscription.buffer.is_empty())?))
         });
         let Some((id, record)) = accepted else { return false };
 
@@ -114,13 +112,17 @@ impl ReplyConsumer for SharedChannelState {
         let reply = DispatchedRecord {
             offset: 0,
             timestamp: 0,
-            level: 0,
-            failures: 0,
-            is_inherited: false,
-            is_first: true,
+            priority_level: 0,
+            failed_deliveries: 0,
+            is_from_earlier_leader: false,
+            is_first_delivery: true,
             record,
         };
-        state.arrive(SubscribedPartition { subscription: id, partition: 0 }, 0, vec![reply]);
+        state.buffer_messages(
+            SubscribedPartition { subscription: id, partition: 0 },
+            0,
+            vec![reply],
+        );
         true
     }
 
@@ -174,15 +176,15 @@ impl ChannelState {
         }
     }
 
-    pub(super) fn add(&mut self, subscription: SubscriptionState) -> Subscription {
+    pub(super) fn add(&mut self, subscription: SubscriptionState) -> SubscriptionId {
         self.last_subscription_id += 1;
-        let id = Subscription(self.last_subscription_id);
+        let id = SubscriptionId(self.last_subscription_id);
         self.subscriptions.insert(id, subscription);
         id
     }
 
     /// Returns whether a new subscription has attached to the dispatchers of all its partitions, or has failed. `None` while that is undecided. From its success on, the subscription gives events.
-    pub(super) fn attach_result(&mut self, id: Subscription) -> Option<Result<()>> {
+    pub(super) fn attach_result(&mut self, id: SubscriptionId) -> Option<Result<()>> {
         if let Some(index) = self.failures.iter().position(|failure| failure.id == id) {
             return Some(Err(self.failures.remove(index).error));
         }
@@ -191,22 +193,23 @@ impl ChannelState {
         let partitions = &subscription.partitions;
         let is_attached =
             !partitions.is_empty() && partitions.iter().all(|partition| partition.is_attached);
-        subscription.is_announced = is_attached;
+        subscription.is_established = is_attached;
         self.mark_pollable(id);
         is_attached.then_some(Ok(()))
     }
 
     /// Queues a subscription for [`ChannelState::next_event`], unless it is queued already or gives no events.
-    fn mark_pollable(&mut self, id: Subscription) {
+    fn mark_pollable(&mut self, id: SubscriptionId) {
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
-        if !subscription.is_due && subscription.is_announced && !subscription.is_basic_get() {
-            subscription.is_due = true;
+        if !subscription.is_pollable && subscription.is_established && !subscription.is_basic_get()
+        {
+            subscription.is_pollable = true;
             self.pollable.push_back(id);
         }
     }
 
     /// Stops the deliveries of a subscription, and gives its buffered messages back to the queue. The client keeps those that it has got.
-    pub(super) fn stop_subscription(&mut self, id: Subscription) {
+    pub(super) fn stop_subscription(&mut self, id: SubscriptionId) {
         self.has_unflushed = true;
         self.failures.retain(|failure| failure.id != id);
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
@@ -229,10 +232,12 @@ impl ChannelState {
             return false;
         }
 
-        let non_consumers: Vec<Subscription> = self
+        let non_consumers: Vec<SubscriptionId> = self
             .subscriptions
             .iter()
-            .filter(|(_, subscription)| !is_consumer(subscription) && subscription.unsettled > 0)
+            .filter(|(_, subscription)| {
+                !is_consumer(subscription) && subscription.unsettled_count > 0
+            })
             .map(|(id, _)| *id)
             .collect();
         for &id in &non_consumers {
@@ -255,8 +260,8 @@ impl ChannelState {
     /// Sets the prefetch count or the credit of a subscription. `phase` says whether it only drains what is ready now. A stopped subscription stays as it is.
     pub(super) fn set_flow_control(
         &mut self,
-        id: Subscription,
-        flow_control: Allowance,
+        id: SubscriptionId,
+        flow_control: FlowControl,
         phase: Phase,
     ) {
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
@@ -264,7 +269,7 @@ impl ChannelState {
             return;
         }
 
-        subscription.allowance = flow_control;
+        subscription.flow_control = flow_control;
         subscription.phase = phase;
         if !subscription.is_paused() {
             subscription.resend_limits();
@@ -273,25 +278,25 @@ impl ChannelState {
     }
 
     /// Begins a `basic.get`: drains the subscription with a credit of one message.
-    pub(super) fn begin_get(&mut self, id: Subscription) {
+    pub(super) fn begin_get(&mut self, id: SubscriptionId) {
         self.has_unflushed = true;
         if let Some(subscription) = self.subscriptions.get_mut(&id) {
             subscription.role = SubscriptionKind::BasicGet;
         }
-        self.set_flow_control(id, Allowance::Credit(1), Phase::Draining);
+        self.set_flow_control(id, FlowControl::Credit(1), Phase::Draining);
     }
 
     /// Completes a `basic.get` with its message, if any, and the number of messages that wait after it. `None` until every partition has responded. The other partitions' messages go back to the queue.
     pub(super) fn try_complete_get(
         &mut self,
-        id: Subscription,
+        id: SubscriptionId,
         now: Duration,
     ) -> Option<Result<Option<(Delivery, i64)>>> {
         let Some(subscription) = self.subscriptions.get(&id).filter(|state| !state.is_stopped())
         else {
             let error = match self.failures.iter().find(|failure| failure.id == id) {
                 Some(failure) => failure.error.clone(),
-                None => Kind::NotFound.because("the queue was deleted"),
+                None => Kind::NotFound.error("the queue was deleted"),
             };
             return Some(Err(error));
         };
@@ -300,51 +305,47 @@ impl ChannelState {
         }
 
         let partitions = subscription.partitions.iter();
-        let available: i64 =
-            partitions.map(|partition| partition.ready + i64::from(partition.waiting)).sum();
+        let available: i64 = partitions
+            .map(|partition| partition.ready_count + i64::from(partition.buffered_count))
+            .sum();
         let delivery = self.take_delivery(id, now);
 
         let subscription = self.subscriptions.get_mut(&id)?;
         subscription.phase = Phase::Active;
-        subscription.allowance = Allowance::Credit(0);
+        subscription.flow_control = FlowControl::Credit(0);
         subscription.release_buffered();
         Some(Ok(delivery.map(|delivery| (delivery, available - 1))))
     }
 
     /// Takes the oldest message from a subscription's buffer, gives it the next delivery tag, and tracks it until it is settled. `None` if the buffer is empty.
-    fn take_delivery(&mut self, id: Subscription, now: Duration) -> Option<Delivery> {
+    fn take_delivery(&mut self, id: SubscriptionId, now: Duration) -> Option<Delivery> {
         let subscription = self.subscriptions.get_mut(&id)?;
         let entry = subscription.pop_buffered()?;
         let range = entry.range();
-        let BufferedMessage { partition, epoch, dispatched } = entry;
+        let BufferedMessage { partition, leader_epoch: epoch, dispatched } = entry;
 
-        if let Allowance::Credit(credit) = &mut subscription.allowance {
+        if let FlowControl::Credit(credit) = &mut subscription.flow_control {
             *credit = credit.saturating_sub(1);
         }
-        if subscription.flow == FlowState::Stalled {
-            subscription.flow = FlowState::Flowing;
+        if subscription.flow_state == FlowState::Stalled {
+            subscription.flow_state = FlowState::Flowing;
         }
         subscription.partitions[partition].position =
             Some(StreamPosition { offset: dispatched.offset + 1, epoch: Some(epoch) });
         self.last_tag += 1;
 
         let is_basic_get = subscription.is_basic_get();
-        let deliveries = DeliveryRun {
-            subscription: id,
-            partition,
-            range,
-            since: now,
-            is_fetched: is_basic_get,
-        };
+        let deliveries =
+            DeliveryRun { subscription: id, partition, range, delivered_at: now, is_basic_get };
         if subscription.options.is_browser {
             // A browser gets a copy, and has nothing to settle.
-        } else if subscription.options.is_settled {
+        } else if subscription.options.no_ack {
             // A no-ack delivery is settled once the socket has it.
-            subscription.unsent += 1;
+            subscription.unsent_count += 1;
             self.unsent.push_back(UnsentDelivery { deliveries, end_position: NOT_WRITTEN_YET });
         } else {
-            subscription.unsettled += 1;
-            subscription.partitions[partition].unsettled += 1;
+            subscription.unsettled_count += 1;
+            subscription.partitions[partition].unsettled_count += 1;
             self.unsettled.push(self.last_tag, deliveries);
         }
 
@@ -353,7 +354,7 @@ impl ChannelState {
             let needs_ack = subscription.needs_acks();
             count(if needs_ack { Counted::Delivered } else { Counted::DeliveredWithoutAck });
         }
-        if dispatched.failures > 0 || dispatched.is_inherited {
+        if dispatched.failed_deliveries > 0 || dispatched.is_from_earlier_leader {
             count(Counted::Redelivered);
         }
 
@@ -363,9 +364,9 @@ impl ChannelState {
     }
 
     /// Returns the next event for the client: a delivery, a completed drain, or the end of a subscription. Failures come first, and then the subscriptions are served round robin.
-    pub(super) fn next_event(&mut self, now: Duration) -> Option<Event> {
+    pub(super) fn next_event(&mut self, now: Duration) -> Option<ReceiverEvent> {
         if let Some(FailedSubscription { id, error }) = self.failures.pop() {
-            return Some(Event::Ended(id, error));
+            return Some(ReceiverEvent::Ended(id, error));
         }
 
         let is_prefetch_full = self.is_prefetch_full();
@@ -373,19 +374,19 @@ impl ChannelState {
             let id = self.pollable.pop_front()?;
             let Some(subscription) = self.subscriptions.get_mut(&id) else { continue };
 
-            let has_delivery = !subscription.mailbox.is_empty()
+            let has_delivery = !subscription.buffer.is_empty()
                 && subscription.may_deliver()
                 && !subscription.is_basic_get();
             if has_delivery {
                 let needs_acks = subscription.needs_acks();
                 if is_prefetch_full && needs_acks {
-                    subscription.is_due = false;
+                    subscription.is_pollable = false;
                     self.wait_for_shared_prefetch(id);
                     continue;
                 }
 
                 if !is_prefetch_full
-                    && keeps_round_robin_turn(subscription.unsettled.into(), self.last_tag)
+                    && keeps_round_robin_turn(subscription.unsettled_count.into(), self.last_tag)
                 {
                     self.pollable.push_front(id);
                 } else {
@@ -400,27 +401,27 @@ impl ChannelState {
                 if !self.paused.is_empty() {
                     self.resume_paused();
                 }
-                return delivery.map(Event::Delivery);
+                return delivery.map(ReceiverEvent::Delivery);
             }
 
-            subscription.is_due = false;
+            subscription.is_pollable = false;
             if matches!(
                 subscription.role,
                 SubscriptionKind::DirectReplies { has_lost_replies: true, .. }
             ) {
                 self.stop_subscription(id);
-                let error = Kind::Busy.because("the consumer has missed direct replies");
-                return Some(Event::Ended(id, error));
+                let error = Kind::Busy.error("the consumer has missed direct replies");
+                return Some(ReceiverEvent::Ended(id, error));
             }
 
             if subscription.is_drained() && !subscription.is_basic_get() {
                 subscription.phase = Phase::Active;
-                subscription.allowance = Allowance::Credit(0);
+                subscription.flow_control = FlowControl::Credit(0);
                 // A browser has no way to give a message back.
                 if !subscription.options.is_browser {
                     subscription.release_buffered();
                 }
-                return Some(Event::Drained(id));
+                return Some(ReceiverEvent::Drained(id));
             }
         }
 
@@ -454,25 +455,27 @@ impl ChannelState {
     pub(super) fn pause_stalled_subscriptions(&mut self) {
         // A queue without a leader must not keep the shared prefetch from the others.
         self.pop_prefetch_waiter();
-        self.has_copies = self.subscriptions.values().any(|subscription| {
-            subscription.options.is_browser && !subscription.mailbox.is_empty()
-        });
-        self.has_mail = self.has_copies || !self.prefetch_waiters.is_empty();
+        self.has_buffered_browser_messages = self
+            .subscriptions
+            .values()
+            .any(|subscription| subscription.options.is_browser && !subscription.buffer.is_empty());
+        self.may_have_buffered =
+            self.has_buffered_browser_messages || !self.prefetch_waiters.is_empty();
 
         for (&id, subscription) in &mut self.subscriptions {
             if subscription.options.is_browser || subscription.is_basic_get() {
                 continue;
             }
 
-            let has_buffered = !subscription.mailbox.is_empty();
-            self.has_mail |= has_buffered;
-            match subscription.flow {
-                FlowState::Flowing if has_buffered => subscription.flow = FlowState::Stalled,
+            let has_buffered = !subscription.buffer.is_empty();
+            self.may_have_buffered |= has_buffered;
+            match subscription.flow_state {
+                FlowState::Flowing if has_buffered => subscription.flow_state = FlowState::Stalled,
                 FlowState::Stalled if has_buffered => {
                     subscription.set_flow_state(FlowState::Paused);
                     self.paused.push(id);
                 }
-                FlowState::Stalled => subscription.flow = FlowState::Flowing,
+                FlowState::Stalled => subscription.flow_state = FlowState::Flowing,
                 FlowState::Flowing | FlowState::Paused | FlowState::OwnsSharedPrefetch => {}
             }
         }
@@ -493,23 +496,25 @@ impl ChannelState {
             .values()
             .map(|subscription| subscription.ack_timeout(default))
             .min()?;
-        let mut candidates =
-            self.unsettled.values().take_while(|deliveries| deliveries.since + shortest <= now);
+        let mut candidates = self
+            .unsettled
+            .values()
+            .take_while(|deliveries| deliveries.delivered_at + shortest <= now);
         candidates.find_map(|deliveries| {
             let timeout = self.subscriptions.get(&deliveries.subscription)?.ack_timeout(default);
-            (deliveries.since + timeout <= now).then_some(timeout)
+            (deliveries.delivered_at + timeout <= now).then_some(timeout)
         })
     }
 
     /// The tags of a subscription's unsettled deliveries.
-    pub(super) fn unsettled_tags(&self, id: Subscription) -> Vec<u64> {
+    pub(super) fn unsettled_tags(&self, id: SubscriptionId) -> Vec<u64> {
         let matching =
             self.unsettled.iter().filter(|(_, deliveries)| deliveries.subscription == id);
         matching.flat_map(|(tags, _)| tags).collect()
     }
 
     /// The subscription of an unsettled delivery.
-    pub(super) fn subscription_of(&self, tag: u64) -> Option<Subscription> {
+    pub(super) fn subscription_of(&self, tag: u64) -> Option<SubscriptionId> {
         self.unsettled.get(tag).map(|deliveries| deliveries.subscription)
     }
 
@@ -518,7 +523,7 @@ impl ChannelState {
         &mut self,
         tags: RangeInclusive<u64>,
         outcome: Outcome,
-        only_subscription: Option<Subscription>,
+        only_subscription: Option<SubscriptionId>,
     ) {
         self.has_unflushed = true;
         if tags.is_empty() {
@@ -538,8 +543,8 @@ impl ChannelState {
 
             // The queue may be gone.
             let Some(subscription) = self.subscriptions.get_mut(&id) else { continue };
-            subscription.unsettled -= count;
-            subscription.partitions[partition].unsettled -= count;
+            subscription.unsettled_count -= count;
+            subscription.partitions[partition].unsettled_count -= count;
             if outcome == Outcome::Accept {
                 let queue = subscription.queue.as_deref();
                 self.traffic.count_for_queue(queue, Counted::Acknowledged, count.into());
@@ -550,8 +555,8 @@ impl ChannelState {
             subscription.partitions[partition].queue_settlement(range, outcome);
             subscription.wake_tasks();
 
-            if !subscription.mailbox.is_empty() && !subscription.is_due {
-                subscription.is_due = true;
+            if !subscription.buffer.is_empty() && !subscription.is_pollable {
+                subscription.is_pollable = true;
                 self.pollable.push_back(id);
             }
         }
@@ -561,7 +566,7 @@ impl ChannelState {
     pub(super) fn request_sync(&mut self) {
         for subscription in self.subscriptions.values_mut() {
             for partition in &mut subscription.partitions {
-                partition.wants_sync |= std::mem::take(&mut partition.has_unsynced);
+                partition.needs_sync |= std::mem::take(&mut partition.has_unsynced);
             }
             subscription.wake_tasks();
         }
@@ -571,7 +576,7 @@ impl ChannelState {
     pub(super) fn has_disconnected_delivery(
         &self,
         tags: &RangeInclusive<u64>,
-        only_subscription: Option<Subscription>,
+        only_subscription: Option<SubscriptionId>,
     ) -> bool {
         if self.disconnected.is_empty() {
             return false;
@@ -587,7 +592,7 @@ impl ChannelState {
 
     /// Fails if a settlement was lost since `lost_settlements` had the value `lost_before`.
     pub(super) fn require_no_lost_settlements(&self, lost_before: usize) -> Result<()> {
-        Kind::TimedOut.unless(
+        Kind::TimedOut.ensure(
             self.lost_settlements == lost_before,
             "the leader of a queue has not taken an acknowledgement",
         )

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use broker::topology::Queue;
 
-use super::events::{Allowance, Subscription};
+use super::events::{FlowControl, SubscriptionId};
 use crate::driver::queue_manager::QueueManager;
 use crate::driver::rpc::{
     ConsumerUpdate, DeliveredRange, DispatchedRecord, Outcome, SubscriptionOptions,
@@ -20,7 +20,7 @@ use crate::limits::DELIVERY_WINDOW;
 /// Names one partition of one subscription.
 #[derive(Clone, Copy)]
 pub(super) struct SubscribedPartition {
-    pub subscription: Subscription,
+    pub subscription: SubscriptionId,
     pub partition: usize,
 }
 
@@ -30,30 +30,22 @@ pub(super) struct SubscriptionState {
     /// The name of the queue's topic.
     pub topic: Option<Arc<str>>,
     pub options: SubscriptionOptions,
-    #[deprecated = "RN:pub:4881903:allowance:flow_control"]
-    pub allowance: Allowance,
+    pub flow_control: FlowControl,
     pub role: SubscriptionKind,
     pub phase: Phase,
-    #[deprecated = "RN:pub:2232463:flow:flow_state"]
-    pub flow: FlowState,
+    pub flow_state: FlowState,
     pub partitions: Vec<PartitionState>,
     /// The messages that have come from the dispatchers, and that the client has not got yet.
-    #[deprecated = "RN:pub:1223454:mailbox:buffer"]
-    pub mailbox: VecDeque<BufferedMessage>,
-    #[deprecated = "RN:pub:2706496:mailbox_bytes:buffer_bytes"]
-    pub mailbox_bytes: usize,
+    pub buffer: VecDeque<BufferedMessage>,
+    pub buffer_bytes: usize,
     /// How many of its deliveries the client has not settled.
-    #[deprecated = "RN:pub:9618442:unsettled:unsettled_count"]
-    pub unsettled: u32,
+    pub unsettled_count: u32,
     /// How many of its deliveries need no acknowledgement, and have not reached the socket.
-    #[deprecated = "RN:pub:654436:unsent:unsent_count"]
-    pub unsent: u32,
+    pub unsent_count: u32,
     /// The subscription is in the channel's queue of those that may have an event.
-    #[deprecated = "RN:pub:1938482:is_due:is_pollable"]
-    pub is_due: bool,
+    pub is_pollable: bool,
     /// The channel knows of the subscription. Before that, a failure is the result of `subscribe`, not an event.
-    #[deprecated = "RN:pub:924630:is_announced:is_established"]
-    pub is_announced: bool,
+    pub is_established: bool,
 }
 
 /// What a subscription is for.
@@ -98,8 +90,7 @@ pub(super) enum FlowState {
 pub(super) struct BufferedMessage {
     pub partition: usize,
     /// The leader epoch of the dispatcher that has sent the message.
-    #[deprecated = "RN:pub:6384059:epoch:leader_epoch"]
-    pub epoch: i32,
+    pub leader_epoch: i32,
     pub dispatched: DispatchedRecord,
 }
 
@@ -108,41 +99,31 @@ pub(super) struct BufferedMessage {
 pub(super) struct PartitionState {
     pub is_attached: bool,
     /// How many deliveries the current consumer has received.
-    #[deprecated = "RN:pub:1456470:received:received_count"]
-    pub received: u64,
+    pub received_count: u64,
     /// Where a new consumer resumes in a stream queue.
     pub position: Option<StreamPosition>,
     /// How many messages of this partition are in the buffer.
-    #[deprecated = "RN:pub:5893792:waiting:buffered_count"]
-    pub waiting: u32,
-    #[deprecated = "RN:pub:1347503:unsettled:unsettled_count"]
-    pub unsettled: u32,
+    pub buffered_count: u32,
+    pub unsettled_count: u32,
     /// The settlements for the next update.
     pub settlements: Vec<(DeliveredRange, Outcome)>,
     /// The last update, until the dispatcher responds to it.
-    #[deprecated = "RN:pub:6550889:sending:in_flight_update"]
-    pub sending: Option<Arc<ConsumerUpdate>>,
+    pub in_flight_update: Option<Arc<ConsumerUpdate>>,
     /// The sequence number of the last update.
-    #[deprecated = "RN:pub:9268220:sequence:update_sequence"]
-    pub sequence: u64,
+    pub update_sequence: u64,
     /// The send limit in the last update. `u64::MAX` forces another update.
-    #[deprecated = "RN:pub:3096677:limit:send_limit"]
-    pub limit: u64,
-    #[deprecated = "RN:pub:494401:wants_drain:needs_drain"]
-    pub wants_drain: bool,
-    #[deprecated = "RN:pub:2345899:wants_sync:needs_sync"]
-    pub wants_sync: bool,
+    pub send_limit: u64,
+    pub needs_drain: bool,
+    pub needs_sync: bool,
     /// Some settlement may not be durable yet.
     pub has_unsynced: bool,
     /// How many deliveries there are in all, after a drain or a cancellation.
     pub final_count: Option<u64>,
     pub has_cancelled: bool,
     /// How many messages waited in the partition at the last drain or cancellation.
-    #[deprecated = "RN:pub:8325206:ready:ready_count"]
-    pub ready: i64,
+    pub ready_count: i64,
     /// Wakes the task that consumes the partition.
-    #[deprecated = "RN:pub:589334:task:task_waker"]
-    pub task: Option<Waker>,
+    pub task_waker: Option<Waker>,
 }
 
 /// See [`StreamCursor`](crate::driver::rpc::StreamReading).
@@ -158,8 +139,8 @@ impl BufferedMessage {
         let offset = self.dispatched.offset;
         DeliveredRange {
             offsets: offset..offset + 1,
-            level: self.dispatched.level,
-            epoch: self.epoch,
+            priority_level: self.dispatched.priority_level,
+            epoch: self.leader_epoch,
         }
     }
 }
@@ -178,19 +159,19 @@ impl PartitionState {
 
     /// Whether all deliveries before a drain or a cancellation have come.
     fn has_received_all(&self) -> bool {
-        !self.wants_drain && self.final_count.is_some_and(|count| self.received >= count)
+        !self.needs_drain && self.final_count.is_some_and(|count| self.received_count >= count)
     }
 
     /// Whether a request to make the settlements durable is unsent, or has no response yet.
     pub(super) fn awaits_sync(&self) -> bool {
-        self.wants_sync || self.sending.as_ref().is_some_and(|update| update.syncs)
+        self.needs_sync || self.in_flight_update.as_ref().is_some_and(|update| update.needs_sync)
     }
 
     /// The settlements that the dispatcher has not confirmed, the oldest first.
     pub(super) fn unconfirmed_settlements(
         &self,
     ) -> impl Iterator<Item = &(DeliveredRange, Outcome)> {
-        self.sending.iter().flat_map(|update| &update.settlements).chain(&self.settlements)
+        self.in_flight_update.iter().flat_map(|update| &update.settlements).chain(&self.settlements)
     }
 
     fn is_flushed(&self) -> bool {
@@ -202,23 +183,23 @@ impl SubscriptionState {
     pub(super) fn new(
         queue: Option<Arc<Queue>>,
         options: SubscriptionOptions,
-        flow_control: Allowance,
+        flow_control: FlowControl,
     ) -> Self {
         SubscriptionState {
             queue,
             topic: None,
             options,
-            allowance: flow_control,
+            flow_control,
             role: SubscriptionKind::Consumer,
             phase: Phase::Active,
-            flow: FlowState::Flowing,
+            flow_state: FlowState::Flowing,
             partitions: Vec::new(),
-            mailbox: VecDeque::new(),
-            mailbox_bytes: 0,
-            unsettled: 0,
-            unsent: 0,
-            is_due: false,
-            is_announced: false,
+            buffer: VecDeque::new(),
+            buffer_bytes: 0,
+            unsettled_count: 0,
+            unsent_count: 0,
+            is_pollable: false,
+            is_established: false,
         }
     }
 
@@ -226,20 +207,20 @@ impl SubscriptionState {
     pub(super) fn for_replies(token: u128, queue_manager: Arc<QueueManager>) -> Self {
         // Nobody settles a direct reply, just as nobody settles a browser's copy.
         let options = SubscriptionOptions { is_browser: true, ..SubscriptionOptions::default() };
-        let mut subscription = SubscriptionState::new(None, options, Allowance::Prefetch(0));
+        let mut subscription = SubscriptionState::new(None, options, FlowControl::Prefetch(0));
         subscription.role =
             SubscriptionKind::DirectReplies { token, queue_manager, has_lost_replies: false };
-        subscription.is_announced = true;
+        subscription.is_established = true;
         subscription.partitions = vec![PartitionState::default()];
         subscription
     }
 
     pub(super) fn prefetch(&self) -> Option<u32> {
-        if let Allowance::Prefetch(max) = self.allowance { Some(max) } else { None }
+        if let FlowControl::Prefetch(max) = self.flow_control { Some(max) } else { None }
     }
 
     pub(super) fn reads_stream(&self) -> bool {
-        self.queue.as_ref().is_some_and(|queue| queue.rules.is_stream())
+        self.queue.as_ref().is_some_and(|queue| queue.arguments.is_stream())
     }
 
     pub(super) fn is_basic_get(&self) -> bool {
@@ -251,30 +232,30 @@ impl SubscriptionState {
     }
 
     pub(super) fn is_paused(&self) -> bool {
-        self.flow == FlowState::Paused
+        self.flow_state == FlowState::Paused
     }
 
     /// Whether the client must acknowledge the deliveries.
     pub(super) fn needs_acks(&self) -> bool {
-        !self.options.is_settled && !self.options.is_browser
+        !self.options.no_ack && !self.options.is_browser
     }
 
     /// Whether the dispatchers must say when they have sent their last message.
     pub(super) fn needs_drain(&self) -> bool {
         self.phase == Phase::Draining
-            || matches!(self.flow, FlowState::Paused | FlowState::OwnsSharedPrefetch)
+            || matches!(self.flow_state, FlowState::Paused | FlowState::OwnsSharedPrefetch)
     }
 
     /// Whether the subscription is stopped and has no open delivery, so that its consumers can leave their dispatchers.
     pub(super) fn is_leaving(&self) -> bool {
-        self.is_stopped() && self.unsettled == 0 && self.unsent == 0
+        self.is_stopped() && self.unsettled_count == 0 && self.unsent_count == 0
     }
 
     /// Whether the prefetch or the credit allows another delivery.
     pub(super) fn may_deliver(&self) -> bool {
-        match self.allowance {
-            Allowance::Prefetch(max) => max == 0 || self.unsettled < max,
-            Allowance::Credit(credit) => credit > 0,
+        match self.flow_control {
+            FlowControl::Prefetch(max) => max == 0 || self.unsettled_count < max,
+            FlowControl::Credit(credit) => credit > 0,
         }
     }
 
@@ -298,14 +279,14 @@ impl SubscriptionState {
     /// How long the client may hold a delivery. `default` applies if the queue sets no timeout.
     pub(super) fn ack_timeout(&self, default: Duration) -> Duration {
         let queue_timeout_ms =
-            self.queue.as_ref().and_then(|queue| queue.rules.consumer_timeout_ms);
+            self.queue.as_ref().and_then(|queue| queue.arguments.consumer_timeout_ms);
         queue_timeout_ms.map_or(default, |ms| Duration::from_millis(ms.unsigned_abs()))
     }
 
     /// Wakes the tasks of all partitions.
     pub(super) fn wake_tasks(&mut self) {
         for partition in &mut self.partitions {
-            if let Some(task) = partition.task.take() {
+            if let Some(task) = partition.task_waker.take() {
                 task.wake();
             }
         }
@@ -313,18 +294,18 @@ impl SubscriptionState {
 
     /// Registers the task of a partition for the next [`SubscriptionState::wake_tasks`].
     pub(super) fn register_waker<T>(&mut self, partition: usize, context: &Context<'_>) -> Poll<T> {
-        self.partitions[partition].task.get_or_insert_with(|| context.waker().clone());
+        self.partitions[partition].task_waker.get_or_insert_with(|| context.waker().clone());
         Poll::Pending
     }
 
     /// Takes the oldest message from the buffer, and wakes the partition tasks, which may now ask for more.
     pub(super) fn pop_buffered(&mut self) -> Option<BufferedMessage> {
-        let entry = self.mailbox.pop_front()?;
-        self.mailbox_bytes -= entry.dispatched.record.len();
-        self.partitions[entry.partition].waiting -= 1;
-        if self.mailbox.is_empty() {
+        let entry = self.buffer.pop_front()?;
+        self.buffer_bytes -= entry.dispatched.record.len();
+        self.partitions[entry.partition].buffered_count -= 1;
+        if self.buffer.is_empty() {
             // An idle subscription keeps no buffer.
-            self.mailbox = VecDeque::new();
+            self.buffer = VecDeque::new();
         }
 
         self.wake_tasks();
@@ -342,7 +323,7 @@ impl SubscriptionState {
 
     /// Changes the flow state, and tells the dispatchers. A paused subscription gives its buffered messages back.
     pub(super) fn set_flow_state(&mut self, flow_state: FlowState) {
-        self.flow = flow_state;
+        self.flow_state = flow_state;
         if self.is_paused() {
             self.release_buffered();
         }
@@ -353,28 +334,29 @@ impl SubscriptionState {
     pub(super) fn resend_limits(&mut self) {
         let needs_drain = self.needs_drain();
         for partition in &mut self.partitions {
-            partition.wants_drain = needs_drain;
+            partition.needs_drain = needs_drain;
             partition.final_count = None;
             // The dispatcher may have lowered the limit.
-            partition.limit = u64::MAX;
+            partition.send_limit = u64::MAX;
         }
         self.wake_tasks();
     }
 
     /// Returns how many more messages the dispatcher of a partition may send, given the prefetch count or the credit, and the messages that are buffered already. `shared_prefetch` is this subscription's part of the channel's prefetch.
     fn available_credit(&self, partition: &PartitionState, shared_prefetch: Option<u32>) -> u32 {
-        let window = DELIVERY_WINDOW.saturating_sub(partition.waiting);
-        let allowed = match self.allowance {
+        let window = DELIVERY_WINDOW.saturating_sub(partition.buffered_count);
+        let allowed = match self.flow_control {
             _ if self.is_paused() => 0,
             // A completed drain has used up the credit.
-            Allowance::Credit(_) if partition.final_count.is_some() => 0,
-            Allowance::Credit(credit) => credit.saturating_sub(partition.waiting),
-            Allowance::Prefetch(_) if self.options.is_settled => window,
-            Allowance::Prefetch(prefetch) => {
+            FlowControl::Credit(_) if partition.final_count.is_some() => 0,
+            FlowControl::Credit(credit) => credit.saturating_sub(partition.buffered_count),
+            FlowControl::Prefetch(_) if self.options.no_ack => window,
+            FlowControl::Prefetch(prefetch) => {
                 // A prefetch count of zero means no limit.
-                let prefetch = (prefetch > 0).then(|| prefetch.saturating_sub(partition.unsettled));
+                let prefetch =
+                    (prefetch > 0).then(|| prefetch.saturating_sub(partition.unsettled_count));
                 let free = prefetch.into_iter().chain(shared_prefetch).min();
-                free.map_or(window, |free| free.saturating_sub(partition.waiting))
+                free.map_or(window, |free| free.saturating_sub(partition.buffered_count))
             }
         };
         allowed.min(window)
@@ -390,33 +372,33 @@ impl SubscriptionState {
         let is_stopped = self.is_stopped();
         let credit = self.available_credit(&self.partitions[index], shared_prefetch);
         let partition = &mut self.partitions[index];
-        let send_limit = partition.received + u64::from(credit);
+        let send_limit = partition.received_count + u64::from(credit);
 
         let must_cancel = is_stopped && !partition.has_cancelled;
         let has_new_limit =
-            !is_stopped && send_limit != partition.limit && partition.final_count.is_none();
+            !is_stopped && send_limit != partition.send_limit && partition.final_count.is_none();
         let has_changes = has_new_limit
             || is_leaving
             || must_cancel
-            || partition.wants_drain
-            || partition.wants_sync
+            || partition.needs_drain
+            || partition.needs_sync
             || !partition.settlements.is_empty();
 
-        if partition.sending.is_none() && has_changes {
-            partition.sequence += 1;
-            partition.limit = send_limit;
+        if partition.in_flight_update.is_none() && has_changes {
+            partition.update_sequence += 1;
+            partition.send_limit = send_limit;
             partition.has_cancelled = is_stopped;
-            partition.sending = Some(Arc::new(ConsumerUpdate {
-                sequence: partition.sequence,
-                limit: send_limit,
+            partition.in_flight_update = Some(Arc::new(ConsumerUpdate {
+                sequence: partition.update_sequence,
+                send_limit,
                 settlements: std::mem::take(&mut partition.settlements),
-                drains: std::mem::take(&mut partition.wants_drain),
-                cancels: is_stopped,
-                leaves: is_leaving,
-                syncs: std::mem::take(&mut partition.wants_sync),
+                is_drain: std::mem::take(&mut partition.needs_drain),
+                is_cancel: is_stopped,
+                is_leaving,
+                needs_sync: std::mem::take(&mut partition.needs_sync),
             }));
         }
-        partition.sending.clone()
+        partition.in_flight_update.clone()
     }
 }
 

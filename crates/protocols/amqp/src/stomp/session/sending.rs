@@ -8,8 +8,8 @@ use super::{PendingReceipt, Session};
 use crate::driver::rpc::SubscriptionOptions;
 use crate::message::Message;
 use crate::session::connection::NewQueue;
-use crate::session::publisher::Progress;
-use crate::session::receiver::Allowance;
+use crate::session::publisher::PublishProgress;
+use crate::session::receiver::FlowControl;
 use crate::stomp::codec::Frame;
 use crate::stomp::destination::{Destination, TEMP_QUEUE_PREFIX};
 use crate::stomp::error::{Error, error};
@@ -60,7 +60,7 @@ impl Session {
 
     /// The temporary destination in the frame's `reply-to`, if it has no queue yet.
     fn missing_reply_queue<'a>(&self, frame: &'a Frame<'_>) -> Option<&'a str> {
-        frame.get("reply-to").filter(|reply_to| {
+        frame.header("reply-to").filter(|reply_to| {
             reply_to.starts_with(TEMP_QUEUE_PREFIX) && !self.reply_queues.contains_key(*reply_to)
         })
     }
@@ -94,15 +94,15 @@ impl Session {
 
         let options = SubscriptionOptions {
             tag: destination.to_owned(),
-            is_settled: true,
+            no_ack: true,
             ..SubscriptionOptions::default()
         };
         let subscription = self
             .receiver
-            .subscribe(&queue.declared.name.local, options, Allowance::Prefetch(0))
+            .subscribe(&queue.declaration.name.local, options, FlowControl::Prefetch(0))
             .await?;
         self.subscribers.insert(subscription, Subscriber::for_replies(destination));
-        self.reply_queues.insert(destination.to_owned(), queue.declared.name.local.clone());
+        self.reply_queues.insert(destination.to_owned(), queue.declaration.name.local.clone());
         Ok(())
     }
 
@@ -113,7 +113,7 @@ impl Session {
         destination: &'a Destination,
     ) -> Result<Message<'a>, Error> {
         let reply_queue =
-            frame.get("reply-to").and_then(|reply_to| self.reply_queues.get(reply_to));
+            frame.header("reply-to").and_then(|reply_to| self.reply_queues.get(reply_to));
         let (exchange, key) = destination.route();
         let properties = properties_of(frame, reply_queue.map(|queue| &**queue))?.into();
         Ok(Message { exchange, key, properties, body: frame.body, ..Message::default() })
@@ -127,11 +127,8 @@ impl Session {
 
     /// Stores the sent messages, and sends each receipt once the messages before it are stored. Ready once all are stored. A rejected message fails the session, with the receipt id of its frame.
     pub(super) fn poll_stored(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        while let Poll::Ready(Progress {
-            through: last_sequence,
-            refused: rejected,
-            error: cause,
-        }) = self.publisher.poll(context)
+        while let Poll::Ready(PublishProgress { last_sequence, rejected, error: cause }) =
+            self.publisher.poll(context)
         {
             let first_rejected = rejected.first().copied();
             let is_due = |receipt: &mut PendingReceipt| {
@@ -153,14 +150,14 @@ impl Session {
                 return Poll::Ready(Err(Error { receipt, ..failure }));
             }
         }
-        self.publisher_memory.set(self.publisher.bytes());
+        self.publisher_memory.set(self.publisher.pending_bytes());
         if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Waits until all sent messages are stored, or until they have to wait for free disk space.
     pub(super) async fn flush_unless_disk_full(&mut self) -> Result<(), Error> {
         poll_fn(|context| match self.poll_stored(context) {
-            Poll::Pending if self.publisher.is_held() => Poll::Ready(Ok(())),
+            Poll::Pending if self.publisher.is_waiting_for_disk() => Poll::Ready(Ok(())),
             other => other,
         })
         .await

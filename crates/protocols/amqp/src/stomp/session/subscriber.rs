@@ -41,5 +41,5 @@ pub(super) fn parse_destination(frame: &Frame<'_>) -> Result<Destination, Error>
             format_args!("{} must include a 'destination' header.", frame.command),
         )
     };
-    Destination::parse(frame.get("destination").ok_or_else(missing)?)
+    Destination::parse(frame.header("destination").ok_or_else(missing)?)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use broker::access::{Hash, Secret};
+use broker::access::{ScramHash, Secret};
 use broker::topology::Target;
 use fields::Table;
 
@@ -11,7 +11,7 @@ use super::Session;
 use super::subscriber::{AckMode, Subscriber, parse_destination};
 use crate::driver::rpc::{Outcome, StreamStart, SubscriptionOptions};
 use crate::session::connection::{BindingChange, DeleteConditions, NewQueue};
-use crate::session::receiver::{Allowance, Delivery, Event, Settlement};
+use crate::session::receiver::{Delivery, FlowControl, ReceiverEvent, Settlement};
 use crate::stomp::codec::{Frame, Version, Writer};
 use crate::stomp::destination::{self, Destination};
 use crate::stomp::error::{Error, error, require};
@@ -23,14 +23,14 @@ fn is_durable(frame: &Frame<'_>) -> bool {
 
 /// Derives the queue name of a durable subscription. Every connection finds it by the same id and destination.
 fn durable_queue_name(id: &str, exchange: &str, key: &str) -> String {
-    let digest = Hash::Sha256
+    let digest = ScramHash::Sha256
         .sign(&Secret::new(id), format!("{}:{exchange}{key}", exchange.len()).as_bytes());
     format!("stomp-subscription-{}", hex::encode(&digest.expose()[..16]))
 }
 
 /// Parses the header `x-stream-offset`, which says where a consumer of a stream queue begins. `None` if it is absent.
 fn parse_stream_offset(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
-    let Some(text) = frame.get("x-stream-offset") else { return Ok(None) };
+    let Some(text) = frame.header("x-stream-offset") else { return Ok(None) };
     let start = match text.split_once('=') {
         Some(("offset", offset)) => offset.parse().ok().map(StreamStart::Offset),
         Some(("timestamp", seconds)) => seconds
@@ -51,8 +51,8 @@ impl Session {
     /// Handles `SUBSCRIBE`: declares and binds a queue if the destination calls for that, and starts to consume from it.
     pub(super) async fn subscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         let destination = parse_destination(frame)?;
-        let id = frame.get("id");
-        let name = id.or(frame.get("destination")).unwrap_or_default();
+        let id = frame.header("id");
+        let name = id.or(frame.header("destination")).unwrap_or_default();
         let is_new = self.subscribers.values().all(|subscriber| subscriber.name != name);
         require(
             is_new,
@@ -60,7 +60,7 @@ impl Session {
             format_args!("A subscription identified by '{name:.100}' already exists."),
         )?;
 
-        let ack_mode = match frame.get("ack") {
+        let ack_mode = match frame.header("ack") {
             None | Some("auto") => AckMode::Auto,
             Some("client") => AckMode::Cumulative,
             Some("client-individual") => AckMode::Individual,
@@ -72,12 +72,13 @@ impl Session {
         let options = SubscriptionOptions {
             tag: name.chars().take(255).collect(),
             priority: frame.number_header("x-priority")?.unwrap_or(0),
-            is_settled: ack_mode == AckMode::Auto,
-            start: parse_stream_offset(frame)?,
+            no_ack: ack_mode == AckMode::Auto,
+            stream_start: parse_stream_offset(frame)?,
             ..SubscriptionOptions::default()
         };
 
-        let flow_control = Allowance::Prefetch(frame.number_header("prefetch-count")?.unwrap_or(0));
+        let flow_control =
+            FlowControl::Prefetch(frame.number_header("prefetch-count")?.unwrap_or(0));
         let queue: Arc<str> = match &destination {
             Destination::Queue(queue) => {
                 self.declare_queue_if_needed(queue, frame).await.map(|()| queue.as_str().into())?
@@ -109,19 +110,19 @@ impl Session {
         let is_durable = is_durable(frame);
         let arguments = arguments_of(frame)?;
         require(
-            !is_durable || frame.get("id").is_some(),
+            !is_durable || frame.header("id").is_some(),
             "Missing Header",
             "Header 'id' is required for durable subscriptions.",
         )?;
         // Fails before a queue is declared for an exchange that is missing or denied.
-        self.connection.exchange(exchange, broker::access::Action::Read)?;
+        self.connection.authorized_exchange(exchange, broker::access::Action::Read)?;
 
         let derived_name = if is_durable {
-            frame.get("id").map(|id| durable_queue_name(id, exchange, key))
+            frame.header("id").map(|id| durable_queue_name(id, exchange, key))
         } else {
             None
         };
-        let name = frame.get("x-queue-name").or(derived_name.as_deref()).unwrap_or_default();
+        let name = frame.header("x-queue-name").or(derived_name.as_deref()).unwrap_or_default();
         let is_exclusive = name.is_empty() || frame.bool_header("exclusive") == Some(true);
         let is_auto_delete = frame.bool_header("auto-delete").unwrap_or(!is_durable);
         let (queue, _) = self
@@ -135,7 +136,7 @@ impl Session {
             })
             .await?;
 
-        let name = &queue.declared.name.local;
+        let name = &queue.declaration.name.local;
         self.connection
             .set_binding(
                 exchange,
@@ -150,7 +151,7 @@ impl Session {
 
     /// Handles `UNSUBSCRIBE`. The queue of a durable subscription is deleted only if this frame is marked as durable too.
     pub(super) async fn unsubscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
-        let name = frame.get("id").or(frame.get("destination"));
+        let name = frame.header("id").or(frame.header("destination"));
         let name = name.ok_or_else(|| {
             error(
                 "Missing destination or id",
@@ -172,7 +173,8 @@ impl Session {
 
         // Each check scans all open messages, so a long list is pruned only when its length is a power of two.
         if self.ended_subscriptions.len().is_power_of_two() {
-            self.ended_subscriptions.retain(|ended| !self.receiver.tags_of(*ended).is_empty());
+            self.ended_subscriptions
+                .retain(|ended| !self.receiver.unsettled_tags(*ended).is_empty());
         }
         if let Some(queue) = subscriber.durable_queue
             && is_durable(frame)
@@ -187,7 +189,7 @@ impl Session {
         // STOMP 1.2 has renamed the header. The other name is accepted too.
         let (id_header, fallback_header) =
             if self.version == Version::V12 { ("id", "message-id") } else { ("message-id", "id") };
-        let id = frame.get(id_header).or(frame.get(fallback_header));
+        let id = frame.header(id_header).or(frame.header(fallback_header));
         let id = id.ok_or_else(|| {
             error(
                 "Missing header",
@@ -218,25 +220,25 @@ impl Session {
         Ok(Settlement {
             tags: if is_cumulative { 0 } else { tag }..=tag,
             outcome,
-            only: subscription,
+            only_subscription: subscription,
         })
     }
 
     /// Writes MESSAGE frames while the output accepts more. Fails if a subscription has ended, or an acknowledgement has timed out.
     pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
-        while self.writer.has_room(context)
+        while self.writer.has_send_capacity(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
         {
             match event {
-                Event::Delivery(delivery) => {
+                ReceiverEvent::Delivery(delivery) => {
                     if let Some(subscriber) = self.subscribers.get(&delivery.subscription) {
                         self.send_message(subscriber, &delivery);
                     }
                 }
-                Event::Ended(_, cause) => {
+                ReceiverEvent::Ended(_, cause) => {
                     return Err(error("Server cancelled subscription", cause.message));
                 }
-                Event::Drained(_) => {}
+                ReceiverEvent::Drained(_) => {}
             }
         }
         Ok(self.receiver.poll_timers(context)?)
@@ -246,7 +248,8 @@ impl Session {
     fn send_message(&self, subscriber: &Subscriber, delivery: &Delivery) {
         let message = delivery.message();
         let id = format!("{}{}", self.id_prefix, delivery.tag);
-        let queue = delivery.queue.as_ref().map_or(message.key, |queue| &queue.declared.name.local);
+        let queue =
+            delivery.queue.as_ref().map_or(message.key, |queue| &queue.declaration.name.local);
         self.writer.write(|output| {
             let mut frame = Writer::new(output, self.version, "MESSAGE");
             if subscriber.has_id {
@@ -267,14 +270,14 @@ impl Session {
             // For a message of the default exchange, the destination names only the queue. So a different key needs its own header.
             if message.exchange.is_empty()
                 && message.key != queue
-                && message.parsed().header("x-routing-key").is_none()
+                && message.parsed_properties().header("x-routing-key").is_none()
             {
                 frame.header("x-routing-key", message.key);
             }
 
-            put_properties(&mut frame, &message.parsed());
-            frame.end_with_body(message.body, delivery.bytes());
+            put_properties(&mut frame, &message.parsed_properties());
+            frame.end_with_body(message.body, delivery.record_bytes());
         });
-        self.receiver.note_written();
+        self.receiver.mark_delivery_written();
     }
 }

@@ -11,10 +11,10 @@ use super::Channel;
 use super::mode::ChannelMode;
 use crate::driver::rpc::{Outcome, SubscriptionOptions};
 use crate::message::Message;
-use crate::naming::REPLY_QUEUE;
-use crate::session::receiver::{Allowance, Delivery, Event, Settlement, Subscription};
+use crate::naming::DIRECT_REPLY_QUEUE;
+use crate::session::receiver::{Delivery, FlowControl, ReceiverEvent, Settlement, SubscriptionId};
 use crate::v091::codec::{Field, Method, MethodId, header_frame_bytes, put_content, put_method};
-use crate::v091::exception::{Code, Exception};
+use crate::v091::exception::{Exception, ReplyCode};
 
 const BASIC_CANCEL: MethodId = (60, 30);
 const BASIC_DELIVER: MethodId = (60, 60);
@@ -30,10 +30,10 @@ impl Channel {
     ) -> Result<(), Exception> {
         match method {
             Method::Qos { size, count, is_global } => {
-                Code::NOT_IMPLEMENTED
+                ReplyCode::NOT_IMPLEMENTED
                     .ensure(size == 0, format_args!("prefetch_size!=0 ({size})"))?;
                 if is_global {
-                    self.receiver.share_prefetch(count.into());
+                    self.receiver.set_shared_prefetch(count.into());
                 } else {
                     self.set_consumer_prefetch(count);
                 }
@@ -42,7 +42,7 @@ impl Channel {
             }
             Method::Consume { queue, tag, no_ack, is_exclusive, arguments } => {
                 let tag = if tag.is_empty() { self.generate_tag() } else { tag.to_owned() };
-                Code::NOT_ALLOWED.ensure(
+                ReplyCode::NOT_ALLOWED.ensure(
                     !self.subscriptions_by_tag.contains_key(&*tag),
                     format_args!("attempt to reuse consumer tag '{tag}'"),
                 )?;
@@ -50,7 +50,7 @@ impl Channel {
                 let options = SubscriptionOptions {
                     tag: tag.clone(),
                     is_exclusive,
-                    is_settled: no_ack,
+                    no_ack,
                     ..SubscriptionOptions::default()
                 };
                 let id =
@@ -82,7 +82,7 @@ impl Channel {
                 }
             }
             Method::Recover { requeues } => {
-                Code::NOT_IMPLEMENTED.ensure(requeues, "requeue=false")?;
+                ReplyCode::NOT_IMPLEMENTED.ensure(requeues, "requeue=false")?;
                 self.recover();
                 self.respond(response_id, &[]);
             }
@@ -117,9 +117,9 @@ impl Channel {
     /// Sets the prefetch count for new consumers, and for running ones if the client relies on that.
     fn set_consumer_prefetch(&mut self, count: u16) {
         self.prefetch = count;
-        if self.setup.changes_prefetch {
+        if self.setup.qos_applies_to_running_consumers {
             for id in self.tags_by_subscription.keys() {
-                self.receiver.set_flow_control(*id, Allowance::Prefetch(count.into()));
+                self.receiver.set_flow_control(*id, FlowControl::Prefetch(count.into()));
             }
         }
     }
@@ -130,19 +130,19 @@ impl Channel {
         queue: &str,
         options: SubscriptionOptions,
         arguments: Table<'_>,
-    ) -> Result<Subscription, Exception> {
-        if queue == REPLY_QUEUE {
-            Code::PRECONDITION_FAILED
+    ) -> Result<SubscriptionId, Exception> {
+        if queue == DIRECT_REPLY_QUEUE {
+            ReplyCode::PRECONDITION_FAILED
                 .ensure(self.reply_consumer.is_none(), "reply consumer already set")?;
-            Code::PRECONDITION_FAILED
-                .ensure(options.is_settled, "reply consumer cannot acknowledge")?;
+            ReplyCode::PRECONDITION_FAILED
+                .ensure(options.no_ack, "reply consumer cannot acknowledge")?;
             let (id, address) = self.receiver.subscribe_to_replies()?;
             self.reply_consumer = Some((id, address));
             return Ok(id);
         }
 
         let invalid = || {
-            Code::PRECONDITION_FAILED
+            ReplyCode::PRECONDITION_FAILED
                 .exception(format_args!("invalid arg 'x-priority' for queue '{queue}'"))
         };
         let priority =
@@ -154,7 +154,7 @@ impl Channel {
         )?;
         Ok(self
             .receiver
-            .subscribe(queue, options, Allowance::Prefetch(self.prefetch.into()))
+            .subscribe(queue, options, FlowControl::Prefetch(self.prefetch.into()))
             .await?)
     }
 
@@ -171,8 +171,8 @@ impl Channel {
         // Tag 0 with `multiple` means all outstanding deliveries.
         let is_all = is_multiple && tag == 0;
         let is_settled_in_transaction = matches!(&self.mode, ChannelMode::Transactions(transaction) if transaction.has_settled(tag));
-        Code::PRECONDITION_FAILED.ensure(
-            is_all || (self.receiver.holds(tag) && !is_settled_in_transaction),
+        ReplyCode::PRECONDITION_FAILED.ensure(
+            is_all || (self.receiver.is_unsettled(tag) && !is_settled_in_transaction),
             format_args!("unknown delivery tag {tag}"),
         )?;
 
@@ -181,7 +181,11 @@ impl Channel {
         let tags = first..=last;
         match &mut self.mode {
             ChannelMode::Transactions(transaction) => {
-                transaction.add_settlement(Settlement { tags, outcome, only: None })?;
+                transaction.add_settlement(Settlement {
+                    tags,
+                    outcome,
+                    only_subscription: None,
+                })?;
             }
             _ => self.receiver.settle(tags, outcome, None),
         }
@@ -190,11 +194,11 @@ impl Channel {
 
     /// Writes deliveries and consumer cancellations while the output accepts more. Fails if an acknowledgement has timed out.
     pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), Exception> {
-        while self.setup.outlet.has_room(context)
+        while self.setup.writer.has_send_capacity(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
         {
             match event {
-                Event::Delivery(delivery) => {
+                ReceiverEvent::Delivery(delivery) => {
                     let tag =
                         self.tags_by_subscription.get(&delivery.subscription).map_or("", |tag| tag);
                     self.send_delivery(
@@ -204,15 +208,15 @@ impl Channel {
                         None,
                     );
                 }
-                Event::Ended(id, _) => {
+                ReceiverEvent::Ended(id, _) => {
                     self.reply_consumer.take_if(|(consumer, _)| *consumer == id);
                     let Some(tag) = self.tags_by_subscription.remove(&id) else { continue };
                     self.subscriptions_by_tag.remove(&tag);
-                    if self.setup.knows_cancel {
+                    if self.setup.supports_cancel_notify {
                         self.send_method(BASIC_CANCEL, &[Field::ShortString(&tag), Field::Byte(1)]);
                     }
                 }
-                Event::Drained(_) => {}
+                ReceiverEvent::Drained(_) => {}
             }
         }
         Ok(self.receiver.poll_timers(context)?)
@@ -240,9 +244,9 @@ impl Channel {
         ];
 
         let is_quorum =
-            delivery.queue.as_ref().is_some_and(|queue| queue.rules.kind == QueueType::Quorum);
+            delivery.queue.as_ref().is_some_and(|queue| queue.arguments.kind == QueueType::Quorum);
         let mut properties = Cow::Borrowed(&*message.properties);
-        if is_quorum && delivery.failures() > 0 {
+        if is_quorum && delivery.failed_deliveries() > 0 {
             properties = with_delivery_count(&message, delivery).into();
         }
         // A client may close its connection because of a frame above the negotiated size.
@@ -250,7 +254,7 @@ impl Channel {
             properties = without_message_id(&properties).into();
         }
 
-        self.setup.outlet.write(|output| {
+        self.setup.writer.write(|output| {
             put_method(
                 output,
                 self.channel_number,
@@ -263,20 +267,20 @@ impl Channel {
                 self.setup.frame_bytes_max,
                 &properties,
                 message.body,
-                Some(delivery.bytes()),
+                Some(delivery.record_bytes()),
             );
         });
-        self.receiver.note_written();
+        self.receiver.mark_delivery_written();
     }
 }
 
 /// Encodes a message's properties with `x-delivery-count`, by which quorum queues say how often a message came back.
 fn with_delivery_count(message: &Message<'_>, delivery: &Delivery) -> Vec<u8> {
     const NAME: &[u8] = b"x-delivery-count";
-    let properties = message.parsed();
+    let properties = message.parsed_properties();
     let other_headers = properties.headers.into_iter().flatten().filter(|(name, _)| *name != NAME);
     let headers: TableBuilder =
-        other_headers.chain([(NAME, Value::long(delivery.failures().into()))]).collect();
+        other_headers.chain([(NAME, Value::long(delivery.failed_deliveries().into()))]).collect();
     Properties { headers: Some(headers.table()), ..properties }.encode()
 }
 

@@ -7,7 +7,7 @@ use broker::topology::Target;
 
 use super::Channel;
 use crate::driver::rpc::Depth;
-use crate::naming::REPLY_QUEUE;
+use crate::naming::DIRECT_REPLY_QUEUE;
 use crate::session::connection::{BindingChange, DeleteConditions, NewExchange, NewQueue};
 use crate::v091::codec::{Field, Method, MethodId};
 use crate::v091::exception::Exception;
@@ -40,7 +40,7 @@ impl Channel {
                 .gateway()
                 .image()
                 .topology()
-                .exchange(connection.host(), name)
+                .exchange(connection.vhost(), name)
                 .is_some()
         })
     }
@@ -55,7 +55,7 @@ impl Channel {
         let message_count = match method {
             Method::DeclareExchange { exchange, is_passive: true } => {
                 let name = self.normalize_exchange_name(exchange.name);
-                connection.exchange(&name, Action::Describe).map(|_| None)?
+                connection.authorized_exchange(&name, Action::Describe).map(|_| None)?
             }
             Method::DeclareExchange { exchange, .. } => {
                 let name = self.normalize_exchange_name(exchange.name);
@@ -71,7 +71,7 @@ impl Channel {
                 )
                 .await
                 .map(|()| None)?,
-            Method::BindExchange { target, source, key, arguments, is_wanted: is_bind } => {
+            Method::BindExchange { target, source, key, arguments, is_bind } => {
                 let source = self.normalize_exchange_name(source);
                 let target = Target::Exchange(self.normalize_exchange_name(target).into());
                 connection
@@ -79,7 +79,7 @@ impl Channel {
                     .await
                     .map(|_| None)?
             }
-            Method::BindQueue { queue, source, key, arguments, is_wanted: is_bind } => {
+            Method::BindQueue { queue, source, key, arguments, is_bind } => {
                 let name = self.resolve_queue_name(&self.normalize_queue_name(queue))?;
                 let source = self.normalize_exchange_name(source);
                 // If both are empty, the standard uses the last declared queue, with its name as the key.
@@ -104,7 +104,7 @@ impl Channel {
             Method::Purge { queue } => {
                 let name = self.resolve_queue_name(queue)?;
                 self.reject_for_stream_queue(&name, "queue.purge")?;
-                Some(connection.purge(&name).await?)
+                Some(connection.purge_queue(&name).await?)
             }
             Method::DeleteQueue { queue, if_unused, if_empty } => {
                 let name = self.resolve_queue_name(&self.normalize_queue_name(queue))?;
@@ -126,7 +126,7 @@ impl Channel {
         // Spring asks like this whether the broker has direct replies.
         if new_queue
             .name
-            .strip_prefix(REPLY_QUEUE)
+            .strip_prefix(DIRECT_REPLY_QUEUE)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         {
             self.respond(
@@ -138,7 +138,13 @@ impl Channel {
 
         let connection = &self.setup.connection;
         let (queue, is_new) = if is_passive {
-            (connection.queue(&self.resolve_queue_name(new_queue.name)?, Action::Describe)?, false)
+            (
+                connection.authorized_queue(
+                    &self.resolve_queue_name(new_queue.name)?,
+                    Action::Describe,
+                )?,
+                false,
+            )
         } else {
             connection.declare_queue(new_queue).await?
         };
@@ -146,9 +152,9 @@ impl Channel {
         let depth = if is_new && queue.owns_topic {
             Depth::default()
         } else {
-            connection.count(&queue).await?
+            connection.count_messages(&queue).await?
         };
-        let name = &queue.declared.name.local;
+        let name = &queue.declaration.name.local;
         self.respond(
             response_id,
             &[

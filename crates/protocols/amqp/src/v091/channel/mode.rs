@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use listeners::Reservation;
+use listeners::TransactionMemory;
 
 use crate::session::receiver::Settlement;
-use crate::v091::exception::{Code, Exception};
+use crate::v091::exception::{Exception, ReplyCode};
 
 pub(super) enum ChannelMode {
     Plain,
@@ -22,14 +22,14 @@ pub(super) enum ChannelMode {
 pub(super) struct Transaction {
     pub(super) messages: Vec<[Bytes; 3]>,
     pub settlements: Vec<Settlement>,
-    pub(super) memory: Reservation,
+    pub(super) memory: TransactionMemory,
     /// The settlements cover all tags up to this one, and those in the set.
     settled_through: u64,
     settled_tags: BTreeSet<u64>,
 }
 
 impl Transaction {
-    pub(super) fn new(memory: Reservation) -> Transaction {
+    pub(super) fn new(memory: TransactionMemory) -> Transaction {
         Transaction {
             messages: Vec::new(),
             settlements: Vec::new(),
@@ -56,7 +56,7 @@ impl Transaction {
     }
 
     pub(super) fn reserve_memory(&mut self, bytes: usize) -> Result<(), Exception> {
-        Code::PRECONDITION_FAILED.ensure_within_limit(
+        ReplyCode::PRECONDITION_FAILED.ensure_within_limit(
             self.memory.grow(bytes),
             "the transaction needs more memory than the node has for it",
         )

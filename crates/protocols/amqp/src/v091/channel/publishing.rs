@@ -5,17 +5,17 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use fields::Properties;
-use listeners::Reservation;
+use listeners::TransactionMemory;
 
 use super::mode::{ChannelMode, Transaction};
 use super::{BASIC_ACK, BASIC_NACK, Channel};
 use crate::driver::traffic::MessageEvent;
 use crate::message::Message;
-use crate::naming::REPLY_QUEUE;
-use crate::session::commit::Commit;
-use crate::session::publisher::Progress;
+use crate::naming::DIRECT_REPLY_QUEUE;
+use crate::session::commit::TransactionCommit;
+use crate::session::publisher::PublishProgress;
 use crate::v091::codec::{self, BASIC_PUBLISH, Field, Method, put_content, put_method};
-use crate::v091::exception::{Code, Exception};
+use crate::v091::exception::{Exception, ReplyCode};
 
 const BASIC_RETURN: codec::MethodId = (60, 50);
 const NO_ROUTE: u16 = 312;
@@ -56,12 +56,12 @@ impl Channel {
         [method, properties, body]: &'a [Bytes; 3],
     ) -> Result<(Message<'a>, bool), Exception> {
         let (Method::Publish { exchange, key, is_mandatory, is_immediate }, _) =
-            codec::method(BASIC_PUBLISH, method)?
+            codec::decode_method(BASIC_PUBLISH, method)?
         else {
-            return Err(Code::COMMAND_INVALID.exception("expected 'basic.publish'"));
+            return Err(ReplyCode::COMMAND_INVALID.exception("expected 'basic.publish'"));
         };
 
-        Code::NOT_IMPLEMENTED.ensure(!is_immediate, "immediate=true")?;
+        ReplyCode::NOT_IMPLEMENTED.ensure(!is_immediate, "immediate=true")?;
         let mut message = Message {
             exchange,
             key,
@@ -73,18 +73,18 @@ impl Channel {
         if fields::Reader(properties).u16()? & REPLY_TO_OR_USER_ID_FLAGS != 0 {
             let parsed = Properties::parse(properties)?;
             if let Some((claimed, user)) =
-                parsed.user_id.map(String::from_utf8_lossy).zip(self.setup.user.as_deref())
+                parsed.user_id.map(String::from_utf8_lossy).zip(self.setup.claimed_user.as_deref())
             {
-                Code::PRECONDITION_FAILED.ensure(
+                ReplyCode::PRECONDITION_FAILED.ensure(
                     claimed == user,
                     format_args!(
                         "user_id property set to '{claimed}' but authenticated user was '{user}'"
                     ),
                 )?;
             }
-            if parsed.reply_to == Some(REPLY_QUEUE.as_bytes()) {
+            if parsed.reply_to == Some(DIRECT_REPLY_QUEUE.as_bytes()) {
                 let (_, address) = self.reply_consumer.as_ref().ok_or_else(|| {
-                    Code::PRECONDITION_FAILED.exception("fast reply consumer does not exist")
+                    ReplyCode::PRECONDITION_FAILED.exception("fast reply consumer does not exist")
                 })?;
                 message.properties =
                     Properties { reply_to: Some(address.as_bytes()), ..parsed }.encode().into();
@@ -96,7 +96,7 @@ impl Channel {
     /// Sends `basic.return` for a mandatory message that no queue gets.
     fn send_return(&self, message: &Message<'_>) {
         self.setup.connection.traffic().count(MessageEvent::Returned, 1);
-        self.setup.outlet.write(|output| {
+        self.setup.writer.write(|output| {
             put_method(
                 output,
                 self.channel_number,
@@ -125,14 +125,14 @@ impl Channel {
         while let Poll::Ready(progress) = self.publisher.poll(context) {
             self.send_confirms(progress)?;
         }
-        self.publisher_memory.set(self.publisher.bytes());
+        self.publisher_memory.set(self.publisher.pending_bytes());
         if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Waits until all published messages are stored, or until they have to wait for free disk space.
     pub(super) async fn flush_unless_disk_full(&mut self) -> Result<(), Exception> {
         poll_fn(|context| match self.poll_stored(context) {
-            Poll::Pending if self.publisher.is_held() => Poll::Ready(Ok(())),
+            Poll::Pending if self.publisher.is_waiting_for_disk() => Poll::Ready(Ok(())),
             other => other,
         })
         .await
@@ -144,8 +144,8 @@ impl Channel {
 
     /// Confirms stored messages with `basic.ack`, and rejected ones with `basic.nack`. The client's tags count from when it has turned confirms on.
     /// Without confirms, an error ends the channel or the connection.
-    fn send_confirms(&mut self, progress: Progress) -> Result<(), Exception> {
-        let Progress { through: last_sequence, refused: rejected, error } = progress;
+    fn send_confirms(&mut self, progress: PublishProgress) -> Result<(), Exception> {
+        let PublishProgress { last_sequence, rejected, error } = progress;
         let (base_sequence, confirmed_sequence) = match &mut self.mode {
             ChannelMode::Confirms { base_sequence, confirmed_sequence } => {
                 (*base_sequence, std::mem::replace(confirmed_sequence, last_sequence))
@@ -191,8 +191,12 @@ impl Channel {
     /// Opens a new transaction, and returns the mode before it, which has the previous transaction.
     fn begin_transaction(&mut self) -> ChannelMode {
         let agent = self.setup.connection.agent();
-        let memory =
-            Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &self.setup.outlet);
+        let memory = TransactionMemory::new(
+            agent.gateway().budget(),
+            agent.caller(),
+            "amqp",
+            &self.setup.writer,
+        );
         std::mem::replace(
             &mut self.mode,
             ChannelMode::Transactions(Box::new(Transaction::new(memory))),
@@ -202,12 +206,12 @@ impl Channel {
     /// Performs `confirm.select`, `tx.select`, `tx.commit` or `tx.rollback`, once all earlier messages are stored.
     pub(super) async fn change_mode(&mut self, method: &Method<'_>) -> Result<(), Exception> {
         self.flush_messages().await?;
-        let reject = |text| Err(Code::PRECONDITION_FAILED.exception(text));
+        let reject = |text| Err(ReplyCode::PRECONDITION_FAILED.exception(text));
         match (method, &self.mode) {
             (Method::SelectConfirms, ChannelMode::Plain) => {
                 self.mode = ChannelMode::Confirms {
-                    base_sequence: self.publisher.last(),
-                    confirmed_sequence: self.publisher.last(),
+                    base_sequence: self.publisher.last_sequence(),
+                    confirmed_sequence: self.publisher.last_sequence(),
                 }
             }
             (Method::SelectConfirms, ChannelMode::Transactions(_)) => {
@@ -233,7 +237,7 @@ impl Channel {
             return Ok(());
         };
         let Transaction { messages, settlements, memory, .. } = *transaction;
-        let mut commit = Commit::new(&self.publisher, memory);
+        let mut commit = TransactionCommit::new(&self.publisher, memory);
         let mut returns = Vec::new();
         for frames in messages {
             let (message, is_mandatory) = self.parse_publish(&frames)?;
@@ -247,8 +251,8 @@ impl Channel {
         let _memory = commit.finish(&mut self.receiver, &settlements).await?;
         for frames in &returns {
             // A client that gets `commit-ok` without its returns would take those messages for stored.
-            Code::CONNECTION_FORCED.ensure(
-                self.setup.outlet.room().await,
+            ReplyCode::CONNECTION_FORCED.ensure(
+                self.setup.writer.wait_for_capacity().await,
                 "the connection ends before the returns of a commit",
             )?;
             let (message, _) = self.parse_publish(frames)?;

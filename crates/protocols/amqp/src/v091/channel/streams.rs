@@ -6,7 +6,7 @@ use fields::{Table, Value};
 
 use super::Channel;
 use crate::driver::rpc::{StreamFilter, StreamStart, SubscriptionOptions};
-use crate::v091::exception::{Code, Exception};
+use crate::v091::exception::{Exception, ReplyCode};
 
 const OFFSET_ARGUMENT: &str = "x-stream-offset";
 const FILTER_ARGUMENT: &str = "x-stream-filter";
@@ -24,7 +24,7 @@ fn parse_stream_offset(
         }
         Some(other) => other.as_text().and_then(StreamStart::parse),
     };
-    Code::PRECONDITION_FAILED.ensure(
+    ReplyCode::PRECONDITION_FAILED.ensure(
         start.is_some(),
         format_args!("invalid arg '{OFFSET_ARGUMENT}' for queue {name}: it is first, last, next, an offset, a timestamp, or an age such as 1h"),
     )?;
@@ -47,10 +47,13 @@ impl Channel {
         name: &str,
         method: &str,
     ) -> Result<(), Exception> {
-        let queue = self.setup.connection.queue(name, Action::Read)?;
-        Code::NOT_IMPLEMENTED.ensure(
-            !queue.rules.is_stream(),
-            format_args!("{method} not supported by stream queues queue {}", queue.declared.name),
+        let queue = self.setup.connection.authorized_queue(name, Action::Read)?;
+        ReplyCode::NOT_IMPLEMENTED.ensure(
+            !queue.arguments.is_stream(),
+            format_args!(
+                "{method} not supported by stream queues queue {}",
+                queue.declaration.name
+            ),
         )
     }
 
@@ -62,34 +65,34 @@ impl Channel {
         options: SubscriptionOptions,
         arguments: Table<'_>,
     ) -> Result<SubscriptionOptions, Exception> {
-        let queue = self.setup.connection.queue(name, Action::Read)?;
-        let name = &queue.declared.name;
+        let queue = self.setup.connection.authorized_queue(name, Action::Read)?;
+        let name = &queue.declaration.name;
         let start = parse_stream_offset(arguments, name)?;
-        if !queue.rules.is_stream() {
-            return Ok(SubscriptionOptions { start, ..options });
+        if !queue.arguments.is_stream() {
+            return Ok(SubscriptionOptions { stream_start: start, ..options });
         }
 
-        Code::PRECONDITION_FAILED.ensure(
+        ReplyCode::PRECONDITION_FAILED.ensure(
             arguments.get("x-priority").is_none(),
             format_args!(
                 "invalid arg 'x-priority' for queue {name} of queue type rabbit_stream_queue"
             ),
         )?;
-        Code::PRECONDITION_FAILED.ensure(
+        ReplyCode::PRECONDITION_FAILED.ensure(
             self.prefetch > 0,
             format_args!("consumer prefetch count is not set for stream queue {name}"),
         )?;
-        Code::NOT_IMPLEMENTED.ensure(
-            !options.is_settled,
+        ReplyCode::NOT_IMPLEMENTED.ensure(
+            !options.no_ack,
             format_args!("automatic acknowledgement not supported by stream queue {name}"),
         )?;
-        Code::NOT_IMPLEMENTED.ensure(
+        ReplyCode::NOT_IMPLEMENTED.ensure(
             self.receiver.shared_prefetch() == 0,
             format_args!("queue {name} does not support global qos"),
         )?;
 
         Ok(SubscriptionOptions {
-            start,
+            stream_start: start,
             stream_filter: parse_stream_filter(arguments),
             is_exclusive: false,
             ..options

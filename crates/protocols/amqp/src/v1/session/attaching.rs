@@ -10,9 +10,9 @@ use super::{FlowKind, Link, LinkRole, Session, required_field};
 use crate::driver::rpc::{StreamStart, SubscriptionOptions};
 use crate::limits::{LINK_CREDIT, LINKS_MAX};
 use crate::session::connection::{DeleteConditions, NewQueue};
-use crate::session::receiver::Allowance;
+use crate::session::receiver::FlowControl;
 use crate::v1::address::Address;
-use crate::v1::failure::{Failure, INVALID_FIELD, NOT_FOUND, amqp_error, require};
+use crate::v1::failure::{AmqpError, INVALID_FIELD, NOT_FOUND, amqp_error, require};
 use crate::v1::field_index::{attach, detach, terminus};
 use crate::v1::frames::{ATTACH, COORDINATOR, DETACH, SOURCE, TARGET};
 use crate::v1::management;
@@ -35,7 +35,7 @@ pub(super) fn source_filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<
 }
 
 /// Parses RabbitMQ's filter that says where a consumer of a stream queue begins. `None` if the source has none.
-fn parse_stream_offset(source: &Value<'_>) -> Result<Option<StreamStart>, Failure> {
+fn parse_stream_offset(source: &Value<'_>) -> Result<Option<StreamStart>, AmqpError> {
     let start = match source
         .field(terminus::SOURCE_FILTERS)
         .get("rabbitmq:stream-offset-spec")
@@ -81,7 +81,7 @@ fn echo_terminus<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) 
 
 impl Session {
     /// Handles AMQP 1.0's `attach`: sets the link up, and responds. A rejected link is attached without a terminus and then detached, as the standard demands.
-    pub(super) async fn handle_attach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+    pub(super) async fn handle_attach(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         let handle = required_field(frame, attach::HANDLE)?;
         let client_receives = frame.field(attach::IS_RECEIVER).is_true();
         let source = frame.field(attach::SOURCE);
@@ -211,7 +211,7 @@ impl Session {
         terminus: &Value<'_>,
         is_topic: bool,
         link: &mut Link,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<String>, AmqpError> {
         let connection = &self.setup.connection;
         if !terminus.field(terminus::DYNAMIC).is_true() {
             return Ok(terminus.field(terminus::ADDRESS).text().map(str::to_owned));
@@ -224,11 +224,11 @@ impl Session {
         let (queue, _) = connection
             .declare_queue(NewQueue { is_exclusive: true, ..NewQueue::default() })
             .await?;
-        Ok(Some(link.temporary_queue.insert(queue).declared.name.local.to_string()))
+        Ok(Some(link.temporary_queue.insert(queue).declaration.name.local.to_string()))
     }
 
     /// Declares the durable queue for a bare JMS name, unless it exists. A temporary queue (`amq.…`) that is gone stays gone.
-    pub(super) async fn declare_on_demand(&self, name: &str) -> Result<(), Failure> {
+    pub(super) async fn declare_on_demand(&self, name: &str) -> Result<(), AmqpError> {
         let connection = &self.setup.connection;
         if !connection.has_queue(name) && !name.starts_with("amq.") {
             connection
@@ -243,7 +243,7 @@ impl Session {
         &mut self,
         frame: &Value<'_>,
         link: &mut Link,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<String>, AmqpError> {
         let target = frame.field(attach::TARGET);
         let connection = &self.setup.connection;
         let is_coordinator = target.descriptor_code() == Some(COORDINATOR);
@@ -269,16 +269,16 @@ impl Session {
         }
 
         match address.as_ref().map(Address::route) {
-            Some(("", queue)) if !queue.starts_with(crate::naming::REPLY_QUEUE) => {
-                connection.require_sending_to(queue)?;
+            Some(("", queue)) if !queue.starts_with(crate::naming::DIRECT_REPLY_QUEUE) => {
+                connection.require_publish_to_queue(queue)?;
                 require(
                     connection.has_queue(queue),
                     NOT_FOUND,
-                    format_args!("no queue '{queue}' in vhost '{}'", connection.host()),
+                    format_args!("no queue '{queue}' in vhost '{}'", connection.vhost()),
                 )?;
             }
             None | Some(("", _)) => {}
-            Some((exchange, _)) => drop(connection.exchange(exchange, Action::Write)?),
+            Some((exchange, _)) => drop(connection.authorized_exchange(exchange, Action::Write)?),
         }
 
         let service = is_coordinator.then_some(BrokerEndpoint::Coordinator);
@@ -292,7 +292,7 @@ impl Session {
         &mut self,
         frame: &Value<'_>,
         link: &mut Link,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<String>, AmqpError> {
         let source = frame.field(attach::SOURCE);
         let is_settled = frame.field(attach::SENDER_SETTLE_MODE).number() == Some(SENDER_SETTLED);
         // Without a source, a JMS client looks up a durable subscription in order to delete it.
@@ -322,7 +322,7 @@ impl Session {
                 .or(frame.field(attach::PROPERTIES).get("priority").number())
                 .unwrap_or(0),
             selector: source_filter(source, SELECTOR).and_then(Value::text).map(str::to_owned),
-            is_settled,
+            no_ack: is_settled,
             ..SubscriptionOptions::default()
         };
 
@@ -344,10 +344,10 @@ impl Session {
 
         options.is_browser = is_browser && !is_exchange_subscription;
         options.is_transient = options.is_browser;
-        options.start = parse_stream_offset(source)?;
+        options.stream_start = parse_stream_offset(source)?;
         let subscription = self
             .receiver
-            .subscribe(&queue, options, Allowance::Credit(0))
+            .subscribe(&queue, options, FlowControl::Credit(0))
             .await
             // The queue of a durable subscription must survive the `detach` of a rejected link.
             .inspect_err(|_| link.durable_queue = None)?;
@@ -356,7 +356,7 @@ impl Session {
     }
 
     /// Handles AMQP 1.0's `detach`: requeues the link's unsettled messages, and deletes its temporary queue, or its durable one if the link is closed.
-    pub(super) async fn handle_detach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+    pub(super) async fn handle_detach(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         let handle = required_field(frame, detach::HANDLE)?;
         let is_closed = frame.field(detach::CLOSED).is_true();
         self.flush_unless_disk_full().await?;
@@ -364,12 +364,12 @@ impl Session {
         self.links.remove(&handle);
         if let LinkRole::Incoming { partial_message: Some(partial), .. } = &link.role {
             self.mark_rollback_only(
-                partial.arrival.transaction,
+                partial.transfer.transaction_id,
                 "a message of the transaction is incomplete",
             );
         }
         if self.outgoing_transfer.take_if(|transfer| transfer.handle == handle).is_some() {
-            self.receiver.drop_unfinished();
+            self.receiver.release_unwritten_delivery();
         }
 
         if let Some((subscription, _)) = self
@@ -382,7 +382,7 @@ impl Session {
                 |tag| self.transactions.values().any(|transaction| transaction.has_settled(tag));
             let tags: Vec<_> = self
                 .receiver
-                .tags_of(subscription)
+                .unsettled_tags(subscription)
                 .into_iter()
                 .filter(|tag| !is_settled_in_transaction(*tag))
                 .collect();
@@ -403,7 +403,7 @@ impl Session {
 
         let closed_durable = if is_closed { link.durable_queue } else { None };
         let delete_result = match (&link.temporary_queue, closed_durable) {
-            (Some(queue), _) => self.setup.connection.discard(queue).await,
+            (Some(queue), _) => self.setup.connection.delete_subscription_queue(queue).await,
             (None, Some(queue)) => self
                 .setup
                 .connection
@@ -415,7 +415,7 @@ impl Session {
 
         let rejection = delete_result
             .err()
-            .map(|error| Failure::from(error).propagate_if_fatal())
+            .map(|error| AmqpError::from(error).propagate_if_fatal())
             .transpose()?;
         if !matches!(link.role, LinkRole::Detached) {
             self.send_performative(
@@ -423,7 +423,7 @@ impl Session {
                 [
                     Value::uint(handle),
                     Value::Bool(is_closed),
-                    rejection.as_ref().map(Failure::to_value).unwrap_or_default(),
+                    rejection.as_ref().map(AmqpError::to_value).unwrap_or_default(),
                 ],
             );
         }

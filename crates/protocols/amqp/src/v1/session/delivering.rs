@@ -9,13 +9,13 @@ use super::receiving::parse_transaction_id;
 use super::transfers::OutgoingTransfer;
 use super::{FlowKind, LinkRole, Session, required_field};
 use crate::driver::rpc::Outcome;
-use crate::session::receiver::{Allowance, Delivery, Event};
-use crate::v1::failure::{Failure, amqp_error};
+use crate::session::receiver::{Delivery, FlowControl, ReceiverEvent};
+use crate::v1::failure::{AmqpError, amqp_error};
 use crate::v1::field_index::{disposition, flow, modified, transactional_state};
 use crate::v1::frames::{
     ACCEPTED, DISPOSITION, MODIFIED, REJECTED, RELEASED, TRANSACTIONAL, TRANSFER, put_frame,
 };
-use crate::v1::message::head_of;
+use crate::v1::message::encode_delivery_prefix;
 use crate::v1::types::Value;
 
 /// The most bytes of a frame before its payload.
@@ -34,7 +34,7 @@ fn remaining_credit(base: u32, allowed: u32, count: u32) -> u32 {
 
 impl Session {
     /// Handles a `flow` frame, which sets the client's session window, and perhaps the credit of a link on which it receives.
-    pub(super) fn handle_flow(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+    pub(super) fn handle_flow(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         self.remote_incoming_window = remaining_credit(
             frame.field(flow::NEXT_INCOMING_ID).number().unwrap_or(0),
             required_field(frame, flow::INCOMING_WINDOW)?,
@@ -48,7 +48,7 @@ impl Session {
             let delivery_count = frame.field(flow::DELIVERY_COUNT).number().unwrap_or(0);
             let link_credit = frame.field(flow::LINK_CREDIT).number().unwrap_or(0);
             link.credit = remaining_credit(delivery_count, link_credit, link.delivery_count);
-            let flow_control = Allowance::Credit(link.credit);
+            let flow_control = FlowControl::Credit(link.credit);
             if let LinkRole::Outgoing { subscription: Some(subscription), .. } = link.role {
                 if is_drain {
                     self.receiver.drain(subscription, flow_control);
@@ -77,7 +77,7 @@ impl Session {
     }
 
     /// Handles a `disposition` frame, with which the client settles a range of its deliveries, perhaps within a transaction.
-    pub(super) fn handle_disposition(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+    pub(super) fn handle_disposition(&mut self, frame: &Value<'_>) -> Result<(), AmqpError> {
         // A sender only confirms what the node has settled.
         if !frame.field(disposition::IS_RECEIVER).is_true() {
             return Ok(());
@@ -140,25 +140,25 @@ impl Session {
     }
 
     /// Writes transfer frames while the client's session window and the output accept more. Responses of `/management` go before messages.
-    pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
-        while self.remote_incoming_window > 0 && self.setup.outlet.has_room(context) {
+    pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), AmqpError> {
+        while self.remote_incoming_window > 0 && self.setup.writer.has_send_capacity(context) {
             if self.outgoing_transfer.is_some() || self.start_management_response() {
                 self.send_transfer_frame();
                 continue;
             }
             let Poll::Ready(event) = self.receiver.poll(context) else { break };
             match event {
-                Event::Delivery(delivery) => self.start_transfer(&delivery),
-                Event::Drained(subscription) => {
+                ReceiverEvent::Delivery(delivery) => self.start_transfer(&delivery),
+                ReceiverEvent::Drained(subscription) => {
                     if let Some(&handle) = self.handles_by_subscription.get(&subscription) {
                         self.complete_drain(handle);
                     }
                 }
-                Event::Ended(subscription, error) => {
+                ReceiverEvent::Ended(subscription, error) => {
                     let link_error = if error.is(Kind::NotFound) {
                         amqp_error("amqp:resource-deleted", error.message)
                     } else {
-                        Failure::from(error).propagate_if_fatal()?
+                        AmqpError::from(error).propagate_if_fatal()?
                     };
                     if let Some(&handle) = self.handles_by_subscription.get(&subscription) {
                         self.detach_with_error(handle, &link_error);
@@ -169,8 +169,9 @@ impl Session {
 
         self.receiver.poll_timers(context)?;
         // Messages that wait for the client's flow control count like a full socket.
-        self.flow_control_guard = (self.outgoing_transfer.is_some() || self.receiver.has_copies())
-            .then(|| self.setup.outlet.withhold());
+        self.flow_control_guard = (self.outgoing_transfer.is_some()
+            || self.receiver.has_buffered_browser_messages())
+        .then(|| self.setup.writer.flow_control_guard());
         Ok(())
     }
 
@@ -185,17 +186,17 @@ impl Session {
 
         let message = delivery.message();
         let is_settled = matches!(link.role, LinkRole::Outgoing { is_settled: true, .. });
-        let prefix = head_of(
+        let prefix = encode_delivery_prefix(
             &message,
             // A message that an earlier leader may have delivered counts as having failed once.
-            delivery.failures().max(delivery.is_redelivered().into()),
-            delivery.is_first(),
+            delivery.failed_deliveries().max(delivery.is_redelivered().into()),
+            delivery.is_first_acquirer(),
         );
         self.outgoing_transfer = Some(OutgoingTransfer {
             handle,
             tag: delivery.tag,
             is_settled,
-            parts: [prefix.into(), delivery.bytes().slice_ref(message.body)],
+            parts: [prefix.into(), delivery.record_bytes().slice_ref(message.body)],
         });
     }
 
@@ -223,7 +224,7 @@ impl Session {
             Value::Bool(has_more),
         ];
 
-        self.setup.outlet.write(|output| {
+        self.setup.writer.write(|output| {
             put_frame(
                 output,
                 self.channel,
@@ -234,7 +235,7 @@ impl Session {
         });
         if !has_more {
             self.outgoing_transfer = None;
-            self.receiver.note_written();
+            self.receiver.mark_delivery_written();
         }
         self.remote_incoming_window -= 1;
         self.next_outgoing_id = self.next_outgoing_id.wrapping_add(1);

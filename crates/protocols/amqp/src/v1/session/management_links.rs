@@ -6,11 +6,11 @@ use super::transfers::{IncomingTransfer, OutgoingTransfer};
 use super::{LinkRole, Session};
 use crate::limits::SECTIONS_BYTES_MAX;
 use crate::v1::failure::{
-    Failure, INVALID_FIELD, LIMIT_EXCEEDED, NOT_ALLOWED, amqp_error, require,
+    AmqpError, INVALID_FIELD, LIMIT_EXCEEDED, NOT_ALLOWED, amqp_error, require,
 };
 use crate::v1::frames::ACCEPTED;
 use crate::v1::management;
-use crate::v1::message::Received;
+use crate::v1::message::IncomingMessage;
 use crate::v1::types::Value;
 
 const TOO_MANY_WAITING: &str = "too many answers of /management wait for credit";
@@ -20,8 +20,8 @@ impl Session {
     pub(super) async fn handle_management_transfer(
         &mut self,
         transfer: &IncomingTransfer,
-        message: &Received<'_>,
-    ) -> Result<(), Failure> {
+        message: &IncomingMessage<'_>,
+    ) -> Result<(), AmqpError> {
         match self.run_management_request(message).await {
             Ok(()) => self.send_outcome(transfer, Value::composite(ACCEPTED, [])),
             Err(error) => self.reject(transfer, &error.propagate_if_fatal()?),
@@ -30,7 +30,10 @@ impl Session {
     }
 
     /// Carries out a request to RabbitMQ's `/management` address, and queues its response for the link that receives from there. Fails if there is no such link, or too many responses wait for credit.
-    async fn run_management_request(&mut self, message: &Received<'_>) -> Result<(), Failure> {
+    async fn run_management_request(
+        &mut self,
+        message: &IncomingMessage<'_>,
+    ) -> Result<(), AmqpError> {
         require(
             self.management_response_link().is_some(),
             NOT_ALLOWED,
@@ -85,7 +88,7 @@ impl Session {
         let parts = [response, Bytes::new()];
         self.outgoing_transfer = Some(OutgoingTransfer {
             handle,
-            tag: self.receiver.take_tag(),
+            tag: self.receiver.allocate_tag(),
             is_settled: true,
             parts,
         });

@@ -10,15 +10,15 @@ use super::transfers::{BrokerEndpoint, IncomingTransfer, PartialMessage, Pending
 use super::{FlowKind, LinkRole, Session, required_field};
 use crate::limits::{INCOMPLETE_BYTES_MAX, LINK_CREDIT, SECTIONS_BYTES_MAX};
 use crate::message::Message;
-use crate::session::connection::HostConnection;
-use crate::session::publisher::Progress;
+use crate::session::connection::VhostConnection;
+use crate::session::publisher::PublishProgress;
 use crate::v1::address::Address;
 use crate::v1::failure::{
-    Failure, INVALID_FIELD, LIMIT_EXCEEDED, NOT_ALLOWED, NOT_FOUND, amqp_error, require,
+    AmqpError, INVALID_FIELD, LIMIT_EXCEEDED, NOT_ALLOWED, NOT_FOUND, amqp_error, require,
 };
 use crate::v1::field_index::{transactional_state, transfer};
 use crate::v1::frames::{ACCEPTED, DISPOSITION, REJECTED, RELEASED, TRANSACTIONAL};
-use crate::v1::message::Received;
+use crate::v1::message::IncomingMessage;
 use crate::v1::types::Value;
 
 /// Decodes the id of a transaction. A malformed one gives zero, which is no transaction's.
@@ -29,8 +29,8 @@ pub(super) fn parse_transaction_id(id: &Value<'_>) -> u64 {
 /// Returns the address of a message: that of its link, or else its own `to`.
 pub(super) fn message_address(
     transfer: &IncomingTransfer,
-    message: &Received<'_>,
-) -> Result<Arc<Address>, Failure> {
+    message: &IncomingMessage<'_>,
+) -> Result<Arc<Address>, AmqpError> {
     if let Some(address) = &transfer.address {
         return Ok(address.clone());
     }
@@ -42,16 +42,16 @@ pub(super) fn message_address(
 
 /// Converts an AMQP 1.0 message to the form that the broker routes and stores. Fails if its address is the bare name of a queue that does not exist, or that the client may not publish to.
 pub(super) fn to_broker_message<'a>(
-    connection: &HostConnection,
+    connection: &VhostConnection,
     address: &'a Address,
-    message: &'a Received<'_>,
-) -> Result<Message<'a>, Failure> {
+    message: &'a IncomingMessage<'_>,
+) -> Result<Message<'a>, AmqpError> {
     if let Address::BareQueue(name) = address {
-        connection.require_sending_to(name)?;
+        connection.require_publish_to_queue(name)?;
         require(
             connection.has_queue(name),
             NOT_FOUND,
-            format_args!("no queue '{name}' in vhost '{}'", connection.host()),
+            format_args!("no queue '{name}' in vhost '{}'", connection.vhost()),
         )?;
     }
 
@@ -59,7 +59,7 @@ pub(super) fn to_broker_message<'a>(
     let is_topic = matches!(address, Address::Topic(_));
     let now_ms = agent.gateway().env().clock.wall_ms();
     let (exchange, key) = address.route();
-    Ok(message.routed(exchange, key, is_topic.then(|| &**agent.client()), now_ms))
+    Ok(message.to_message(exchange, key, is_topic.then(|| &**agent.client_id()), now_ms))
 }
 
 impl Session {
@@ -68,7 +68,7 @@ impl Session {
         &mut self,
         frame: &Value<'_>,
         part: Bytes,
-    ) -> Result<Option<(IncomingTransfer, Bytes)>, Failure> {
+    ) -> Result<Option<(IncomingTransfer, Bytes)>, AmqpError> {
         self.next_incoming_id = self.next_incoming_id.wrapping_add(1);
         let transaction = (frame.field(transfer::STATE).descriptor_code() == Some(TRANSACTIONAL))
             .then(|| {
@@ -97,11 +97,11 @@ impl Session {
         let mut start_transfer = || {
             link.delivery_count = link.delivery_count.wrapping_add(1);
             link.credit = link.credit.saturating_sub(1);
-            Ok::<_, Failure>(IncomingTransfer {
+            Ok::<_, AmqpError>(IncomingTransfer {
                 handle,
-                id: required_field(frame, transfer::DELIVERY_ID)?,
+                delivery_id: required_field(frame, transfer::DELIVERY_ID)?,
                 is_settled: frame.field(transfer::SETTLED).is_true(),
-                transaction,
+                transaction_id: transaction,
                 address: address.clone(),
                 endpoint: service,
             })
@@ -117,31 +117,31 @@ impl Session {
                     Some(message) => message,
                     None => {
                         let transfer = start_transfer()?;
-                        let memory = setup.outlet.partial_load();
-                        Box::new(PartialMessage { arrival: transfer, payload: Vec::new(), memory })
+                        let memory = setup.writer.track_partial_memory();
+                        Box::new(PartialMessage { transfer, payload: Vec::new(), memory })
                     }
                 };
 
-                message.arrival.is_settled |= frame.field(transfer::SETTLED).is_true();
+                message.transfer.is_settled |= frame.field(transfer::SETTLED).is_true();
                 message.payload.extend_from_slice(&part);
                 len = message.payload.len();
                 message.memory.set(len);
-                let incomplete_bytes = setup.outlet.partial_bytes();
+                let incomplete_bytes = setup.writer.partial_bytes();
                 has_memory = incomplete_bytes <= INCOMPLETE_BYTES_MAX
-                    || incomplete_bytes <= gateway.budget().keepable();
+                    || incomplete_bytes <= gateway.budget().long_lived_bytes_max();
                 if has_more {
                     *partial = Some(message);
                 } else {
-                    complete = Some((message.arrival, message.payload.into()));
+                    complete = Some((message.transfer, message.payload.into()));
                 }
             }
         }
 
         let transaction = partial
             .as_ref()
-            .map(|message| &message.arrival)
+            .map(|message| &message.transfer)
             .or(complete.as_ref().map(|(transfer, _)| transfer))
-            .and_then(|transfer| transfer.transaction);
+            .and_then(|transfer| transfer.transaction_id);
         let is_aborted = frame.field(transfer::ABORTED).is_true();
         if is_aborted {
             *partial = None;
@@ -164,7 +164,7 @@ impl Session {
             LIMIT_EXCEEDED,
             "the links have begun too many large messages at once",
         )) {
-            self.mark_rollback_only(transaction, &error.text);
+            self.mark_rollback_only(transaction, &error.description);
             self.detach_with_error(handle, &error);
             return Ok(None);
         }
@@ -176,9 +176,9 @@ impl Session {
         &mut self,
         transfer: &IncomingTransfer,
         payload: &[u8],
-    ) -> Result<bool, Failure> {
-        let parsed = Received::parse(payload)
-            .map_err(Failure::from)
+    ) -> Result<bool, AmqpError> {
+        let parsed = IncomingMessage::parse(payload)
+            .map_err(AmqpError::from)
             .and_then(|message| Ok((message_address(transfer, &message)?, message)));
         match parsed {
             _ if transfer.endpoint.is_some() => return Ok(false),
@@ -196,7 +196,7 @@ impl Session {
         &mut self,
         transfer: &IncomingTransfer,
         payload: &[u8],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AmqpError> {
         // RabbitMQ's client for Python puts the null body of a request before its properties.
         let payload = match (transfer.endpoint, payload.strip_prefix(b"\0\x53\x77\x40")) {
             (Some(BrokerEndpoint::Management), Some(rest)) => rest,
@@ -204,7 +204,7 @@ impl Session {
         };
 
         self.flush_messages().await?;
-        let parsed = match Received::parse(payload) {
+        let parsed = match IncomingMessage::parse(payload) {
             Ok(message) if transfer.endpoint == Some(BrokerEndpoint::Management) => {
                 return self.handle_management_transfer(transfer, &message).await;
             }
@@ -212,7 +212,7 @@ impl Session {
                 return self.handle_coordinator_message(transfer, &message).await;
             }
             parsed => parsed
-                .map_err(Failure::from)
+                .map_err(AmqpError::from)
                 .and_then(|message| Ok((message_address(transfer, &message)?, message))),
         };
 
@@ -228,12 +228,12 @@ impl Session {
         &mut self,
         transfer: &IncomingTransfer,
         payload: &[u8],
-        parsed: Result<(Arc<Address>, Received<'_>), Failure>,
-    ) -> Result<(), Failure> {
+        parsed: Result<(Arc<Address>, IncomingMessage<'_>), AmqpError>,
+    ) -> Result<(), AmqpError> {
         // `Some` has the outcome to send now, and `None` means that it follows once the message is stored.
         let outcome = parsed.and_then(|(address, message)| {
             let message = to_broker_message(&self.setup.connection, &address, &message)?;
-            let Some(id) = transfer.transaction else {
+            let Some(id) = transfer.transaction_id else {
                 // The sender of a topic does not learn that it has no subscriber.
                 let is_routed = match *address {
                     Address::Topic(_) => self.publisher.publish(&message).map(|_| true)?,
@@ -241,15 +241,15 @@ impl Session {
                 };
                 return Ok((!is_routed).then_some(RELEASED));
             };
-            self.publisher.check(&message)?;
+            self.publisher.validate_message(&message)?;
             self.add_message_to_transaction(id, address.clone(), payload).map(|()| Some(ACCEPTED))
         });
         match outcome {
             Ok(None) if transfer.is_settled => {}
             Ok(None) => {
                 self.pending_outcomes.push_back(PendingOutcome {
-                    sequence: self.publisher.last(),
-                    delivery_id: transfer.id,
+                    sequence: self.publisher.last_sequence(),
+                    delivery_id: transfer.delivery_id,
                 });
             }
             Ok(Some(code)) => self.send_outcome(transfer, Value::composite(code, [])),
@@ -260,7 +260,7 @@ impl Session {
 
     /// Sends the outcome of a message, unless its sender has settled it already.
     pub(super) fn send_outcome(&self, transfer: &IncomingTransfer, outcome: Value<'_>) {
-        let transaction_id = transfer.transaction.map(u64::to_be_bytes);
+        let transaction_id = transfer.transaction_id.map(u64::to_be_bytes);
         let state = match &transaction_id {
             Some(transaction_id) => {
                 Value::composite(TRANSACTIONAL, [Value::Binary(transaction_id), outcome])
@@ -268,13 +268,13 @@ impl Session {
             None => outcome,
         };
         if !transfer.is_settled {
-            self.send_disposition(transfer.id, transfer.id, state);
+            self.send_disposition(transfer.delivery_id, transfer.delivery_id, state);
         }
     }
 
     /// Rejects a message, and marks its transaction for rollback. A message that the sender has settled cannot get an outcome, so its link is detached instead.
-    pub(super) fn reject(&mut self, transfer: &IncomingTransfer, error: &Failure) {
-        self.mark_rollback_only(transfer.transaction, &error.text);
+    pub(super) fn reject(&mut self, transfer: &IncomingTransfer, error: &AmqpError) {
+        self.mark_rollback_only(transfer.transaction_id, &error.description);
         if transfer.is_settled {
             self.detach_with_error(transfer.handle, error);
         } else {
@@ -291,14 +291,19 @@ impl Session {
     }
 
     /// Stores the published messages, and sends their outcomes. One `disposition` covers a run of consecutive accepted ones. Ready once all messages are stored.
-    pub(super) fn poll_stored(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
-        while let Poll::Ready(Progress { through: last_sequence, refused: rejected, error }) =
+    pub(super) fn poll_stored(&mut self, context: &mut Context<'_>) -> Poll<Result<(), AmqpError>> {
+        while let Poll::Ready(PublishProgress { last_sequence, rejected, error }) =
             self.publisher.poll(context)
         {
             // After an unknown outcome, a client that connects again sends the rest again.
             let rejection = error.map_or_else(
-                || Ok(Failure { condition: LIMIT_EXCEEDED, text: "the queue is full".to_owned() }),
-                |cause| Failure::from(cause).propagate_if_fatal(),
+                || {
+                    Ok(AmqpError {
+                        condition: LIMIT_EXCEEDED,
+                        description: "the queue is full".to_owned(),
+                    })
+                },
+                |cause| AmqpError::from(cause).propagate_if_fatal(),
             );
             let rejection = rejection.inspect_err(|_| self.pending_outcomes.clear())?;
             let is_stored = |pending: &PendingOutcome| {
@@ -328,20 +333,20 @@ impl Session {
                 );
             }
         }
-        self.publisher_memory.set(self.publisher.bytes());
+        self.publisher_memory.set(self.publisher.pending_bytes());
         if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Waits until all published messages are stored, or until they have to wait for free disk space.
-    pub(super) async fn flush_unless_disk_full(&mut self) -> Result<(), Failure> {
+    pub(super) async fn flush_unless_disk_full(&mut self) -> Result<(), AmqpError> {
         poll_fn(|context| match self.poll_stored(context) {
-            Poll::Pending if self.publisher.is_held() => Poll::Ready(Ok(())),
+            Poll::Pending if self.publisher.is_waiting_for_disk() => Poll::Ready(Ok(())),
             other => other,
         })
         .await
     }
 
-    pub(super) async fn flush_messages(&mut self) -> Result<(), Failure> {
+    pub(super) async fn flush_messages(&mut self) -> Result<(), AmqpError> {
         poll_fn(|context| self.poll_stored(context)).await
     }
 }

@@ -9,10 +9,10 @@ use fields::TableBuilder;
 use super::attaching::source_filter;
 use super::{Link, Session};
 use crate::driver::rpc::SubscriptionOptions;
-use crate::message::{SELECTOR, check_selector};
+use crate::message::{SELECTOR_ARGUMENT, validate_selector};
 use crate::session::connection::{BindingChange, DeleteConditions, NewQueue};
 use crate::v1::address::encode_for_queue_name;
-use crate::v1::failure::{Failure, INVALID_FIELD, RESOURCE_LOCKED, require};
+use crate::v1::failure::{AmqpError, INVALID_FIELD, RESOURCE_LOCKED, require};
 use crate::v1::field_index::{attach, terminus};
 use crate::v1::message::ORIGIN_HEADER;
 use crate::v1::types::{NO_LOCAL, Value};
@@ -32,7 +32,7 @@ impl Session {
             encode_for_queue_name(if is_global {
                 ""
             } else {
-                self.setup.connection.agent().client()
+                self.setup.connection.agent().client_id()
             })
         )
     }
@@ -42,9 +42,9 @@ impl Session {
         &self,
         frame: &Value<'_>,
         link: &mut Link,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, AmqpError> {
         let connection = &self.setup.connection;
-        let queue = connection.queue(
+        let queue = connection.authorized_queue(
             &self.subscription_queue_name(
                 frame,
                 "durable",
@@ -52,9 +52,9 @@ impl Session {
             ),
             Action::Read,
         )?;
-        link.durable_queue = Some(queue.declared.name.local.clone());
+        link.durable_queue = Some(queue.declaration.name.local.clone());
         Ok(connection
-            .bindings_of(&queue)
+            .bindings_to(&queue)
             .first()
             .map(|binding| binding.key.to_string())
             .unwrap_or_default())
@@ -68,19 +68,19 @@ impl Session {
         key: &str,
         options: &mut SubscriptionOptions,
         link: &mut Link,
-    ) -> Result<Arc<str>, Failure> {
+    ) -> Result<Arc<str>, AmqpError> {
         let connection = &self.setup.connection;
         let source = frame.field(attach::SOURCE);
         let mut arguments = TableBuilder::default();
-        connection.exchange(exchange, Action::Read)?;
+        connection.authorized_exchange(exchange, Action::Read)?;
 
         let client_selector =
             options.selector.take().filter(|selector| !selector.trim().is_empty());
-        client_selector.as_deref().map_or(Ok(()), check_selector)?;
+        client_selector.as_deref().map_or(Ok(()), validate_selector)?;
         let no_local_selector = source_filter(source, NO_LOCAL).map(|_| {
             format!(
                 "\"{ORIGIN_HEADER}\" IS NULL OR \"{ORIGIN_HEADER}\" <> '{}'",
-                connection.agent().client().replace('\'', "''")
+                connection.agent().client_id().replace('\'', "''")
             )
         });
 
@@ -89,7 +89,7 @@ impl Session {
             .chain(no_local_selector)
             .reduce(|one, other| format!("({one}\n) AND ({other})"))
         {
-            arguments.put(SELECTOR, fields::Value::text(&selector));
+            arguments.put(SELECTOR_ARGUMENT, fields::Value::text(&selector));
         }
 
         let fits =
@@ -117,7 +117,7 @@ impl Session {
         let (mut queue, _) = connection.declare_queue(new_queue).await?;
         // As JMS demands, a subscription begins anew with another topic or selector. An operator may have added bindings.
         let requested_binding = (exchange, key, arguments.table().encoded());
-        let bindings = connection.bindings_of(&queue);
+        let bindings = connection.bindings_to(&queue);
         if !bindings.is_empty()
             && bindings.iter().all(|binding| {
                 (&*binding.source.local, &*binding.key, &*binding.arguments) != requested_binding
@@ -125,7 +125,7 @@ impl Session {
         {
             connection.require_on_queue(Action::Write, new_queue.name)?;
             require(
-                connection.count(&queue).await?.consumers.is_empty(),
+                connection.count_messages(&queue).await?.consumers.is_empty(),
                 RESOURCE_LOCKED,
                 "the subscription has consumers with another topic or selector",
             )?;
@@ -133,7 +133,7 @@ impl Session {
             queue = connection.declare_queue(new_queue).await?.0;
         }
 
-        let name = queue.declared.name.local.clone();
+        let name = queue.declaration.name.local.clone();
         link.durable_queue = is_durable.then(|| name.clone());
         link.temporary_queue = (!is_named).then_some(queue);
         connection

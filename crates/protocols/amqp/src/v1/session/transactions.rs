@@ -3,26 +3,26 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use listeners::Reservation;
+use listeners::TransactionMemory;
 
 use super::receiving::{parse_transaction_id, to_broker_message};
 use super::transfers::{IncomingTransfer, Transaction};
 use super::{LinkRole, Session};
 use crate::driver::rpc::Outcome;
 use crate::limits::TRANSACTIONS_MAX;
-use crate::session::commit::Commit;
+use crate::session::commit::TransactionCommit;
 use crate::session::connection::GENERATED_NAME_PREFIX;
 use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
-use crate::v1::failure::{Failure, LIMIT_EXCEEDED, amqp_error, require};
+use crate::v1::failure::{AmqpError, LIMIT_EXCEEDED, amqp_error, require};
 use crate::v1::field_index::{declare, discharge};
 use crate::v1::frames::{ACCEPTED, DECLARE, DECLARED, DISCHARGE};
-use crate::v1::message::Received;
+use crate::v1::message::IncomingMessage;
 use crate::v1::types::Value;
 
 const ROLLBACK: &str = "amqp:transaction:rollback";
 
-fn unknown_transaction() -> Failure {
+fn unknown_transaction() -> AmqpError {
     amqp_error("amqp:transaction:unknown-id", "the session has no such transaction")
 }
 
@@ -32,7 +32,7 @@ impl Session {
         &mut self,
         id: u64,
         bytes: usize,
-    ) -> Result<&mut Transaction, Failure> {
+    ) -> Result<&mut Transaction, AmqpError> {
         let transaction = self.transactions.get_mut(&id).ok_or_else(unknown_transaction)?;
         require(
             transaction.memory.grow(bytes),
@@ -48,7 +48,7 @@ impl Session {
         id: u64,
         address: Arc<Address>,
         payload: &[u8],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AmqpError> {
         self.reserve_transaction_memory(id, payload.len())
             .map(|transaction| transaction.messages.push((address, payload.to_vec())))
     }
@@ -59,9 +59,9 @@ impl Session {
         id: u64,
         tags: RangeInclusive<u64>,
         outcome: Outcome,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AmqpError> {
         self.reserve_transaction_memory(id, 0).map(|transaction| {
-            transaction.settlements.push(Settlement { tags, outcome, only: None });
+            transaction.settlements.push(Settlement { tags, outcome, only_subscription: None });
         })
     }
 
@@ -77,8 +77,8 @@ impl Session {
     pub(super) async fn handle_coordinator_message(
         &mut self,
         transfer: &IncomingTransfer,
-        message: &Received<'_>,
-    ) -> Result<(), Failure> {
+        message: &IncomingMessage<'_>,
+    ) -> Result<(), AmqpError> {
         let request = message.body_value()?;
         // `Some` has the id of a new transaction.
         let outcome = match request.descriptor_code() {
@@ -115,7 +115,7 @@ impl Session {
     }
 
     /// Opens a transaction, and returns its id.
-    fn declare_transaction(&mut self) -> Result<u64, Failure> {
+    fn declare_transaction(&mut self) -> Result<u64, AmqpError> {
         require(
             self.transactions.len() < TRANSACTIONS_MAX,
             LIMIT_EXCEEDED,
@@ -123,8 +123,12 @@ impl Session {
         )?;
 
         let agent = self.setup.connection.agent();
-        let memory =
-            Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &self.setup.outlet);
+        let memory = TransactionMemory::new(
+            agent.gateway().budget(),
+            agent.caller(),
+            "amqp",
+            &self.setup.writer,
+        );
         self.last_transaction_id += 1;
         self.transactions.insert(
             self.last_transaction_id,
@@ -149,11 +153,11 @@ impl Session {
     }
 
     /// Commits a transaction, or requeues its settled messages and fails with a rollback. An unknown outcome ends the connection, because a coordinator can only respond with a commit or a rollback.
-    async fn commit(&mut self, id: u64) -> Result<(), Failure> {
+    async fn commit(&mut self, id: u64) -> Result<(), AmqpError> {
         let Transaction { messages, settlements, memory, rollback_reason } =
             self.transactions.remove(&id).ok_or_else(unknown_transaction)?;
         let has_incomplete_message = self.links.values().any(|link| {
-            matches!(&link.role, LinkRole::Incoming { partial_message: Some(partial), .. } if partial.arrival.transaction == Some(id))
+            matches!(&link.role, LinkRole::Incoming { partial_message: Some(partial), .. } if partial.transfer.transaction_id == Some(id))
         });
         let committing = async {
             require(
@@ -162,9 +166,9 @@ impl Session {
                 "a message of the transaction is incomplete",
             )?;
             rollback_reason.map_or(Ok(()), |reason| Err(amqp_error(ROLLBACK, reason)))?;
-            let mut commit = Commit::new(&self.publisher, memory);
+            let mut commit = TransactionCommit::new(&self.publisher, memory);
             for (address, payload) in messages {
-                let message = Received::parse(&payload)?;
+                let message = IncomingMessage::parse(&payload)?;
                 let is_routed = commit
                     .add(&to_broker_message(&self.setup.connection, &address, &message)?)
                     .await?;
@@ -178,12 +182,12 @@ impl Session {
                     "no queue takes a message of the transaction",
                 )?;
             }
-            Ok::<(), Failure>(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
+            Ok::<(), AmqpError>(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
         };
 
         let Err(error) = committing.await else { return Ok(()) };
         let error = error.propagate_if_fatal()?;
         self.requeue(settlements);
-        Err(amqp_error(ROLLBACK, error.text))
+        Err(amqp_error(ROLLBACK, error.description))
     }
 }

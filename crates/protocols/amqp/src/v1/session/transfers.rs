@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use listeners::{PartialLoad, Reservation};
+use listeners::{PartialMessageMemory, TransactionMemory};
 
 use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
@@ -20,11 +20,9 @@ pub(super) struct OutgoingTransfer {
 #[derive(Clone)]
 pub(super) struct IncomingTransfer {
     pub handle: u32,
-    #[deprecated = "RN:pub:9261963:id:delivery_id"]
-    pub id: u32,
+    pub delivery_id: u32,
     pub is_settled: bool,
-    #[deprecated = "RN:pub:5261816:transaction:transaction_id"]
-    pub transaction: Option<u64>,
+    pub transaction_id: Option<u64>,
     /// The address of the message's link.
     pub address: Option<Arc<Address>>,
     pub(super) endpoint: Option<BrokerEndpoint>,
@@ -39,10 +37,9 @@ pub(super) enum BrokerEndpoint {
 
 /// A message whose last frame has not come yet.
 pub(super) struct PartialMessage {
-    #[deprecated = "RN:pub:950597:arrival:transfer"]
-    pub arrival: IncomingTransfer,
+    pub transfer: IncomingTransfer,
     pub payload: Vec<u8>,
-    pub memory: PartialLoad,
+    pub memory: PartialMessageMemory,
 }
 
 /// A message that the client has sent unsettled, and whose outcome waits for the publisher.
@@ -54,7 +51,7 @@ pub(super) struct PendingOutcome {
 pub(super) struct Transaction {
     pub(super) messages: Vec<(Arc<Address>, Vec<u8>)>,
     pub(super) settlements: Vec<Settlement>,
-    pub(super) memory: Reservation,
+    pub(super) memory: TransactionMemory,
     /// Why the transaction can only be rolled back.
     pub(super) rollback_reason: Option<String>,
 }

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use broker::error::PartitionError;
-use broker::{Broker, Image, NodeId, Partition, Service, Topic};
+use broker::{Broker, Image, NodeId, Partition, ServiceState, Topic};
 
 /// Whether consumers should fetch from the replica on `node`: it is in sync and undamaged, and its node is alive, healthy and not being drained. A drained node may stop at any moment.
 fn is_readable(image: &Image, topic: &Topic, partition_index: i32, node: NodeId) -> bool {
     let partition = image.topic_by_id(topic.id).and_then(|topic| topic.partition(partition_index));
     partition.is_some_and(|partition| partition.leader.is_some() && partition.isr.contains(&node))
         && image.is_alive(node)
-        && image.service(node) == Service::Serving
-        && image.ailing(node).is_empty()
+        && image.service_state(node) == ServiceState::Serving
+        && image.unwritable_directories(node).is_empty()
         && !image.is_damaged(node, topic.id, partition_index)
 }
 
@@ -24,10 +24,10 @@ pub(super) fn readable_follower(
     topic: &Topic,
     partition_index: i32,
 ) -> Result<Arc<Partition>, PartitionError> {
-    let can_serve = !broker.member().is_cut_off()
-        && is_readable(&broker.image(), topic, partition_index, broker.node());
+    let can_serve = !broker.local_node().is_cut_off_from_quorum()
+        && is_readable(&broker.image(), topic, partition_index, broker.node_id());
     match topic.replica(partition_index) {
-        Some(replica) if can_serve && !replica.is_retired() => Ok(replica),
+        Some(replica) if can_serve && !replica.is_stopped() => Ok(replica),
         Some(_) | None => Err(PartitionError::NotLeader),
     }
 }
@@ -44,7 +44,7 @@ pub(super) fn preferred_read_replica(
         image.broker(node).is_some_and(|registration| registration.rack.as_deref() == Some(rack))
     };
     let in_sync = &image.topic_by_id(topic.id)?.partition(partition_index)?.isr;
-    if is_in_rack(broker.node()) {
+    if is_in_rack(broker.node_id()) {
         return None;
     }
     in_sync

@@ -6,11 +6,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::error::{Download, PartitionError, ReadRefusal};
+use broker::error::{Download, PartitionError, PartitionReadError};
 use broker::limits::{COLD_READ_BYTES, FETCH_LOADED_BYTES_MAX};
-use broker::read::{Fetched, Isolation, check_epoch, read};
-use broker::sources::{FILTERED_BYTES_MAX, filter_sources};
-use broker::{Broker, NodeId, Partition, Region, TopicId, TopicRef, Wait};
+use broker::read::{FetchResult, Isolation, check_leader_epoch, read_for_consumer};
+use broker::sources::{FILTERED_READ_BYTES_MAX, remove_denied_dead_letters};
+use broker::{Broker, DiskWait, NodeId, Partition, Region, TopicId, TopicRef};
 use records::{LeaderEpoch, Offset};
 use smallvec::SmallVec;
 
@@ -24,7 +24,7 @@ const COPY_NS_PER_BYTE: u64 = 4;
 /// What a read attempt found for one partition.
 pub(super) struct PartitionFetch {
     pub(super) log: Option<Arc<Partition>>,
-    pub(super) fetched: Result<Fetched, ReadRefusal>,
+    pub(super) fetched: Result<FetchResult, PartitionReadError>,
     /// The batches, once they are loaded.
     pub(super) chunks: SmallVec<[Chunk; 1]>,
     /// The follower from which the consumer should read instead.
@@ -35,7 +35,7 @@ pub(super) struct PartitionFetch {
 
 impl PartitionFetch {
     /// The result for a partition that fails before its replica is found.
-    fn failed(error: ReadRefusal) -> PartitionFetch {
+    fn failed(error: PartitionReadError) -> PartitionFetch {
         PartitionFetch {
             log: None,
             fetched: Err(error),
@@ -70,7 +70,7 @@ impl ReadAttempt {
         broker: &Broker,
         plan: &FetchPlan,
         params: FetchParams,
-        disk_wait: Wait,
+        disk_wait: DiskWait,
     ) -> ReadAttempt {
         let mut attempt = ReadAttempt {
             partitions: Vec::with_capacity(plan.partitions.len()),
@@ -91,7 +91,7 @@ impl ReadAttempt {
             let bytes_used = if is_full { usize::MAX } else { attempt.bytes };
             attempt.must_respond_now |= is_full;
 
-            let started_at = (disk_wait == Wait::ForDisk).then(|| clock.monotonic());
+            let started_at = (disk_wait == DiskWait::Allowed).then(|| clock.monotonic());
             let result = read_partition(
                 broker,
                 requested,
@@ -104,7 +104,7 @@ impl ReadAttempt {
                 Ok(fetched) => {
                     attempt.bytes += fetched.slice.len();
                     attempt.bytes_available += fetched.bytes_available;
-                    attempt.can_grow |= !fetched.is_cut;
+                    attempt.can_grow |= !fetched.is_size_limited;
                     attempt.must_respond_now |=
                         fetched.in_older_segment || result.preferred_replica.is_some();
 
@@ -118,14 +118,14 @@ impl ReadAttempt {
                         let now = clock.monotonic();
                         let read_time = now.saturating_sub(started_at);
                         attempt.throttle_time +=
-                            log.storage().dir.budget().pause_after(bytes, read_time, now);
+                            log.storage().dir.disk_budget().pause_after(bytes, read_time, now);
                     }
                 }
-                Err(ReadRefusal::NotInMemory) => {
+                Err(PartitionReadError::NotInMemory) => {
                     attempt.needs_disk = true;
                     return attempt;
                 }
-                Err(ReadRefusal::Partition(error)) if error.is_unknown() => {
+                Err(PartitionReadError::Partition(error)) if error.is_unknown() => {
                     attempt.unknown_partitions += 1;
                 }
                 Err(_) => attempt.must_respond_now = true,
@@ -163,7 +163,7 @@ impl ReadAttempt {
         let pauses = self.partitions.iter().filter_map(|partition| {
             let bytes = partition.fetched.as_ref().ok()?.slice.len() as u64;
             let storage = partition.log.as_ref()?.storage();
-            let budget = storage.dir.budget();
+            let budget = storage.dir.disk_budget();
             let write_time = Duration::from_nanos(bytes * COPY_NS_PER_BYTE);
             budget.is_busy(now).then(|| budget.pause_after(bytes, write_time, now))
         });
@@ -173,8 +173,8 @@ impl ReadAttempt {
 
     /// Turns the located batches into chunks to send. File regions of up to `copy_bytes_max` bytes are copied, and larger ones are sent from the page cache.
     ///
-    /// With [`Wait::Never`], returns false if a region would need the disk. The read then has to be repeated, so that corruption is an error of its partition and does not close the connection.
-    pub(super) fn load_batches(&mut self, copy_max: usize, wait: Wait) -> bool {
+    /// With [`DiskWait::Never`], returns false if a region would need the disk. The read then has to be repeated, so that corruption is an error of its partition and does not close the connection.
+    pub(super) fn load_batches(&mut self, copy_max: usize, wait: DiskWait) -> bool {
         for result in &mut self.partitions {
             let Ok(fetched) = &result.fetched else { continue };
             let chunks =
@@ -187,7 +187,7 @@ impl ReadAttempt {
                     let topic = id.map_or("", |id| &id.topic);
                     let partition = id.map_or(-1, |id| id.index);
                     tracing::error!(topic, partition, %error, "cannot read a segment");
-                    result.fetched = Err(ReadRefusal::Storage(error.to_string()));
+                    result.fetched = Err(PartitionReadError::Storage(error.to_string()));
                 }
             }
         }
@@ -196,18 +196,18 @@ impl ReadAttempt {
 }
 
 /// Turns a region of a segment into a chunk to send: a copy if it is small or already a buffer, and otherwise a reference to the file. `None` if that would need the disk and the thread must not wait.
-fn load_region(region: &Region, copy_max: usize, wait: Wait) -> io::Result<Option<Chunk>> {
+fn load_region(region: &Region, copy_max: usize, wait: DiskWait) -> io::Result<Option<Chunk>> {
     // Only bytes count towards the memory budget.
     if region.len <= copy_max || region.is_buffer() {
         let bytes = match wait {
-            Wait::ForDisk => Some(region.load()?),
-            Wait::Never => region.load_in_memory()?,
+            DiskWait::Allowed => Some(region.load()?),
+            DiskWait::Never => region.load_in_memory()?,
         };
         return Ok(bytes.map(Chunk::Bytes));
     }
 
     // After a repeated read, the send queue deals with a region that has just left the page cache.
-    let is_usable = wait == Wait::ForDisk || region.is_sendable(COLD_READ_BYTES);
+    let is_usable = wait == DiskWait::Allowed || region.is_sendable(COLD_READ_BYTES);
     Ok(is_usable.then(|| Chunk::File(FileChunk::new(region.clone()))))
 }
 
@@ -227,7 +227,7 @@ fn find_serving_replica(
     rack: Option<&str>,
 ) -> Result<ServingReplica, PartitionError> {
     let topic = broker.topic(topic)?;
-    match topic.partition(partition_index) {
+    match topic.leader_partition(partition_index) {
         Ok(log) => {
             let preferred_replica = rack.and_then(|rack| {
                 follower_reads::preferred_read_replica(broker, &topic, partition_index, rack)
@@ -249,14 +249,14 @@ fn read_partition(
     rack: Option<&str>,
     params: FetchParams,
     bytes_used: usize,
-    wait: Wait,
+    wait: DiskWait,
 ) -> PartitionFetch {
     match requested.authorization_error {
         None => {}
         Some(wire::ErrorCode::UnknownTopicId) => {
             return PartitionFetch::failed(PartitionError::UnknownTopicId.into());
         }
-        Some(_) => return PartitionFetch::failed(ReadRefusal::Denied),
+        Some(_) => return PartitionFetch::failed(PartitionReadError::Denied),
     }
 
     let topic = params.topic_ref(&requested.topic);
@@ -271,7 +271,7 @@ fn read_partition(
     let bytes_left = params.bytes_max.saturating_sub(bytes_used);
     let bytes_max = usize::try_from(requested.bytes_max).unwrap_or_default().min(bytes_left);
     let bytes_max = if requested.dead_letter_filter.is_some() {
-        bytes_max.min(FILTERED_BYTES_MAX)
+        bytes_max.min(FILTERED_READ_BYTES_MAX)
     } else {
         bytes_max
     };
@@ -279,57 +279,70 @@ fn read_partition(
     let at_least_one = bytes_used == 0;
 
     let mut download = None;
-    let mut fetched = check_epoch(&log, client_epoch).map_err(ReadRefusal::from).and_then(|()| {
-        let offset = Offset(requested.fetch_offset);
-        // Redirect to the follower only for offsets in the local log. The leader serves all others itself.
-        if preferred_replica.is_some() {
-            if (log.local_start()..=log.high_watermark()).contains(&offset) {
-                log.note_read_elsewhere();
-                return Ok(Fetched::none_of(&log, offset));
+    let mut fetched =
+        check_leader_epoch(&log, client_epoch).map_err(PartitionReadError::from).and_then(|()| {
+            let offset = Offset(requested.fetch_offset);
+            // Redirect to the follower only for offsets in the local log. The leader serves all others itself.
+            if preferred_replica.is_some() {
+                if (log.local_start()..=log.high_watermark()).contains(&offset) {
+                    log.enable_follower_reads();
+                    return Ok(FetchResult::empty_for(&log, offset));
+                }
+                preferred_replica = None;
             }
-            preferred_replica = None;
-        }
 
-        let downloads = &broker.replicas().downloads;
-        match read(downloads, &log, offset, bytes_max, at_least_one, wait, params.isolation) {
-            // A consumer that does not wait would mistake an empty response below the log end for a gap. So it gets an error that
-            // it retries.
-            Err(read_error)
-                if !params.can_wait
-                    && (read_error.awaits_bucket()
-                        || matches!(read_error, ReadRefusal::Repairing)) =>
-            {
+            let downloads = &broker.replicas().downloads;
+            match read_for_consumer(
+                downloads,
+                &log,
+                offset,
+                bytes_max,
+                at_least_one,
+                wait,
+                params.isolation,
+            ) {
+                // A consumer that does not wait would mistake an empty response below the log end for a gap. So it gets an error that
+                // it retries.
                 Err(read_error)
+                    if !params.can_wait
+                        && (read_error.is_waiting_for_bucket()
+                            || matches!(read_error, PartitionReadError::Repairing)) =>
+                {
+                    Err(read_error)
+                }
+                // The consumer waits as for new records, and asks again.
+                Err(PartitionReadError::Repairing | PartitionReadError::BucketUnavailable(_)) => {
+                    Ok(FetchResult::empty_for(&log, offset))
+                }
+                Err(PartitionReadError::Downloading(pending)) => {
+                    download = Some(pending);
+                    Ok(FetchResult::empty_for(&log, offset))
+                }
+                // Only the leader may say that an offset is out of range or corrupt, so send the consumer there.
+                Err(PartitionReadError::OutOfRange { .. } | PartitionReadError::Damaged(_))
+                    if is_follower =>
+                {
+                    Err(PartitionError::NotLeader.into())
+                }
+                outcome => outcome,
             }
-            // The consumer waits as for new records, and asks again.
-            Err(ReadRefusal::Repairing | ReadRefusal::BucketAway(_)) => {
-                Ok(Fetched::none_of(&log, offset))
-            }
-            Err(ReadRefusal::Downloading(pending)) => {
-                download = Some(pending);
-                Ok(Fetched::none_of(&log, offset))
-            }
-            // Only the leader may say that an offset is out of range or corrupt, so send the consumer there.
-            Err(ReadRefusal::OutOfRange { .. } | ReadRefusal::Damaged(_)) if is_follower => {
-                Err(PartitionError::NotLeader.into())
-            }
-            outcome => outcome,
-        }
-    });
+        });
 
     // On a dead-letter topic, the principal may be allowed to read only the records from some source topics.
     if let Some(filter) = &requested.dead_letter_filter {
         fetched = fetched.and_then(|unfiltered| match wait {
             _ if unfiltered.slice.is_empty() => Ok(unfiltered),
             // Filtering takes too long for a thread that serves connections.
-            Wait::Never => Err(ReadRefusal::NotInMemory),
-            Wait::ForDisk => filter_sources(unfiltered, Offset(requested.fetch_offset), filter),
+            DiskWait::Never => Err(PartitionReadError::NotInMemory),
+            DiskWait::Allowed => {
+                remove_denied_dead_letters(unfiltered, Offset(requested.fetch_offset), filter)
+            }
         });
     }
 
     // The client may have reached this offset under a newer leader. "Out of range" would make it reset its position.
-    if matches!(fetched, Err(ReadRefusal::OutOfRange { asked: requested_offset, end, .. }) if requested_offset > end)
-        && broker.member().may_be_deposed()
+    if matches!(fetched, Err(PartitionReadError::OutOfRange { requested: requested_offset, end, .. }) if requested_offset > end)
+        && broker.local_node().may_have_lost_leadership()
     {
         fetched = Err(PartitionError::NotLeader.into());
     }
@@ -338,7 +351,7 @@ fn read_partition(
         && !params.skips_markers
     {
         // Old clients mistake transaction markers for records.
-        fetched.suit_old_client();
+        fetched.adapt_for_old_client();
     }
 
     PartitionFetch { log: Some(log), fetched, chunks: SmallVec::new(), preferred_replica, download }

@@ -1,6 +1,6 @@
 //! Decides whether batches are copied into a response, or sent from their file.
 
-use broker::{AnswerPart, Broker};
+use broker::{Broker, FollowerResponse};
 use smallvec::SmallVec;
 use wire::Records;
 
@@ -12,12 +12,12 @@ const COPY_BYTES_MAX: usize = 32 * 1024;
 
 /// The size up to which regions are copied into a response. Zero while memory is short.
 pub(crate) fn copy_bytes_max(broker: &Broker) -> usize {
-    if broker.budget().is_crowded() { 0 } else { COPY_BYTES_MAX }
+    if broker.budget().has_response_pressure() { 0 } else { COPY_BYTES_MAX }
 }
 
 /// The chunks to send for all batches of one partition in a response to a follower. Regions of up to `copy_bytes_max` bytes are copied if they are in memory. The send queue reads the others from their files.
 pub(crate) fn replication_chunks(
-    partition: &AnswerPart,
+    partition: &FollowerResponse,
     copy_max: usize,
 ) -> impl Iterator<Item = Chunk> {
     partition.outcome.iter().flat_map(|records| &records.slice.regions).map(move |region| {
@@ -46,5 +46,5 @@ pub(super) fn to_records_field(
             }
         });
     }
-    Some(Records::external(pieces))
+    Some(Records::from_pieces(pieces))
 }

@@ -1,6 +1,6 @@
 //! The response for a partition whose batches are not stored.
 
-use broker::AppendRefusal;
+use broker::PartitionAppendError;
 use wire::messages::produce::{
     BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse,
 };
@@ -11,7 +11,7 @@ use crate::errors::{HasErrorCode, invalid_records, to_error_message};
 /// The response for batches that the log has rejected, with a message and the invalid records (KIP-467).
 pub(super) fn append_error_response(
     data: &PartitionProduceData,
-    error: &AppendRefusal,
+    error: &PartitionAppendError,
 ) -> PartitionProduceResponse {
     tracing::debug!(partition = data.index, error = %error, "records refused");
     PartitionProduceResponse {

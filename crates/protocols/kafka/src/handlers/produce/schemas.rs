@@ -1,7 +1,7 @@
 //! Schema validation in a produce request: on a topic that demands schemas, records must have schema ids of the topic's subject.
 
-use broker::schema_gate::SchemaRefusal;
-use broker::{AppendRefusal, Broker};
+use broker::schema_gate::SchemaCheckError;
+use broker::{Broker, PartitionAppendError};
 use wire::ErrorCode;
 use wire::messages::produce::{PartitionProduceResponse, ProduceRequest};
 
@@ -40,7 +40,7 @@ pub(super) fn unverified_partitions(
         for (partition_index, partition_data) in data.partition_data.iter().enumerate() {
             if !replicas
                 .schema_gate
-                .knows(&topic, partition_data.records.as_deref().unwrap_or_default())
+                .passes_from_cache(&topic, partition_data.records.as_deref().unwrap_or_default())
             {
                 positions.push(RequestPosition { topic: topic_index, partition: partition_index });
             }
@@ -69,21 +69,21 @@ pub(super) async fn verify_schema_ids(
         let batches = partition_data.records.as_deref().unwrap_or_default();
         let outcome = if !is_registry_down {
             validator.check(&topic, batches).await
-        } else if validator.knows(&topic, batches) {
+        } else if validator.passes_from_cache(&topic, batches) {
             Ok(())
         } else {
-            Err(SchemaRefusal::Unknown)
+            Err(SchemaCheckError::RegistryUnavailable)
         };
 
         match outcome {
             Ok(()) => {}
-            Err(SchemaRefusal::Refused(error)) => {
+            Err(SchemaCheckError::Rejected(error)) => {
                 errors.push((
                     position,
-                    append_error_response(partition_data, &AppendRefusal::from(error)),
+                    append_error_response(partition_data, &PartitionAppendError::from(error)),
                 ));
             }
-            Err(SchemaRefusal::Unknown) => {
+            Err(SchemaCheckError::RegistryUnavailable) => {
                 is_registry_down = true;
                 // Clients retry this without looking for another leader.
                 errors.push((

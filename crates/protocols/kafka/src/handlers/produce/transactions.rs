@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use broker::transactions::{Admission, Participant, Producer};
-use broker::{Broker, NotInTransaction, Partition};
+use broker::transactions::{Producer, TransactionVerification, TransactionalProducer};
+use broker::{Broker, Partition, VerificationError};
 use records::BatchHeader;
 use smallvec::SmallVec;
 use wire::ErrorCode;
@@ -26,18 +26,23 @@ const ABORTABLE_SINCE: i16 = 11;
 
 /// The partitions of a Produce request that the coordinator has to add to the transaction, or verify as part of it.
 pub(super) struct TransactionEnrollment {
-    participant: Participant,
+    participant: TransactionalProducer,
     version: i16,
     partitions: Vec<(RequestPosition, Arc<Partition>)>,
 }
 
 /// The coordinator's decision for each partition that it was asked about. Other partitions need no admission.
 #[derive(Default)]
-pub(super) struct Admissions(SmallVec<[(RequestPosition, Result<Admission, ErrorCode>); 1]>);
+pub(super) struct Admissions(
+    SmallVec<[(RequestPosition, Result<TransactionVerification, ErrorCode>); 1]>,
+);
 
 impl Admissions {
     /// The admission to append with at `position`, or the error for that partition.
-    pub(super) fn get(&self, position: RequestPosition) -> Result<Admission, ErrorCode> {
+    pub(super) fn get(
+        &self,
+        position: RequestPosition,
+    ) -> Result<TransactionVerification, ErrorCode> {
         let entry = self.0.iter().find(|(entry_position, _)| *entry_position == position);
         entry.map_or(Ok(None), |(_, outcome)| *outcome)
     }
@@ -79,7 +84,7 @@ impl TransactionEnrollment {
 
                 // Skip unknown topics and partitions: the append reports their errors.
                 let Ok(topic) = topic else { continue };
-                let Ok(partition) = topic.partition(partition_data.index) else { continue };
+                let Ok(partition) = topic.leader_partition(partition_data.index) else { continue };
                 if !server.broker.transactions().is_transaction_open(&partition, producer) {
                     let position =
                         RequestPosition { topic: topic_index, partition: partition_index };
@@ -96,7 +101,7 @@ impl TransactionEnrollment {
             return Ok(None);
         }
 
-        let participant = Participant {
+        let participant = TransactionalProducer {
             transactional_id: transactional_id.to_string(),
             producer,
             version: if context.version >= IMPLICIT_ADD_SINCE {
@@ -121,20 +126,20 @@ impl TransactionEnrollment {
 }
 
 /// The error for a partition that could not join the transaction, as a Produce of this version reports it.
-fn to_produce_error(error: NotInTransaction, version: i16) -> ErrorCode {
+fn to_produce_error(error: VerificationError, version: i16) -> ErrorCode {
     match error {
-        NotInTransaction::Concurrent if version >= IMPLICIT_ADD_SINCE => {
+        VerificationError::Concurrent if version >= IMPLICIT_ADD_SINCE => {
             ErrorCode::ConcurrentTransactions
         }
         // As in Kafka, an error that older clients retry without looking for another leader.
-        NotInTransaction::Concurrent | NotInTransaction::Unavailable => {
+        VerificationError::Concurrent | VerificationError::Unavailable => {
             ErrorCode::NotEnoughReplicas
         }
-        NotInTransaction::Missing if version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
-        NotInTransaction::Missing | NotInTransaction::InvalidState | NotInTransaction::Refused => {
-            ErrorCode::InvalidTxnState
-        }
-        NotInTransaction::Fenced => ErrorCode::InvalidProducerEpoch,
-        NotInTransaction::InvalidMapping => ErrorCode::InvalidProducerIdMapping,
+        VerificationError::Missing if version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
+        VerificationError::Missing
+        | VerificationError::InvalidState
+        | VerificationError::Refused => ErrorCode::InvalidTxnState,
+        VerificationError::Fenced => ErrorCode::InvalidProducerEpoch,
+        VerificationError::InvalidMapping => ErrorCode::InvalidProducerIdMapping,
     }
 }

@@ -75,6 +75,6 @@ async fn the_state_topic_is_pruned_and_keeps_the_state() {
     }
 
     let topic = bench.node.broker.topic(TopicRef::Name(SHARE_STATE_TOPIC)).expect("the topic");
-    eventually("pruned", async || topic.partitions()[0].log_start().0 > 20).await;
+    eventually("pruned", async || topic.local_partitions()[0].log_start().0 > 20).await;
     bench.crash().await.reaches(16_000).await;
 }

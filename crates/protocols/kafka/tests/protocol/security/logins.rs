@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine;
-use broker::access::{Change, Hash, Secret, UserId};
-use broker::config::{BrokerConfig, FrontEnd, Settings, Store, TlsSettings};
+use broker::access::{PolicyChange, ScramHash, Secret, UserId};
+use broker::config::{BrokerConfig, FrontEnd, KeyStoreSource, Settings, TlsSettings};
 use broker::security::limits::{
     LOGIN_REQUEST_BYTES_MAX, LOGIN_REQUESTS_MAX, LOGIN_WITHIN, STRANGERS_PER_ADDRESS_MAX,
 };
-use broker::security::{Authority, Entrance, Folder, Guard, dial_with_tls};
+use broker::security::{CertificateAuthority, Entrance, SecurityDir, SecurityGuard, dial_with_tls};
 use env::Env;
 use env::clock::timeout;
 use wire::ErrorCode;
@@ -34,32 +34,39 @@ impl Node {
     async fn connect_from(&self, env: &Env) -> Client {
         let mut client = self.connect().await;
         client.stream =
-            env.net.shake_hands(client.stream, "localhost:1").await.expect("a handshake");
+            env.net.run_handshake(client.stream, "localhost:1").await.expect("a handshake");
         client
     }
 
     async fn connect_with_tls(&self, keys: Option<Secret>) -> Client {
-        let trust = Some(Store::File(Folder::of(Path::new("/data")).trusted(), Secret::default()));
-        let settings = TlsSettings { trust, keys: keys.map(Store::Text), ..TlsSettings::default() };
+        let trust = Some(KeyStoreSource::File(
+            SecurityDir::in_data_dir(Path::new("/data")).trusted_cas_file(),
+            Secret::default(),
+        ));
+        let settings = TlsSettings {
+            truststore: trust,
+            keystore: keys.map(KeyStoreSource::Text),
+            ..TlsSettings::default()
+        };
         self.connect_from(&dial_with_tls(&self.sim.env(), &settings).expect("keys")).await
     }
 
-    fn authority(&self) -> Authority {
-        Authority::load(&self.sim.env(), &Folder::of(Path::new("/data")))
+    fn authority(&self) -> CertificateAuthority {
+        CertificateAuthority::load(&self.sim.env(), &SecurityDir::in_data_dir(Path::new("/data")))
             .ok()
             .flatten()
             .expect("an authority")
     }
 
     /// The guard of another node on the same machine.
-    async fn other_guard(&self, flags: &[&str]) -> Result<std::sync::Arc<Guard>, String> {
+    async fn other_guard(&self, flags: &[&str]) -> Result<std::sync::Arc<SecurityGuard>, String> {
         let mut settings = Settings::new();
         [&[WITH_TLS, "log.dirs=/other"], flags]
             .concat()
             .iter()
             .for_each(|it| settings.set_flag(it).expect("a setting"));
         let config = BrokerConfig::from_settings(settings).expect("settings");
-        Guard::open(&self.sim.env(), &config).await.map_err(|error| error.to_string())
+        SecurityGuard::open(&self.sim.env(), &config).await.map_err(|error| error.to_string())
     }
 }
 
@@ -136,8 +143,12 @@ async fn a_login_ends_with_its_time_or_its_user_and_can_be_renewed() {
     assert!(renewing.is_served().await && !lazy.is_served().await);
 
     node.change(
-        Hash::ALL
-            .map(|hash| Change::SetCredential { user: "app".to_owned(), hash, credential: None })
+        ScramHash::ALL
+            .map(|hash| PolicyChange::SetCredential {
+                user: "app".to_owned(),
+                hash,
+                credential: None,
+            })
             .into(),
     )
     .await;
@@ -180,10 +191,12 @@ async fn a_token_logs_in_as_its_owner_until_it_is_ended() {
 /// A request can pass its permission check, and reach the controller after the end of its login.
 #[tokio::test]
 async fn a_request_that_is_overtaken_by_the_end_of_its_login_changes_nothing() {
-    let removal = |hash| Change::SetCredential { user: "app".to_owned(), hash, credential: None };
-    let deletion = Hash::ALL.map(removal).to_vec();
-    let recreation = [deletion.clone(), Change::password("app", PASSWORD, b"salt")].concat();
-    let disconnection = vec![Change::EndLogins("app".to_owned(), 1)];
+    let removal =
+        |hash| PolicyChange::SetCredential { user: "app".to_owned(), hash, credential: None };
+    let deletion = ScramHash::ALL.map(removal).to_vec();
+    let recreation =
+        [deletion.clone(), PolicyChange::set_password("app", PASSWORD, b"salt")].concat();
+    let disconnection = vec![PolicyChange::EndLogins("app".to_owned(), 1)];
 
     for ending in [deletion, recreation, disconnection] {
         let node = Node::secured(&[]).await;
@@ -194,11 +207,15 @@ async fn a_request_that_is_overtaken_by_the_end_of_its_login_changes_nothing() {
         let (token, _) =
             accounts.create_token(&app, "User:app".to_owned(), Vec::new(), None).await.unwrap();
 
-        let ended = accounts.change_policy(&guard.own_node(), ending.clone()).await.unwrap();
+        let ended =
+            accounts.change_policy(&guard.local_node_caller(), ending.clone()).await.unwrap();
         assert!(ended.iter().all(Result::is_ok), "{ended:?}");
         let before = guard.policy();
 
-        let late = [vec![Change::AddToken(token)], Change::password("app", "mine", b"salt")];
+        let late = [
+            vec![PolicyChange::AddToken(token)],
+            PolicyChange::set_password("app", "mine", b"salt"),
+        ];
         let results = accounts.change_policy(&app, late.concat()).await.unwrap();
         assert!(results.iter().all(Result::is_err), "{results:?} after {ending:?}");
         assert_eq!(guard.policy(), before);
@@ -249,16 +266,17 @@ async fn a_certificate_names_the_user_if_it_is_ours_and_valid() {
     let fetched = admin.call(12, &fetch_request("t", 0, 0)).await;
     assert!(values(fetched.responses[0].partitions[0].records.as_ref()) == [large]);
 
-    let foreign = Authority::create(&env).unwrap().issue_for_client(&env, "admin", 9).ok();
+    let foreign =
+        CertificateAuthority::create(&env).unwrap().issue_for_client(&env, "admin", 9).ok();
     node.sim.clock.advance(Duration::from_secs(2 * 86_400));
     for (what, keys) in [("none", None), ("foreign", foreign), ("expired", own)] {
         assert!(!node.connect_with_tls(keys).await.is_served().await, "{what}");
     }
 }
 
-fn deletion(node: &Node, user: &str) -> Vec<Change> {
+fn deletion(node: &Node, user: &str) -> Vec<PolicyChange> {
     let at_ms = node.sim.env().clock.wall_ms();
-    vec![Change::DeleteUser { user: user.to_owned(), at_ms, successor: UserId(1) }]
+    vec![PolicyChange::DeleteUser { user: user.to_owned(), at_ms, successor: UserId(1) }]
 }
 
 #[tokio::test]
@@ -269,7 +287,10 @@ async fn a_deletion_closes_the_connection_of_a_certificate() {
     let mut idle = node.connect_with_tls(old.clone()).await;
     assert!(idle.is_served().await);
 
-    node.change([deletion(&node, "app"), Change::password("app", PASSWORD, b"new")].concat()).await;
+    node.change(
+        [deletion(&node, "app"), PolicyChange::set_password("app", PASSWORD, b"new")].concat(),
+    )
+    .await;
     idle.expect_closed("after the deletion").await;
     assert!(!node.connect_with_tls(old).await.is_served().await);
 
@@ -292,17 +313,18 @@ async fn a_deletion_ends_an_entry_in_the_jaas_settings() {
     idle.expect_closed("after the deletion").await;
     assert!(log_in("listed").await.is_none());
 
-    node.change(Change::password("old", PASSWORD, b"salt")).await;
+    node.change(PolicyChange::set_password("old", PASSWORD, b"salt")).await;
     assert!(log_in("listed").await.is_none() && log_in(PASSWORD).await.is_some());
 }
 
 #[tokio::test]
 async fn the_last_administrator_keeps_both_credentials() {
     let node = Node::secured(&[]).await;
-    let deletions = Hash::ALL.map(|hash| alter_user_scram_credentials::ScramCredentialDeletion {
-        name: "admin".into(),
-        mechanism: hash as i8,
-    });
+    let deletions =
+        ScramHash::ALL.map(|hash| alter_user_scram_credentials::ScramCredentialDeletion {
+            name: "admin".into(),
+            mechanism: hash as i8,
+        });
     let request =
         AlterUserScramCredentialsRequest { deletions: deletions.into(), ..Default::default() };
 
@@ -317,15 +339,15 @@ async fn the_last_administrator_keeps_both_credentials() {
 async fn a_token_ends_with_the_authority_of_the_certificate_that_asked_for_it() {
     let node = Node::secured(&WITH_CERTIFICATES).await;
     let (env, guard) = (node.sim.env(), node.broker.guard());
-    let folder = Folder::of(Path::new("/data"));
+    let folder = SecurityDir::in_data_dir(Path::new("/data"));
     let old = node.authority();
-    let new = Authority::create(&env).unwrap();
-    let put_in_force = |authority: Authority| {
+    let new = CertificateAuthority::create(&env).unwrap();
+    let put_in_force = |authority: CertificateAuthority| {
         authority.save(&env, &folder).unwrap();
-        guard.settle("localhost:1").unwrap();
+        guard.write_security_dir("localhost:1").unwrap();
     };
 
-    put_in_force(new.trusting(&old));
+    put_in_force(new.with_trust_of(&old));
     let mut ids = Vec::new();
     for authority in [&old, &new] {
         let mut client =
@@ -336,7 +358,7 @@ async fn a_token_ends_with_the_authority_of_the_certificate_that_asked_for_it() 
     let valid = || Vec::from_iter(ids.iter().map(|id| guard.trusts_token(&policy.tokens()[&**id])));
     assert_eq!(valid(), [true, true]);
 
-    put_in_force(new.alone());
+    put_in_force(new.without_other_trust());
     assert_eq!(valid(), [false, true]);
 }
 
@@ -349,7 +371,7 @@ async fn a_revocation_ends_the_tokens_whose_secrets_the_key_could_know() {
     .await;
     let guard = node.broker.guard();
     let accounts = node.broker.accounts();
-    let operator = guard.own_node();
+    let operator = guard.local_node_caller();
     let owners = || {
         let policy = guard.policy();
         let mut names: Vec<_> = policy.tokens().values().map(|it| it.owner.clone()).collect();
@@ -409,7 +431,7 @@ async fn a_revocation_goes_on_after_it_has_ended_the_callers_own_login() {
     let mut admin = node.connect_as("admin").await;
     assert_eq!(admin.call(2, &CreateDelegationTokenRequest::default()).await.error_code, 0);
 
-    let disconnection = vec![Change::EndLogins("app".to_owned(), 1)];
+    let disconnection = vec![PolicyChange::EndLogins("app".to_owned(), 1)];
     assert_eq!(accounts.change_policy(&app, disconnection).await.unwrap(), [Ok(())]);
 
     accounts.revoke_key(&app, "0".repeat(32), String::new()).await.unwrap().unwrap();
@@ -428,8 +450,11 @@ async fn only_a_valid_token_makes_a_node() {
         )
     };
     let joined = node.other_guard(&[&token(1)]).await.unwrap();
-    let response =
-        node.connect_from(&joined.env_of_node()).await.call(0, &EnvelopeRequest::default()).await;
+    let response = node
+        .connect_from(&joined.inter_broker_env())
+        .await
+        .call(0, &EnvelopeRequest::default())
+        .await;
     assert_eq!(response.error_code, ErrorCode::UnsupportedVersion.number(), "the node has read it");
 
     let valid = token(1);
@@ -446,7 +471,7 @@ async fn only_a_valid_token_makes_a_node() {
     );
     let posing =
         node.other_guard(&[&keys, "ssl.truststore.location=/data/security/ca.pem"]).await.unwrap();
-    assert!(!node.connect_from(&posing.env_of_node()).await.is_served().await);
+    assert!(!node.connect_from(&posing.inter_broker_env()).await.is_served().await);
     assert!(node.audit_log().contains("login_failed"));
 }
 
@@ -493,7 +518,7 @@ async fn only_a_node_of_the_cluster_opens_a_stream() {
     let response = node.connect_with_tls(keys).await.call(0, &hello).await;
     assert_eq!(response.error_code, ErrorCode::ClusterAuthorizationFailed.number());
 
-    let mut peer = node.connect_from(&node.broker.guard().env_of_node()).await;
+    let mut peer = node.connect_from(&node.broker.guard().inter_broker_env()).await;
     let response = peer.call(0, &hello).await;
     assert_eq!(response.error_code, ErrorCode::StaleBrokerEpoch.number(), "node 2 is no member");
 }

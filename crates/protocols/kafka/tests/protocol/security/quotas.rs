@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use broker::access::{Change, Entity, QuotaKind, Rate};
+use broker::access::{PolicyChange, QuotaEntity, QuotaKind, Rate};
 use env::clock::timeout;
 use wire::messages::create_topics::CreatableTopic;
 use wire::messages::{ApiVersionsRequest, CreateTopicsRequest};
@@ -11,8 +11,8 @@ use wire::{ErrorCode, Value};
 use crate::node::{Node, batch, fetch_request, produce_request, values};
 
 async fn limit(node: &Node, whom: (&str, Option<&str>), kind: QuotaKind, rate: f64) {
-    let entity = Entity::from_parts([whom]).expect("an entity");
-    node.change(vec![Change::SetQuota { entity, kind, rate: Some(Rate::new(rate)) }]).await;
+    let entity = QuotaEntity::from_parts([whom]).expect("an entity");
+    node.change(vec![PolicyChange::SetQuota { entity, kind, rate: Some(Rate::new(rate)) }]).await;
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use records::stamps::{AMQP_PROPERTIES, AUTHOR, DEAD_LETTER_SOURCES};
+use records::stamps::{AMQP_PROPERTIES, AUTHOR_HEADER, DEAD_LETTER_SOURCES};
 use records::{BatchBuilder, Codec, Timestamp};
 use wire::ErrorCode;
 use wire::messages::fetch::{FetchRequest, PartitionData};
@@ -101,7 +101,7 @@ async fn a_delayed_record_waits_while_its_author_is_denied() {
 
     // The author does not count against the topic's limit, and a client cannot choose it.
     let as_admin = [&b"127.0.0.1"[..], b"User:admin", b"t"].join(&0);
-    let posing: Headers<'_> = &[("walser-deliver-after", b"1000"), (AUTHOR, &as_admin)];
+    let posing: Headers<'_> = &[("walser-deliver-after", b"1000"), (AUTHOR_HEADER, &as_admin)];
     let delayed: Headers<'_> = &[("walser-deliver-after", b"1000")];
     let full = batch(Codec::None, &[("of app", posing), ("of app", delayed), ("of app", delayed)]);
     let limit = full.len().to_string();
@@ -124,7 +124,7 @@ async fn a_denial_hides_only_the_dead_letters_from_its_topic() {
     let mut admin = node.connect_as("admin").await;
     let mut app = node.connect_as("app").await;
     admin.create("dlq.all", 1).await;
-    node.broker.member().protect_copies("pay", "dlq.all").await.expect("a quorum");
+    node.broker.local_node().protect_copies("pay", "dlq.all").await.expect("a quorum");
 
     let of_pay: (&str, Headers<'_>) = ("secret", &[(DEAD_LETTER_SOURCES, b"pay")]);
     let mixed: [(&str, Headers<'_>); 5] = [
@@ -150,7 +150,8 @@ async fn a_denial_hides_only_the_dead_letters_from_its_topic() {
 
     let denied = ErrorCode::TopicAuthorizationFailed.number();
     node.set_rules(&["read topic dlq.all", "-read topic pay", "all cluster"]).await;
-    let as_mirror = FetchRequest { isolation_level: broker::read::STORED_LEVEL, ..request.clone() };
+    let as_mirror =
+        FetchRequest { isolation_level: broker::read::STORED_ISOLATION_LEVEL, ..request.clone() };
     assert_eq!(fetch(&mut app, &as_mirror).await.error_code, denied);
     node.set_rules(&["-read topic pay"]).await;
     assert_eq!(fetch(&mut app, &request).await.error_code, denied);

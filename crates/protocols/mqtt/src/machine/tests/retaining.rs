@@ -31,13 +31,14 @@ impl Lab {
         let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
         let kept =
             RetainedMessage { partition, offset: 0, timestamp, message, topic: Some("t".into()) };
-        let kept = Retainable { shard: 0, kept, now_ms };
-        let records = [ScannedRecord { offset: 0, name: "a".into(), kept: Some(Box::new(kept)) }];
+        let kept = Retainable { shard: 0, retained: kept, now_ms };
+        let records =
+            [ScannedRecord { offset: 0, name: "a".into(), retainable: Some(Box::new(kept)) }];
         self.step(|shard, changes| {
-            if shard.scanned(partition).is_none() {
-                shard.start(partition, 0, changes);
+            if shard.next_scan_offset(partition).is_none() {
+                shard.start_scan(partition, 0, changes);
             }
-            shard.absorb(partition, &(0..1), &records, 0, limits, changes)
+            shard.apply_records(partition, &(0..1), &records, 0, limits, changes)
         });
     }
 }
@@ -73,10 +74,14 @@ fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
     lab.step(|shard, changes| shard.rewind(PARTITION, 0, 1, changes));
     lab.fail_over();
 
-    let sent = postcard::to_stdvec(&lab.ask(Request::after(Vec::new())).sourced()).unwrap();
+    let sent =
+        postcard::to_stdvec(&lab.ask(Request::wait_for_scan(Vec::new())).with_source_topics())
+            .unwrap();
     assert!(matches!(postcard::from_bytes(&sent).unwrap(), Reply::Page(_)));
-    let sent = postcard::to_stdvec(&lab.ask(Request::Branches(String::new())).sourced()).unwrap();
-    let Reply::Branches(found, _) = postcard::from_bytes::<Reply>(&sent).unwrap().plain() else {
+    let sent = postcard::to_stdvec(&lab.ask(Request::Branches(String::new())).with_source_topics())
+        .unwrap();
+    let Reply::Branches(found, _) = postcard::from_bytes::<Reply>(&sent).unwrap().unwrap_envelope()
+    else {
         panic!("no branches")
     };
     assert_eq!(found[0].kept.as_ref().unwrap().0.topic.as_deref(), Some("t"));

@@ -1,15 +1,15 @@
 //! Decides what an actor does next, and ends calls and activations.
 
 use subjects::service::Keyed;
-use subjects::{Owned, Peer, headers};
+use subjects::{OwnedMessage, Peer, headers};
 
-use super::{Figures, Shard};
+use super::{ActorShard, ServiceStats};
 use crate::actor::{Activation, Actor, QueuedCall, RunningWork, Work};
 use crate::limits::{IN_LINE_MS, RETRY_MS, SUSPECT_MS};
 use crate::quotas::quota_user;
 use crate::response::{CallError, ensure};
 use crate::store::{Reminder, Reply};
-use crate::turn::{Call, Dispatch, Effect, Effects, Id, Ticket, Turn};
+use crate::turn::{ActorId, Call, Dispatch, Effect, Effects, Ticket, Turn};
 
 /// How a call has ended, for the stats of its service.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,13 +18,13 @@ enum CallOutcome {
     Failed,
 }
 
-impl Shard {
+impl ActorShard {
     /// Advances an actor after any change, and puts it back into the table. Fails the calls that have waited too long, starts the next call or reminder if nothing runs, and deactivates the actor if it is idle.
-    pub(super) fn advance_actor(&mut self, id: Id, mut actor: Actor, turn: &mut Turn<'_>) {
-        let options = turn.world.service(id.service());
+    pub(super) fn advance_actor(&mut self, id: ActorId, mut actor: Actor, turn: &mut Turn<'_>) {
+        let options = turn.registry.service_options(id.service());
         let is_expired = |queued: &mut QueuedCall| {
             options.is_none_or(|options| {
-                queued.since_ms.saturating_add_unsigned(options.timeout_ms) < turn.now_ms
+                queued.queued_at_ms.saturating_add_unsigned(options.timeout_ms) < turn.now_ms
             })
         };
         for expired in Vec::from_iter(std::iter::from_fn(|| actor.mailbox.pop_front_if(is_expired)))
@@ -50,8 +50,10 @@ impl Shard {
             }
         }
 
-        if actor.running.is_none() && (actor.idle_ms <= turn.now_ms || actor.is_orphan) {
-            actor.suspect = None;
+        if actor.running.is_none()
+            && (actor.idle_deadline_ms <= turn.now_ms || actor.has_lost_session)
+        {
+            actor.avoided_worker = None;
             self.deactivate(&id, &mut actor, &mut turn.effects);
         }
         self.put_actor_back(id, actor, turn);
@@ -59,13 +61,8 @@ impl Shard {
 
     /// Frees the slot of a finished reminder in its worker's concurrency window. It does nothing for a call.
     pub(super) fn release_window_slot(&mut self, running: &RunningWork, now_ms: i64) {
-        if let RunningWork {
-            work: Work::Reminder(_),
-            worker,
-            since_ms: started_at_ms,
-            until_ms: deadline_ms,
-            ..
-        } = *running
+        if let RunningWork { work: Work::Reminder(_), worker, started_at_ms, deadline_ms, .. } =
+            *running
         {
             self.reminder_windows.record_completion(
                 worker,
@@ -83,17 +80,17 @@ impl Shard {
     }
 
     /// Ends the delay of a reminder that has waited for a free slot at a worker, so that it can start.
-    pub(super) fn resume_reminder(&mut self, id: &Id, reminder: &str, turn: &mut Turn<'_>) {
+    pub(super) fn resume_reminder(&mut self, id: &ActorId, reminder: &str, turn: &mut Turn<'_>) {
         if let Some((id, mut actor)) = self.actors.remove_entry(id) {
-            actor.retries.retain(|(name, _)| name != reminder);
+            actor.reminder_retries.retain(|(name, _)| name != reminder);
             self.advance_actor(id, actor, turn);
         }
     }
 
     /// Chooses an actor's next work: the first call of its mailbox or a due reminder, whichever has waited longer.
-    fn next_work(&self, id: &Id, actor: &mut Actor, turn: &Turn<'_>) -> Option<Work> {
+    fn next_work(&self, id: &ActorId, actor: &mut Actor, turn: &Turn<'_>) -> Option<Work> {
         let oldest_call_ms =
-            actor.mailbox.front().map_or(turn.now_ms + 1, |queued| queued.since_ms);
+            actor.mailbox.front().map_or(turn.now_ms + 1, |queued| queued.queued_at_ms);
         match self.next_reminder(id, actor, turn).filter(|(due_ms, _)| *due_ms < oldest_call_ms) {
             Some((_, reminder)) => Some(Work::Reminder(reminder.clone())),
             None => actor.mailbox.pop_front().map(Work::Call),
@@ -101,10 +98,15 @@ impl Shard {
     }
 
     /// Returns the actor's earliest reminder (a stored timer). Its due time is converted from the wall clock to the monotonic `turn.now_ms`, and includes any delay for a retry.
-    fn next_reminder(&self, id: &Id, actor: &Actor, turn: &Turn<'_>) -> Option<(i64, &Reminder)> {
+    fn next_reminder(
+        &self,
+        id: &ActorId,
+        actor: &Actor,
+        turn: &Turn<'_>,
+    ) -> Option<(i64, &Reminder)> {
         let due_ms = |reminder: &Reminder| {
             let retry_ms = actor
-                .retries
+                .reminder_retries
                 .iter()
                 .find(|(name, _)| *name == reminder.name)
                 .map_or(i64::MIN, |(_, retry_ms)| *retry_ms);
@@ -124,7 +126,7 @@ impl Shard {
     /// A repeated call gets its stored reply instead, and a reminder is delayed if the worker already runs as many as its window allows.
     fn start_work(
         &mut self,
-        id: &Id,
+        id: &ActorId,
         actor: &mut Actor,
         work: Work,
         options: Keyed,
@@ -151,7 +153,9 @@ impl Shard {
         }
 
         let current_worker = actor.activation.map(|activation| activation.worker);
-        let Some(worker) = turn.world.worker(work.subject(), current_worker, actor.suspect) else {
+        let Some(worker) =
+            turn.registry.choose_worker(work.subject(), current_worker, actor.avoided_worker)
+        else {
             return self.fail_work(
                 id,
                 actor,
@@ -175,7 +179,7 @@ impl Shard {
 
         // A ticket identifies this delivery. Its number follows the clock, so that it keeps rising if the shard is reloaded within a leader epoch.
         self.last_sequence = (self.last_sequence + 1).max(turn.wall_ms.saturating_mul(1_000));
-        let ticket = Ticket { term: turn.term, number: self.last_sequence };
+        let ticket = Ticket { leader_epoch: turn.leader_epoch, sequence: self.last_sequence };
         let activation =
             *actor.activation.get_or_insert(Activation { worker, epoch: ticket, is_durable });
         // The first ticket of an activation is its epoch, so this activation is new.
@@ -192,20 +196,20 @@ impl Shard {
             work,
             ticket,
             worker,
-            since_ms: turn.now_ms,
-            until_ms: deadline_ms,
+            started_at_ms: turn.now_ms,
+            deadline_ms,
         }));
         self.actor_by_ticket.insert(ticket, id.clone());
     }
 
     /// Returns an actor to the table, and updates its timer and the index of actors by connection. An actor without running work, activation or reminder is dropped.
-    pub(super) fn put_actor_back(&mut self, id: Id, mut actor: Actor, turn: &Turn<'_>) {
+    pub(super) fn put_actor_back(&mut self, id: ActorId, mut actor: Actor, turn: &Turn<'_>) {
         let due_ms = match &actor.running {
-            Some(running) => Some(running.until_ms),
+            Some(running) => Some(running.deadline_ms),
             None => {
                 let reminder_ms = self.next_reminder(&id, &actor, turn).map(|(due_ms, _)| due_ms);
-                (actor.activation.is_some() || actor.suspect.is_some())
-                    .then_some(actor.idle_ms)
+                (actor.activation.is_some() || actor.avoided_worker.is_some())
+                    .then_some(actor.idle_deadline_ms)
                     .into_iter()
                     .chain(reminder_ms)
                     .min()
@@ -214,7 +218,7 @@ impl Shard {
 
         // A timer that is too early stays, so that most calls do not touch the timers.
         if due_ms.is_none_or(|due_ms| actor.timer_ms.is_none_or(|timer_ms| timer_ms > due_ms)) {
-            self.timers.change(&id, std::mem::replace(&mut actor.timer_ms, due_ms), due_ms);
+            self.timers.reschedule(&id, std::mem::replace(&mut actor.timer_ms, due_ms), due_ms);
         }
         if actor.mailbox.is_empty() {
             actor.mailbox.shrink_to_fit();
@@ -224,12 +228,12 @@ impl Shard {
         let connections = [actor.activation.map(|activation| activation.worker), session];
         self.update_connection_index(
             &id,
-            std::mem::replace(&mut actor.indexed, connections),
+            std::mem::replace(&mut actor.indexed_connections, connections),
             connections,
         );
         if due_ms.is_some() {
             self.actors.insert(id, actor);
-        } else if let Some(creator) = &actor.founder {
+        } else if let Some(creator) = &actor.creator {
             self.actors_per_creator.remove(quota_user(creator), 1);
         }
     }
@@ -237,7 +241,7 @@ impl Shard {
     /// Moves an actor in the index by connection, from the worker and session in `before` to those in `after`.
     fn update_connection_index(
         &mut self,
-        id: &Id,
+        id: &ActorId,
         before: [Option<Peer>; 2],
         after: [Option<Peer>; 2],
     ) {
@@ -259,7 +263,7 @@ impl Shard {
     /// Deactivates an actor without waiting for its worker. Running work fails with `reason` and the status 504, since its outcome is unknown. The actor avoids that worker for `SUSPECT_MS`.
     pub(super) fn abort_activation(
         &mut self,
-        id: &Id,
+        id: &ActorId,
         actor: &mut Actor,
         reason: &'static str,
         turn: &mut Turn<'_>,
@@ -269,12 +273,12 @@ impl Shard {
             self.release_window_slot(&running, turn.now_ms);
             self.fail_work(id, actor, running.work, CallError::new(504, reason), turn);
         }
-        actor.suspect = actor.activation.map(|activation| activation.worker);
-        actor.idle_ms = turn.now_ms + SUSPECT_MS;
+        actor.avoided_worker = actor.activation.map(|activation| activation.worker);
+        actor.idle_deadline_ms = turn.now_ms + SUSPECT_MS;
         self.deactivate(id, actor, &mut turn.effects);
     }
 
-    pub(super) fn deactivate(&mut self, id: &Id, actor: &mut Actor, effects: &mut Effects) {
+    pub(super) fn deactivate(&mut self, id: &ActorId, actor: &mut Actor, effects: &mut Effects) {
         if let Some(activation) = actor.activation.take() {
             self.stats_mut(id).live -= 1;
             effects.add(
@@ -287,7 +291,7 @@ impl Shard {
     /// Ends an actor's work that has failed: a call gets an error reply, and a reminder (a stored timer) is tried again later.
     pub(super) fn fail_work(
         &mut self,
-        id: &Id,
+        id: &ActorId,
         actor: &mut Actor,
         work: Work,
         error: CallError,
@@ -306,7 +310,7 @@ impl Shard {
 
     /// Ends a call as failed, and sends the error to its caller if that expects a reply.
     pub(super) fn fail_call(&mut self, call: &Call, error: CallError, effects: &mut Effects) {
-        effects.now.extend(call.failure(error.code, error.text).map(Effect::Reply));
+        effects.immediate.extend(call.error_reply(error.code, error.text).map(Effect::Reply));
         self.record_call_end(call, CallOutcome::Failed);
     }
 
@@ -327,7 +331,7 @@ impl Shard {
             let subject = call.message.reply.clone();
             effects.add(
                 dispatch,
-                Effect::Reply(Owned { subject, reply: String::new(), headers, payload }),
+                Effect::Reply(OwnedMessage { subject, reply: String::new(), headers, payload }),
             );
         }
     }
@@ -341,10 +345,10 @@ impl Shard {
         stats.errors += u64::from(outcome == CallOutcome::Failed);
     }
 
-    pub(super) fn stats_mut(&mut self, id: &Id) -> &mut Figures {
+    pub(super) fn stats_mut(&mut self, id: &ActorId) -> &mut ServiceStats {
         let service = id.service();
         if !self.stats.contains_key(service) {
-            self.stats.insert(service.into(), Figures::default());
+            self.stats.insert(service.into(), ServiceStats::default());
         }
         self.stats.get_mut(service).expect("it was just added")
     }
@@ -357,13 +361,13 @@ impl Effects {
         condition: bool,
         error: CallError,
     ) -> Result<(), CallError> {
-        ensure(condition, error).inspect_err(|error| self.limits_met.push(error.text))
+        ensure(condition, error).inspect_err(|error| self.limit_violations.push(error.text))
     }
 
     fn add(&mut self, dispatch: Dispatch, effect: Effect) {
         match dispatch {
-            Dispatch::Immediate => self.now.push(effect),
-            Dispatch::AfterCommit => self.committed.push(effect),
+            Dispatch::Immediate => self.immediate.push(effect),
+            Dispatch::AfterCommit => self.after_commit.push(effect),
         }
     }
 }

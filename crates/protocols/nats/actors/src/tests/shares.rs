@@ -34,10 +34,11 @@ fn a_user_leaves_room_in_the_mailboxes_of_its_service() {
     let taken = ["User:a", "User:b"].map(|user| {
         fill(&mut stage, |stage, number| {
             let subject = format!("a.{user}{number}");
-            let actor = Id::of("a.*", Per::Key, &subject, peer(9)).unwrap();
-            let message = Owned { subject, payload: payload.clone(), ..Owned::default() };
+            let actor = ActorId::for_call("a.*", Per::Key, &subject, peer(9)).unwrap();
+            let message =
+                OwnedMessage { subject, payload: payload.clone(), ..OwnedMessage::default() };
             let call = Call { actor, caller: peer(9), principal: user.into(), message };
-            stage.turn(|it, turn| it.call(call, turn));
+            stage.turn(|it, turn| it.enqueue_call(call, turn));
         })
     });
     assert!(taken[0] > 260 && taken[1] > 20, "{taken:?}");
@@ -62,7 +63,7 @@ fn a_user_leaves_room_for_replies_also_after_a_restart() {
 fn a_service_has_a_share_of_the_states() {
     let mut stage = Stage::durable();
     stage.limits.actors = 10_000;
-    stage.limits.has_logins = true;
+    stage.limits.has_authentication = true;
     let state = STANDARD.encode([b'1'; 830]);
     let taken = ["a", "b"].map(|service| {
         stage.caller.1 = if service == "a" { "a.*" } else { "b.*" };

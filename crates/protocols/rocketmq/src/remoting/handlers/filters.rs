@@ -108,8 +108,10 @@ async fn wait_for_heartbeat_filter(
 
 /// Asks the coordinator for the distinct filters that the group's members have for the topic.
 async fn fetch_group_filters(call: &Call, group: &Arc<str>, topic: &str) -> Result<Vec<Filter>> {
-    let response =
-        call.agent.call_coordinator(group, member_list::Call::Filters, call.time_left()).await?;
+    let response = call
+        .agent
+        .call_coordinator(group, member_list::MemberListRequest::Filters, call.time_left())
+        .await?;
     let of_topic = response.filters.into_iter().filter(|(name, _)| **name == *topic);
     Ok(of_topic.map(|(_, filter)| filter).collect())
 }

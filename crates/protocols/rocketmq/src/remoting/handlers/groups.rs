@@ -51,24 +51,28 @@ pub(crate) async fn consumer_progress(call: &Call) -> Result<Frame> {
         Err(error) if error.is(Kind::NotFound) => gateway::CommittedOffsets::new(),
         description => description?.1,
     };
-    let topic_names: BTreeSet<String> =
-        match call.request.fields.get("topic").filter(|topic| !topic.is_empty()) {
-            Some(requested) => [requested.to_owned()].into(),
-            None => {
-                let filters = call
-                    .agent
-                    .call_coordinator(&group, member_list::Call::Filters, call.time_left())
-                    .await?
-                    .filters;
-                let subscribed = filters.iter().map(|(topic, _)| &**topic);
-                committed
-                    .keys()
-                    .map(|partition| &*partition.topic)
-                    .chain(subscribed)
-                    .map(|topic| to_client_topic_name(call.gateway(), topic))
-                    .collect()
-            }
-        };
+    let topic_names: BTreeSet<String> = match call
+        .request
+        .fields
+        .get("topic")
+        .filter(|topic| !topic.is_empty())
+    {
+        Some(requested) => [requested.to_owned()].into(),
+        None => {
+            let filters = call
+                .agent
+                .call_coordinator(&group, member_list::MemberListRequest::Filters, call.time_left())
+                .await?
+                .filters;
+            let subscribed = filters.iter().map(|(topic, _)| &**topic);
+            committed
+                .keys()
+                .map(|partition| &*partition.topic)
+                .chain(subscribed)
+                .map(|topic| to_client_topic_name(call.gateway(), topic))
+                .collect()
+        }
+    };
 
     let mut rows = Vec::new();
     let committed = &committed;
@@ -103,7 +107,7 @@ pub(crate) async fn consumer_connections(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
     let members = call
         .agent
-        .call_coordinator(&group, member_list::Call::Members, call.time_left())
+        .call_coordinator(&group, member_list::MemberListRequest::Members, call.time_left())
         .await?
         .members;
 
@@ -132,15 +136,18 @@ pub(crate) async fn consumer_connections(call: &Call) -> Result<Frame> {
 
     Code::NoMembers.ensure(!connections.is_empty(), "the consumer group is not online")?;
 
-    let grpc_consumers =
-        call.agent.call_coordinator(&group, member_list::Call::Guests, call.time_left());
+    let grpc_consumers = call.agent.call_coordinator(
+        &group,
+        member_list::MemberListRequest::Observers,
+        call.time_left(),
+    );
     connections.extend(grpc_consumers.await?.members.iter().map(
         |member| json!({"clientAddr": member.host, "clientId": member.id, "language": "OTHER", "version": 0}),
     ));
 
     let filters = call
         .agent
-        .call_coordinator(&group, member_list::Call::Filters, call.time_left())
+        .call_coordinator(&group, member_list::MemberListRequest::Filters, call.time_left())
         .await?
         .filters;
     let subscriptions = filters.iter().map(|(topic, filter)| {
@@ -157,12 +164,12 @@ let kind = if filter.is_sql { "SQL92" } else { "TAG" };
 /// Lists the groups that have offsets in a topic, as far as the caller may describe them.
 pub(crate) async fn groups_of_topic(call: &Call) -> Result<Frame> {
     let topic = call.authorized_topic(call.required_field("topic")?, Action::Describe)?;
-    let cluster_stats = call.gateway().surveyor().survey().await;
+    let cluster_stats = call.gateway().stats_collector().cluster_stats().await;
     let groups = cluster_stats
         .groups
         .iter()
         .filter(|group| group.topics.iter().any(|group_topic| group_topic.0 == topic.name))
-        .filter(|group| call.agent.may(Action::Describe, Resource::group(&group.name)));
+        .filter(|group| call.agent.is_allowed(Action::Describe, Resource::group(&group.name)));
     Ok(Frame::with_body(
         json!({"groupList": groups.map(|group| to_client_name(&group.name)).collect::<Vec<_>>()}),
     ))

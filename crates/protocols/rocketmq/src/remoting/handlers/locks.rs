@@ -76,7 +76,8 @@ pub(crate) async fn lock_queues(call: &Call) -> Result<Frame> {
         membership.is_orderly = true;
     }
 
-    let lock_call = member_list::Call::Lock(request.client_id.clone(), request.partitions());
+    let lock_call =
+        member_list::MemberListRequest::Lock(request.client_id.clone(), request.partitions());
     let locked: HashSet<_> = call
         .agent
         .call_coordinator(&request.group, lock_call, call.time_left())
@@ -98,7 +99,8 @@ pub(crate) async fn unlock_queues(call: &Call) -> Result<Frame> {
     let request = LockRequest::parse(call)?;
     // The next owner of the lock has to find the last offset. If that cannot be stored, the lock stays until it expires.
     offsets::flush_for_group(call, &request.group).await?;
-    let unlock_call = member_list::Call::Unlock(request.client_id.clone(), request.partitions());
+    let unlock_call =
+        member_list::MemberListRequest::Unlock(request.client_id.clone(), request.partitions());
     call.agent.call_coordinator(&request.group, unlock_call, call.time_left()).await?;
     Ok(Frame::default())
 }

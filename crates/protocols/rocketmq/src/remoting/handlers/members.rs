@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::Action;
-use broker::groups::member_list::{self, Attendance, Filter, Filters, Member, RENEWAL_PERIOD};
+use broker::groups::member_list::{
+    self, Filter, Filters, Member, MemberRegistration, RENEWAL_PERIOD,
+};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::json;
@@ -215,8 +217,9 @@ async fn join_group(
     else {
         return Ok(());
     };
-    let response =
-        agent.call_coordinator(group, member_list::Call::Attend(request), timeout).await?;
+    let response = agent
+        .call_coordinator(group, member_list::MemberListRequest::Register(request), timeout)
+        .await?;
     client.notify_if_members_changed(group, response.fingerprint);
     Ok(())
 }
@@ -227,7 +230,7 @@ fn build_join_request(
     state: &ClientState,
     group: &Arc<str>,
     reason: JoinReason,
-) -> Option<(Arc<RocketAgent>, Attendance)> {
+) -> Option<(Arc<RocketAgent>, MemberRegistration)> {
     let membership = state.groups.get(group)?;
     let now = client.registry.now();
     let mut queues = BTreeMap::<Arc<str>, Vec<i32>>::new();
@@ -247,14 +250,14 @@ fn build_join_request(
         queue_ids.sort_unstable();
     }
 
-    let request = Attendance {
+    let request = MemberRegistration {
         member: membership.member.clone(),
         queues: queues.into_iter().collect(),
         filters: membership.filters.clone(),
         connection: client.connection_id,
         // Only a member that the coordinator has confirmed can be renewed.
         is_renewal: reason == JoinReason::Renewal && membership.members_hash.is_some(),
-        is_guest: false,
+        is_observer: false,
     };
     Some((membership.agent.clone(), request))
 }
@@ -279,7 +282,7 @@ pub(crate) async fn renew_memberships(client: Arc<Client>) {
             .groups
             .extract_if(|_, membership| {
                 now >= membership.last_heartbeat + SILENCE_MAX
-                    || !auth.is_current(membership.agent.caller())
+                    || !auth.is_login_current(membership.agent.caller())
             })
             .collect();
         (expired, state.groups.keys().cloned().collect())
@@ -336,7 +339,7 @@ async fn send_leave_requests(
         .collect();
     let requests =
         stream::iter(groups).for_each_concurrent(PARALLEL_MAX, |(group, agent, id)| async move {
-            let leave = member_list::Call::Leave(id, client.connection_id);
+            let leave = member_list::MemberListRequest::Leave(id, client.connection_id);
             drop(agent.call_coordinator(&group, leave, timeout).await);
         });
     requests.await;
@@ -349,8 +352,13 @@ pub(crate) async fn list_members(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
     let caller_id =
         call.client.state.lock().groups.get(&group).map(|membership| membership.member.id.clone());
-    let fetch_members =
-        || call.agent.call_coordinator(&group, member_list::Call::Members, call.time_left());
+    let fetch_members = || {
+        call.agent.call_coordinator(
+            &group,
+            member_list::MemberListRequest::Members,
+            call.time_left(),
+        )
+    };
 
     let mut members = fetch_members().await?.members;
     if caller_id.is_some_and(|id| members.iter().all(|member| member.id != id)) {

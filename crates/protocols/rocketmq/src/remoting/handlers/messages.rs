@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use broker::access::Action;
-use gateway::finding::{SearchQuery, Term};
-use gateway::{Expression, Pull, Stored, TopicAndPartition};
+use gateway::finding::{SearchQuery, SearchTerm};
+use gateway::{Expression, Pull, StoredRecord, TopicAndPartition};
 
 use crate::remoting::call::Call;
 use crate::remoting::error::{Code, Result};
@@ -18,7 +18,7 @@ async fn read_first_from(
     call: &Call,
     topic_partition: &TopicAndPartition,
     offset: i64,
-) -> Result<Option<Stored>> {
+) -> Result<Option<StoredRecord>> {
     let pull = Pull {
         place: topic_partition.clone(),
         offset,
@@ -34,7 +34,7 @@ pub(crate) async fn read_at_offset(
     call: &Call,
     topic_partition: &TopicAndPartition,
     offset: i64,
-) -> Result<Option<Stored>> {
+) -> Result<Option<StoredRecord>> {
     Ok(read_first_from(call, topic_partition, offset)
         .await?
         .filter(|message| message.offset == offset))
@@ -48,7 +48,7 @@ pub(crate) async fn timestamp_before_offset(
 ) -> i64 {
     /// How far back each read starts. The marker of a delayed message or of a commit may lie between the message and the offset.
     const LOOKBACK_DISTANCES: [i64; 2] = [1, 3];
-    if call.agent.may(Action::Read, broker::access::Resource::topic(&topic_partition.0)) {
+    if call.agent.is_allowed(Action::Read, broker::access::Resource::topic(&topic_partition.0)) {
         for start_offset in LOOKBACK_DISTANCES.map(|step| (offset - step).max(0)) {
             if let Ok(Some(message)) = read_first_from(call, topic_partition, start_offset).await
                 && message.offset < offset
@@ -69,9 +69,11 @@ pub(crate) async fn query_messages(call: &Call) -> Result<Frame> {
     let count = call.parse_field::<usize>("maxNum")?.clamp(1, QUERY_MESSAGES_MAX);
     let query = match (fields.get("_UNIQUE_KEY_QUERY"), fields.get("indexType")) {
         // Clients guess the time from the id, and often guess wrong.
-        (Some("true"), _) | (_, Some("U")) => SearchQuery::ever(Term::Id(key.to_owned()), count),
+        (Some("true"), _) | (_, Some("U")) => {
+            SearchQuery::for_all_time(SearchTerm::Id(key.to_owned()), count)
+        }
         (_, None | Some("K" | "")) => SearchQuery {
-            term: Term::Key(key.into()),
+            term: SearchTerm::Key(key.into()),
             times: call.parse_field("beginTimestamp")?..=call.parse_field("endTimestamp")?,
             count,
         },
@@ -80,7 +82,7 @@ pub(crate) async fn query_messages(call: &Call) -> Result<Frame> {
         }
     };
 
-    let result = call.agent.find(topic.require_image()?, &query, call.time_left()).await?;
+    let result = call.agent.search(topic.require_image()?, &query, call.time_left()).await?;
     // An incomplete search must not be reported as "no such message".
     Code::Failed.ensure(
         result.is_complete || !result.messages.is_empty(),
@@ -118,7 +120,7 @@ async fn messages_response(
     call: &Call,
     topic: &str,
     client_topic: &str,
-    messages: &[Stored],
+    messages: &[StoredRecord],
 ) -> Result<Frame> {
     let (body, _) = MessageEncoder {
         topic,

@@ -138,7 +138,7 @@ pub(crate) async fn flush_commits(
 
         for commits in valid_commits.chunks(COMMITS_MAX) {
             let timeout = deadline.saturating_sub(client.registry.now());
-            let request = member_list::Call::Commit(commits.to_vec());
+            let request = member_list::MemberListRequest::Commit(commits.to_vec());
             let Err(error) = agent.call_coordinator(&group, request, timeout).await else {
                 continue;
             };
@@ -177,7 +177,7 @@ async fn may_predate_truncation(
         return false;
     };
 
-    let truncation_epoch = agent.last_recovery(topic.id, *partition_index);
+    let truncation_epoch = agent.last_truncation_epoch(topic.id, *partition_index);
     let key = (group.clone(), queue.clone());
     // The log was never truncated, or a pull has already checked the client's position since.
     if truncation_epoch == 0
@@ -208,14 +208,14 @@ pub(super) async fn truncation_offsets(
     topic: &broker::TopicImage,
     partition_index: i32,
 ) -> Result<[i64; 2]> {
-    let epoch_before_last = agent.last_recovery(topic.id, partition_index) - 1;
+    let epoch_before_last = agent.last_truncation_epoch(topic.id, partition_index) - 1;
     let epoch_before_first = topic
         .partition(partition_index)
-        .and_then(|partition| partition.safety.undated_epoch())
+        .and_then(|partition| partition.safety.assumed_offset_epoch())
         .map_or(epoch_before_last, |epoch| epoch.0);
     Ok([
-        agent.end_of_epoch(topic, partition_index, epoch_before_first).await?,
-        agent.end_of_epoch(topic, partition_index, epoch_before_last).await?,
+        agent.end_offset_for_epoch(topic, partition_index, epoch_before_first).await?,
+        agent.end_offset_for_epoch(topic, partition_index, epoch_before_last).await?,
     ])
 }
 

@@ -89,7 +89,13 @@ async fn resolve_pending_message(
     let PendingMessageHandle { partition, offset, message_id, .. } = *handle;
     let topic_partition = call.authorized_topic(topic, Action::Write)?.partition(partition)?;
     call.agent
-        .end_hidden(topic_partition.clone(), offset, message_id, decision, call.time_left())
+        .resolve_pending_message(
+            topic_partition.clone(),
+            offset,
+            message_id,
+            decision,
+            call.time_left(),
+        )
         .await?;
     call.agent.record_trace(&TraceEvent::new(
         event,

@@ -11,7 +11,7 @@ use broker::TopicId;
 use broker::access::Action;
 use env::clock::sleep;
 use gateway::{Expression, Pull, PullResult, TopicAndPartition};
-use messages::{ID_HEADER, text};
+use messages::{ID_HEADER, header_text};
 
 use super::filters;
 use crate::driver::trace::TraceEvent;
@@ -44,7 +44,7 @@ pub(crate) struct ValidatedPull {
     offset: i64,
     flag: i32,
     _reservation: StateReservation,
-    _memory: broker::budget::Grant,
+    _memory: broker::budget::RequestReservation,
 }
 
 /// Validates a pull, RocketMQ's fetch request, and reserves memory for its long poll. Buffers the offset commit that it carries, before that of any later request.
@@ -162,7 +162,7 @@ fn empty_pull_response(offset: i64, pulled: PullResult) -> Frame {
 async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bool> {
     let ValidatedPull { group, topic, topic_partition, offset, .. } = pull;
     let Some(topic) = &topic.image else { return Ok(false) };
-    let truncation_epoch = call.agent.last_recovery(topic.id, topic_partition.1);
+    let truncation_epoch = call.agent.last_truncation_epoch(topic.id, topic_partition.1);
     if truncation_epoch == 0 {
         return Ok(false);
     }
@@ -224,7 +224,7 @@ fn trace_deliveries(call: &Call, pull: &ValidatedPull, pulled: &PullResult, next
     let (topic, partition) = &pull.topic_partition;
     for stored in pulled.messages.iter().take_while(|stored| stored.offset < next) {
         let entry = stored.entry();
-        let Some(id) = text(&entry.record(), ID_HEADER) else { continue };
+        let Some(id) = header_text(&entry.record(), ID_HEADER) else { continue };
         let event = TraceEvent::new("delivered", id, topic, *partition, stored.offset);
         call.agent.record_trace(&TraceEvent { group: Some(&pull.group), ..event });
     }

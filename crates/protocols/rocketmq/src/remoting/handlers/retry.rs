@@ -8,7 +8,8 @@ use broker::access::Action;
 use broker::groups::delay::{DELIVER_AFTER, DELIVER_AT};
 use bytes::Bytes;
 use messages::{
-    FIRST_ID, ID_HEADER, KEY_HEADER, OWNER_HEADER, RETRY_HEADER, full_id_of, id_of, short_id, text,
+    ID_HEADER, KEY_HEADER, ORIGINAL_ID_HEADER, OWNER_HEADER, RETRY_HEADER, full_message_id,
+    header_text, short_id, short_message_id,
 };
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
@@ -49,15 +50,19 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         stored.ok_or_else(|| Code::Failed.with_message("the message is no longer in its queue"))?;
     let entry = stored.entry();
     let record = entry.record();
-    let id =
-        id_of(&record, (&topic_partition.0, topic_partition.1), stored.offset, stored.timestamp);
+    let id = short_message_id(
+        &record,
+        (&topic_partition.0, topic_partition.1),
+        stored.offset,
+        stored.timestamp,
+    );
     let has_expected_id = call.request.fields.get("originMsgId").is_none_or(|origin_id| {
         origin_id == id || origin_id == position.to_message_id(call.client.listener_address.host)
     });
     Code::Failed.ensure(has_expected_id, "the queue has another message at this offset")?;
 
     let previous_retry = if position.is_retry {
-        text(&record, RETRY_HEADER).and_then(RetryInfo::parse)
+        header_text(&record, RETRY_HEADER).and_then(RetryInfo::parse)
     } else {
         None
     };
@@ -82,7 +87,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         call,
         &group,
         &record,
-        &full_id_of(
+        &full_message_id(
             &record,
             (&topic_partition.0, topic_partition.1),
             stored.offset,
@@ -130,7 +135,7 @@ pub(crate) async fn handle_resent_message(call: &Call, message: &IncomingSend) -
         is_from_caller: true,
     };
     // Remove the provenance headers that are not true of the caller.
-    let batch = call.agent.without_false_claims(message.batch.clone(), None)?;
+    let batch = call.agent.without_forged_headers(message.batch.clone(), None)?;
     let record = first_record(&batch)?;
     let message_id = find_property(properties, "UNIQ_KEY").unwrap_or_default();
     let delay_level = if is_exhausted { None } else { Some(level) };
@@ -193,10 +198,10 @@ async fn store_failed_message(
     }
 
     // A record of another protocol has an id derived from its position, which the copy has to keep.
-    if text(record, ID_HEADER).is_none() && !id.is_empty() {
+    if header_text(record, ID_HEADER).is_none() && !id.is_empty() {
         headers.push((ID_HEADER, Some(id.as_bytes())));
-        if id != full_id && text(record, FIRST_ID).is_none() {
-            headers.push((FIRST_ID, Some(full_id.as_bytes())));
+        if id != full_id && header_text(record, ORIGINAL_ID_HEADER).is_none() {
+            headers.push((ORIGINAL_ID_HEADER, Some(full_id.as_bytes())));
         }
         headers.extend(record.key.map(|key| (KEY_HEADER, Some(key))));
     }

@@ -78,17 +78,17 @@ pub(crate) fn runtime_statistics() -> Frame {
 pub(crate) async fn list_topics(call: &Call) -> Result<Frame> {
     let gateway = call.gateway();
     let agent = &call.agent;
-    let cluster_stats = gateway.surveyor().survey().await;
+    let cluster_stats = gateway.stats_collector().cluster_stats().await;
     let image = gateway.image();
     let is_visible = |name: &str| {
         !is_internal(name)
             && !name.starts_with(RETRY_PREFIX)
-            && agent.may(Action::Describe, Resource::topic(name))
+            && agent.is_allowed(Action::Describe, Resource::topic(name))
     };
     let topics =
         image.topics().filter(|topic| is_visible(&topic.name)).map(|topic| topic.name.to_string());
     let groups = cluster_stats.groups.iter().filter(|group| {
-        agent.may(Action::Describe, Resource::group(&group.name))
+        agent.is_allowed(Action::Describe, Resource::group(&group.name))
             && broker::check_topic_name(&group.name).is_ok()
     });
     let names = topics
@@ -145,7 +145,7 @@ pub(crate) async fn update_topic(call: &Call) -> Result<Frame> {
             call.agent.create_dead_letter_topic(&topic.name).await?
         }
         None => {
-            call.agent.create_missing_topic(create_topic_request(&topic.name, Some(queues))).await?
+            call.agent.get_or_create_topic(create_topic_request(&topic.name, Some(queues))).await?
         }
     };
 
@@ -155,7 +155,7 @@ pub(crate) async fn update_topic(call: &Call) -> Result<Frame> {
         format_args!("the topic has {current_queues} queues, and cannot lose any"),
     )?;
     if queues > current_queues {
-        call.agent.grow_topic(&image, queues).await?;
+        call.agent.add_partitions(&image, queues).await?;
     }
     Ok(Frame::default())
 }

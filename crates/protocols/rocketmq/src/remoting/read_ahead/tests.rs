@@ -12,7 +12,7 @@ fn origin(tag: &str) -> ReadKey {
 
 /// Messages with these offsets and sizes.
 fn read(messages: &[(i64, usize)], next: i64) -> PullResult {
-    let stored = |&(offset, size): &(i64, usize)| Stored {
+    let stored = |&(offset, size): &(i64, usize)| StoredRecord {
         partition: 0,
         offset,
         timestamp: 0,

@@ -225,12 +225,13 @@ impl ClusterPair {
                 .and_modify(|offset_map| offset_map.set_scanned_end(range.end));
         }
 
-        for CommittedOffset { place: topic_partition, offset, metadata, .. } in mirror::offsets_of(
-            &Admin::new(&self.local),
-            &self.progress_group,
-            /* is_share */ false,
-        )
-        .await?
+        for CommittedOffset { topic_partition, offset, metadata, .. } in
+            mirror::fetch_group_offsets(
+                &Admin::new(&self.local),
+                &self.progress_group,
+                /* is_share */ false,
+            )
+            .await?
         {
             self.offset_maps.entry(topic_partition).and_modify(|offset_map| {
                 offset_map.restore_progress(offset, &metadata.unwrap_or_default());
@@ -253,13 +254,13 @@ impl ClusterPair {
         let offsets = self.offset_maps.iter().filter_map(|(topic_partition, offset_map)| {
             let offset = local_ranges.get(topic_partition)?.end;
             Some(CommittedOffset {
-                place: topic_partition.clone(),
+                topic_partition: topic_partition.clone(),
                 offset,
                 leader_epoch: None,
                 metadata: Some(offset_map.progress_metadata()),
             })
         });
-        Ok(mirror::set_offsets(
+        Ok(mirror::set_group_offsets(
             &Admin::new(&self.local),
             &self.progress_group,
             /* is_share */ false,
@@ -304,7 +305,10 @@ async fn ensure_fully_replicated(
     else {
         return Ok(());
     };
-    match target.end_of_epoch(&topic_partition.topic, topic_partition.partition, epoch).await? {
+    match target
+        .end_offset_for_epoch(&topic_partition.topic, topic_partition.partition, epoch)
+        .await?
+    {
         Some(log_end) if log_end > high_watermark => Err(Failure::failed(format!(
             "{topic_partition} gets records at the target, or its replicas have not confirmed the last ones; try again"
         ))),

@@ -33,15 +33,16 @@ pub(super) async fn fetch_groups(
     let excluded = Vec::from_iter(excluded.iter().map(|pattern| pattern.trim().to_owned()));
 
     let mut groups = Vec::new();
-    for listing in local.list_groups_of(/* every_node */ true).await? {
+    for listing in local.list_groups_on_brokers(/* every_node */ true).await? {
         if mirror::matches(&excluded, &listing.id) {
             continue;
         }
 
         let is_share = listing.is_share();
         let fetch_group = async {
-            let mut local_offsets = mirror::offsets_of(&local, &listing.id, is_share).await?;
-            local_offsets.retain(|committed| offset_maps.contains_key(&committed.place));
+            let mut local_offsets =
+                mirror::fetch_group_offsets(&local, &listing.id, is_share).await?;
+            local_offsets.retain(|committed| offset_maps.contains_key(&committed.topic_partition));
             if local_offsets.is_empty() {
                 return Ok(None);
             }
@@ -50,7 +51,7 @@ pub(super) async fn fetch_groups(
                 id: listing.id.clone(),
                 is_share,
                 local_offsets,
-                target_offsets: mirror::offsets_of(&target, &listing.id, is_share).await?,
+                target_offsets: mirror::fetch_group_offsets(&target, &listing.id, is_share).await?,
                 has_local_members: has_members(&local, &listing.id).await?,
                 has_target_members: has_members(&target, &listing.id).await?,
             }))
@@ -107,7 +108,7 @@ impl GroupToCopy {
         let id = &self.id;
         let has_read_missing = self.local_offsets.iter().any(|committed| {
             missing
-                .get(&committed.place)
+                .get(&committed.topic_partition)
                 .is_some_and(|range| !range.is_empty() && committed.offset > range.start)
         });
         if self.has_local_members {
@@ -133,18 +134,20 @@ impl GroupToCopy {
         offset_maps: &OffsetMaps,
     ) -> OffsetChanges {
         let target_offsets = HashMap::<_, _>::from_iter(
-            self.target_offsets.iter().map(|committed| (&committed.place, committed.offset)),
+            self.target_offsets
+                .iter()
+                .map(|committed| (&committed.topic_partition, committed.offset)),
         );
         let mut changes = OffsetChanges { offsets: Vec::new(), notes: Vec::new() };
         for committed in local_offsets {
-            let Some(offset_map) = offset_maps.get(&committed.place) else { continue };
-            let target_offset = target_offsets.get(&committed.place).copied();
+            let Some(offset_map) = offset_maps.get(&committed.topic_partition) else { continue };
+            let target_offset = target_offsets.get(&committed.topic_partition).copied();
             let translated = offset_map.translate_group_offset(committed.offset, target_offset);
 
             if translated.causes_duplicates {
                 changes.notes.push(format!(
                     "the group {} goes on at offset {} of {}, with records that only the target has; it then gets some records a second time",
-                    self.id, translated.offset, committed.place
+                    self.id, translated.offset, committed.topic_partition
                 ));
             }
             if target_offset != Some(translated.offset) {
@@ -163,9 +166,10 @@ impl GroupToCopy {
         target: &Admin,
         offset_maps: &OffsetMaps,
     ) -> Result<Vec<String>, ClientError> {
-        let local_offsets = mirror::offsets_of(&Admin::new(local), &self.id, self.is_share).await?;
+        let local_offsets =
+            mirror::fetch_group_offsets(&Admin::new(local), &self.id, self.is_share).await?;
         let OffsetChanges { offsets, notes } = self.translate_offsets(&local_offsets, offset_maps);
-        mirror::set_offsets(target, &self.id, self.is_share, offsets).await?;
+        mirror::set_group_offsets(target, &self.id, self.is_share, offsets).await?;
         Ok(notes)
     }
 }

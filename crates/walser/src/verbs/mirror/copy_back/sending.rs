@@ -9,7 +9,7 @@ use bytes::Bytes;
 use client::{Acks, Cluster, ConsumedRecord, TopicPartition};
 use env::Backoff;
 use futures_util::future::join_all;
-use records::id::{FIRST_ID, derived_id, full_id, is_id};
+use records::id::{ORIGINAL_ID_HEADER, derived_id, full_id, is_id_header};
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, sequence};
 
 use super::offset_map::{NO_ORIGIN, ORIGIN_HEADER, OffsetMap};
@@ -54,7 +54,7 @@ impl CopyProducer {
 
         let mut backoff = Backoff::new(target.env(), BACKOFF_MIN, BACKOFF_MAX, RETRY_TIMEOUT);
         let (producer_id, epoch) = loop {
-            match target.new_producer().await {
+            match target.init_producer_id().await {
                 Err(error) if error.is_retriable() && backoff.wait().await => {}
                 result => break result?,
             }
@@ -147,10 +147,10 @@ impl CopyProducer {
             let mut backoff =
                 Backoff::new(self.target.env(), BACKOFF_MIN, BACKOFF_MAX, RETRY_TIMEOUT);
             while let Err(failure) =
-                self.target.append(topic_partition, None, batch.clone(), Acks::All).await
+                self.target.produce_batch(topic_partition, None, batch.clone(), Acks::All).await
             {
                 // Drops the cached metadata, because the leader may have moved.
-                self.target.forget_topic(&topic_partition.topic);
+                self.target.invalidate_topic(&topic_partition.topic);
                 if !failure.error.is_retriable() || !backoff.wait().await {
                     return Err(failure.error.into());
                 }
@@ -172,7 +172,7 @@ fn estimated_size(record: &ConsumedRecord) -> usize {
 fn push_copy(batch: &mut BatchBuilder, record: &ConsumedRecord, offset_map: &OffsetMap) {
     let raw_headers =
         || record.headers.iter().map(|header| (header.name.as_bytes(), header.value.as_deref()));
-    let original_id = (record.offset != NO_ORIGIN && !raw_headers().any(is_id)).then(|| {
+    let original_id = (record.offset != NO_ORIGIN && !raw_headers().any(is_id_header)).then(|| {
         let derived =
             derived_id(&record.topic, record.partition, record.offset.0, record.timestamp.0);
         full_id(&derived, [record.key.as_deref(), record.value.as_deref()], raw_headers())
@@ -182,7 +182,7 @@ fn push_copy(batch: &mut BatchBuilder, record: &ConsumedRecord, offset_map: &Off
     let other_headers = record.headers.iter().filter(|header| header.name != ORIGIN_HEADER);
     let mut headers =
         Vec::from_iter(other_headers.map(|header| (header.name.as_str(), header.value.as_deref())));
-    headers.extend(original_id.as_ref().map(|id| (FIRST_ID, Some(id.as_bytes()))));
+    headers.extend(original_id.as_ref().map(|id| (ORIGINAL_ID_HEADER, Some(id.as_bytes()))));
     headers.push((ORIGIN_HEADER, Some(origin.as_bytes())));
     batch.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
 }

@@ -74,7 +74,7 @@ pub(super) async fn import(
     let node = NodeClient::connect(connection).await?;
     let mut imported: ImportedAccounts =
         node.call_admin(Accounts { is_dry_run: true, ..accounts.clone() }).await?;
-    notes.extend(imported.notes());
+    notes.extend(imported.warnings());
 
     if importing::confirm_import(consent, notes.iter().cloned())? {
         let all_brokers =

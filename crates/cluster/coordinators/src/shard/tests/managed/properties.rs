@@ -6,8 +6,8 @@
 
 use super::text::{from_assignment, heartbeat, owning, parse_units};
 use super::{Driver, topic_id, topic_name};
-use crate::managed::kind::Kind;
-use crate::managed::{Source, Unit, Units};
+use crate::managed::kind::GroupType;
+use crate::managed::{AssignmentUnit, AssignmentUnits, UnitSource};
 use crate::shard::tests::script::{Script, Words};
 use crate::{GroupError, GroupReply, GroupRequest, GroupState};
 use std::collections::BTreeSet;
@@ -38,15 +38,15 @@ struct Client {
     subscription: usize,
     epoch: i32,
     /// The last assignment that it received.
-    told: Units,
+    told: AssignmentUnits,
     /// It starts work at once, and takes its time to stop.
-    working: Units,
+    working: AssignmentUnits,
     /// What the coordinator has heard of `working`; `None` after a failed request.
-    reported: Option<Units>,
+    reported: Option<AssignmentUnits>,
 }
 
 struct World {
-    kind: Kind,
+    kind: GroupType,
     bug: Option<Bug>,
     dice: (u64, u64),
     driver: Driver,
@@ -62,7 +62,7 @@ impl World {
     /// The words that name a client. The first two are static.
     fn identity(&self, at: usize) -> String {
         let Client { id, is_classic, .. } = &self.clients[at];
-        let is_static = at < 2 && self.kind != Kind::Share && !is_classic;
+        let is_static = at < 2 && self.kind != GroupType::Share && !is_classic;
         if is_static { format!("id={id} instance=i{at}") } else { format!("id={id}") }
     }
 
@@ -77,10 +77,10 @@ impl World {
         let identity = self.identity(at);
         let client = &mut self.clients[at];
         let profile = match self.kind {
-            Kind::Streams => format!("process=p{}", at % 3),
+            GroupType::Streams => format!("process=p{}", at % 3),
             _ if client.reported.is_some() => String::new(),
-            Kind::Share => SUBSCRIPTIONS[client.subscription].0.to_owned(),
-            Kind::Consumer => format!("{} regex=", SUBSCRIPTIONS[client.subscription].0),
+            GroupType::Share => SUBSCRIPTIONS[client.subscription].0.to_owned(),
+            GroupType::Consumer => format!("{} regex=", SUBSCRIPTIONS[client.subscription].0),
         };
 
         let line = format!("{identity} epoch={} {profile}", client.epoch);
@@ -92,7 +92,7 @@ impl World {
         };
 
         if client.reported.replace(owned.clone()).as_ref() != Some(owned)
-            && self.kind != Kind::Share
+            && self.kind != GroupType::Share
         {
             request.owned = Some(owned.clone());
         }
@@ -131,7 +131,8 @@ impl World {
         }
 
         // A deleted partition returns under the same topic id here, which it never does in a real cluster.
-        let size = |unit: &Unit| driver.cluster.sizes.get(&topic_name(unit.source.topic()?));
+        let size =
+            |unit: &AssignmentUnit| driver.cluster.sizes.get(&topic_name(unit.source.topic()?));
         for units in [&mut client.told, &mut client.working] {
             units.retain(|unit| size(unit) > Some(&unit.partition));
         }
@@ -146,7 +147,7 @@ impl World {
             client.epoch = joined.generation;
             client.told = from_assignment(&synced.assignment).unwrap();
             client.working.extend(client.told.clone());
-            client.reported = Some(Units::new());
+            client.reported = Some(AssignmentUnits::new());
         }
     }
 
@@ -159,10 +160,10 @@ impl World {
     fn step(&mut self) -> Result<(), &'static str> {
         let at = self.roll(5);
         let written = self.driver.log.len();
-        let subscription = self.roll(if self.kind == Kind::Consumer { 4 } else { 3 });
+        let subscription = self.roll(if self.kind == GroupType::Consumer { 4 } else { 3 });
         match self.roll(30) {
             _ if self.clients[at].id.is_empty() => {
-                let is_classic = self.kind == Kind::Consumer && self.roll(3) == 0;
+                let is_classic = self.kind == GroupType::Consumer && self.roll(3) == 0;
                 let id = format!("m{}", self.dice.1);
                 self.clients[at] = Client { id, is_classic, subscription, ..Client::default() };
             }
@@ -220,7 +221,7 @@ impl World {
 
     fn check_owners(&self) -> Result<(), &'static str> {
         self.driver.shard.check();
-        let Some(group) = self.driver.describe(self.kind).filter(|_| self.kind != Kind::Share)
+        let Some(group) = self.driver.describe(self.kind).filter(|_| self.kind != GroupType::Share)
         else {
             return Ok(());
         };
@@ -231,10 +232,10 @@ impl World {
             // A member that was removed does not know it yet, but cannot commit any more.
             let is_member = group.members.iter().any(|member| *member.id == client.id);
             for unit in client.working.iter().filter(|_| is_member) {
-                if !matches!(unit.source, Source::Standby(_)) && !active.insert(unit) {
+                if !matches!(unit.source, UnitSource::Standby(_)) && !active.insert(unit) {
                     return Err("a unit has two owners");
                 }
-                if self.kind == Kind::Streams && !local.insert((at % 3, unit.partition)) {
+                if self.kind == GroupType::Streams && !local.insert((at % 3, unit.partition)) {
                     return Err("a process has a task twice");
                 }
             }
@@ -255,15 +256,17 @@ impl World {
 
         let running =
             || self.clients.iter().enumerate().filter(|(_, client)| !client.id.is_empty());
-        let mut expected = Units::new();
+        let mut expected = AssignmentUnits::new();
         for (at, client) in running() {
             let size = |name: &str| self.driver.cluster.sizes.get(name).copied().unwrap_or(0);
             let topics = SUBSCRIPTIONS[client.subscription].1.iter();
             let has_peer = running().any(|(other, _)| other % 3 != at % 3);
             let usable = match self.kind {
-                Kind::Streams if has_peer => parse_units(self.kind, "0:0,1,2,3+~0:0,1,2,3"),
-                Kind::Streams => parse_units(self.kind, "0:0,1,2,3"),
-                _ => topics.flat_map(|t| Source::Topic(topic_id(t)).units(0..size(t))).collect(),
+                GroupType::Streams if has_peer => parse_units(self.kind, "0:0,1,2,3+~0:0,1,2,3"),
+                GroupType::Streams => parse_units(self.kind, "0:0,1,2,3"),
+                _ => {
+                    topics.flat_map(|t| UnitSource::Topic(topic_id(t)).units(0..size(t))).collect()
+                }
             };
             if !client.working.is_subset(&usable) {
                 return Err("the group does not converge");
@@ -271,18 +274,19 @@ impl World {
             expected.extend(usable);
         }
 
-        let worked: Units = running().flat_map(|(_, client)| client.working.clone()).collect();
+        let worked: AssignmentUnits =
+            running().flat_map(|(_, client)| client.working.clone()).collect();
         let state = self.driver.describe(self.kind).map_or(GroupState::Empty, |group| group.state);
         let is_settled = matches!(state, GroupState::Stable | GroupState::Empty);
         if is_settled && worked == expected { Ok(()) } else { Err("the group does not converge") }
     }
 }
 
-fn run(kind: Kind, seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
+fn run(kind: GroupType, seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
     let mut driver = Driver::new();
     let rules = &mut driver.cluster.rules;
     rules.standby_replicas = 1;
-    rules.downgrades = false;
+    rules.allows_downgrade = false;
     rules.assignment_interval = Duration::from_secs(seed % 2);
     ["t", "u", "log"].iter().for_each(|name| driver.set_topic(name, 4));
     let mut world = World { kind, bug, dice: (seed, 0), driver, clients: Default::default() };
@@ -294,7 +298,7 @@ fn run(kind: Kind, seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
 #[test]
 fn random_members_never_share_a_unit_and_converge() {
     for seed in 0..std::env::var("MANAGED_SEEDS").map_or(12, |seeds| seeds.parse().unwrap()) {
-        for kind in [Kind::Consumer, Kind::Share, Kind::Streams] {
+        for kind in [GroupType::Consumer, GroupType::Share, GroupType::Streams] {
             assert_eq!(run(kind, seed, None), Ok(()), "{kind:?}, seed {seed}");
         }
     }
@@ -303,10 +307,10 @@ fn random_members_never_share_a_unit_and_converge() {
 #[test]
 fn planted_bugs_are_found() {
     for (kind, bug, finding) in [
-        (Kind::Consumer, Bug::ConfirmsBeforeRevoking, "a unit has two owners"),
-        (Kind::Streams, Bug::ConfirmsBeforeRevoking, "a process has a task twice"),
-        (Kind::Consumer, Bug::LogLosesTombstones, "the replay differs"),
-        (Kind::Share, Bug::NeverRevokes, "the group does not converge"),
+        (GroupType::Consumer, Bug::ConfirmsBeforeRevoking, "a unit has two owners"),
+        (GroupType::Streams, Bug::ConfirmsBeforeRevoking, "a process has a task twice"),
+        (GroupType::Consumer, Bug::LogLosesTombstones, "the replay differs"),
+        (GroupType::Share, Bug::NeverRevokes, "the group does not converge"),
     ] {
         assert!((0..100).any(|seed| run(kind, seed, Some(bug)) == Err(finding)), "{finding}");
     }

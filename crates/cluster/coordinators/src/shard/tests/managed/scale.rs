@@ -3,13 +3,13 @@
 use super::Driver;
 use super::text::heartbeat;
 use crate::managed::Heartbeat;
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::shard::tests::script::Words;
 use crate::{GroupError, GroupState, limits};
 use std::time::Duration;
 
 fn join(line: &str) -> Heartbeat {
-    heartbeat(Kind::Consumer, "g", &Words::of(line))
+    heartbeat(GroupType::Consumer, "g", &Words::of(line))
 }
 
 /// Sends a heartbeat for each member, 5,000 in a second. Returns how many got an assignment.
@@ -32,7 +32,7 @@ fn five_thousand_members_write_a_few_records_each() {
     driver.set_topic("t", 10_000);
     let mut members = Vec::from_iter((0..5_000).map(|number| join(&format!("id=m{number}"))));
     (0..3).for_each(|_| _ = round(&mut driver, &mut members));
-    let group = driver.describe(Kind::Consumer).unwrap();
+    let group = driver.describe(GroupType::Consumer).unwrap();
     assert_eq!(group.state, GroupState::Stable);
     assert!(group.members.iter().all(|member| member.assigned.len() == 2));
     assert!(driver.log.len() < 7 * 5_000, "{} records", driver.log.len());

@@ -6,34 +6,34 @@
 //! changelogs, and `join` if it joins its inputs.
 
 use super::{TestCluster, topic_id, topic_name};
-use crate::managed::kind::Kind;
+use crate::managed::kind::GroupType;
 use crate::managed::{
-    Copartition, Description, Endpoint, Heartbeat, HeartbeatReply, InternalTopic, Source,
-    StreamsHeartbeat, Subtopology, Topology, Unit, Units,
+    AssignmentUnit, AssignmentUnits, Copartition, Endpoint, Heartbeat, HeartbeatReply,
+    InternalTopic, ManagedGroupDescription, StreamsHeartbeat, Subtopology, Topology, UnitSource,
 };
 use crate::schema;
 use crate::shard::tests::script::{Words, time};
 use crate::shard::tests::subscription;
 use std::sync::Arc;
 
-pub(in crate::shard) fn heartbeat(kind: Kind, group: &str, words: &Words<'_>) -> Heartbeat {
+pub(in crate::shard) fn heartbeat(kind: GroupType, group: &str, words: &Words<'_>) -> Heartbeat {
     let epoch = words.number("epoch", 0);
     let on_join =
         |key, value, applies: bool| words.get(key).or((epoch == 0 && applies).then_some(value));
     let name = |key| words.get(key).map(Arc::from);
-    let is_streams = kind == Kind::Streams;
+    let is_streams = kind == GroupType::Streams;
     Heartbeat {
         kind,
         group_id: group.to_owned(),
         member_id: words.id().into(),
         epoch,
         instance_id: name("instance"),
-        rebalance_timeout_ms: (epoch == 0 && kind != Kind::Share).then_some(30_000),
+        rebalance_timeout_ms: (epoch == 0 && kind != GroupType::Share).then_some(30_000),
         topics: on_join("topics", "t", !is_streams)
             .map(|t| t.split_terminator(',').map(Arc::from).collect()),
         regex: name("regex"),
         assignor: name("assignor"),
-        owned: on_join("owns", "", kind != Kind::Share).map(|text| parse_units(kind, text)),
+        owned: on_join("owns", "", kind != GroupType::Share).map(|text| parse_units(kind, text)),
         streams: StreamsHeartbeat {
             topology: on_join("topology", "t,$log", is_streams).map(parse_topology),
             process_id: name("process"),
@@ -46,13 +46,13 @@ pub(in crate::shard) fn heartbeat(kind: Kind, group: &str, words: &Words<'_>) ->
     }
 }
 
-pub(in crate::shard) fn parse_units(kind: Kind, text: &str) -> Units {
+pub(in crate::shard) fn parse_units(kind: GroupType, text: &str) -> AssignmentUnits {
     let sources = text.split_terminator('+').flat_map(|part| {
         let (name, numbers) = part.split_once(':').unwrap();
         let source = match name.strip_prefix('~') {
-            Some(name) => Source::Standby(name.into()),
-            None if kind == Kind::Streams => Source::Active(name.into()),
-            None => Source::Topic(topic_id(name)),
+            Some(name) => UnitSource::Standby(name.into()),
+            None if kind == GroupType::Streams => UnitSource::Active(name.into()),
+            None => UnitSource::Topic(topic_id(name)),
         };
         source.units(numbers.split(',').map(|number| number.parse().unwrap()))
     });
@@ -92,38 +92,42 @@ pub(in crate::shard) fn configure(cluster: &mut TestCluster, words: &Words<'_>) 
             "session" => rules.session_timeout = time(value),
             "size" => rules.size_max = value.parse().unwrap(),
             "standbys" => rules.standby_replicas = value.parse().unwrap(),
-            "upgrades" => rules.upgrades = value.parse().unwrap(),
+            "upgrades" => rules.allows_upgrade = value.parse().unwrap(),
             _ => panic!("no such setting: {key}"),
         }
     }
 }
 
-pub(in crate::shard) fn to_assignment(units: &Units) -> Vec<u8> {
-    let topics = Unit::by_source(units).into_iter();
+pub(in crate::shard) fn to_assignment(units: &AssignmentUnits) -> Vec<u8> {
+    let topics = AssignmentUnit::group_by_source(units).into_iter();
     schema::subscription::encode_assignment(
         &topics.map(|(s, numbers)| (topic_name(s.topic().unwrap()).into(), numbers)).collect(),
     )
 }
 
-pub(in crate::shard) fn from_assignment(bytes: &[u8]) -> Option<Units> {
+pub(in crate::shard) fn from_assignment(bytes: &[u8]) -> Option<AssignmentUnits> {
     let topics = schema::subscription::decode_assignment(bytes).ok()?.0.into_iter();
-    Some(topics.flat_map(|(name, numbers)| Source::Topic(topic_id(&name)).units(numbers)).collect())
+    Some(
+        topics
+            .flat_map(|(name, numbers)| UnitSource::Topic(topic_id(&name)).units(numbers))
+            .collect(),
+    )
 }
 
 /// The metadata of a classic member that keeps partitions while it joins.
-pub(in crate::shard) fn owning(topics: &[&str], owned: &Units) -> Arc<[u8]> {
+pub(in crate::shard) fn owning(topics: &[&str], owned: &AssignmentUnits) -> Arc<[u8]> {
     let plain = subscription(topics);
     let list = to_assignment(owned);
     [&plain[..plain.len() - 10], &list[2..list.len() - 4], &[0xff; 6]].concat().into()
 }
 
-pub(in crate::shard) fn units(units: &Units) -> String {
-    let sources = Unit::by_source(units).into_iter().map(|(source, numbers)| {
+pub(in crate::shard) fn units(units: &AssignmentUnits) -> String {
+    let sources = AssignmentUnit::group_by_source(units).into_iter().map(|(source, numbers)| {
         let numbers = Vec::from_iter(numbers.iter().map(i32::to_string)).join(",");
         match source {
-            Source::Topic(id) => format!("{}:{numbers}", topic_name(*id)),
-            Source::Active(id) => format!("{id}:{numbers}"),
-            Source::Standby(id) => format!("~{id}:{numbers}"),
+            UnitSource::Topic(id) => format!("{}:{numbers}", topic_name(*id)),
+            UnitSource::Active(id) => format!("{id}:{numbers}"),
+            UnitSource::Standby(id) => format!("~{id}:{numbers}"),
         }
     });
     Vec::from_iter(sources).join("+")
@@ -153,7 +157,7 @@ pub(in crate::shard) fn accepted(reply: &HeartbeatReply) -> String {
 }
 
 /// A group in one line. A member is `id@epoch[assignment]`, then `>[target]` if that differs.
-pub(in crate::shard) fn summary(group: &Description) -> String {
+pub(in crate::shard) fn summary(group: &ManagedGroupDescription) -> String {
     let mut line = format!("{} epoch={}", group.state, group.epoch);
     for member in &group.members {
         line += &format!(" {}@{}[{}]", member.id, member.epoch, units(&member.assigned));

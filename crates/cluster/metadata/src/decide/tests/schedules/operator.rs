@@ -1,8 +1,8 @@
 //! The steps of an upgraded cluster: lost folders, power cuts, unclean elections, and what compaction may remove.
 
 use super::*;
-use crate::{ForcedLeader, Loss, PartitionAtEpoch};
-use crate::{Service, Steer, Trouble};
+use crate::{DataLossReport, ForcedLeader, PartitionAtEpoch};
+use crate::{PlacementCommand, ReplicaProblem, ServiceState};
 
 impl World {
     /// The node's folder is empty or an old copy, and its new process says so.
@@ -11,7 +11,11 @@ impl World {
             holders.remove(&node);
         }
         let previous = self.image.broker(node).map(|broker| broker.epoch);
-        let operation = Operation::ReportLoss { node, previous, loss: Loss::Everything };
+        let operation = Operation::ReportLoss {
+            node,
+            previous_epoch: previous,
+            loss: DataLossReport::Everything,
+        };
         self.run(&operation, Expect::Anything);
         self.sent.push(operation);
     }
@@ -19,8 +23,8 @@ impl World {
     /// The node's last process did not stop in order. Its folder may be a snapshot that was rolled back.
     pub(super) fn report_crash(&mut self, node: NodeId) {
         let previous = self.image.broker(node).map(|broker| broker.epoch);
-        let loss = Loss::Crash { is_relaxed: self.chance(3) };
-        self.run(&Operation::ReportLoss { node, previous, loss }, Expect::Anything);
+        let loss = DataLossReport::Crash { is_relaxed: self.chance(3) };
+        self.run(&Operation::ReportLoss { node, previous_epoch: previous, loss }, Expect::Anything);
         for topic in self.image.topics() {
             let replicated = (0..).zip(&topic.partitions).filter(|(_, it)| it.replicas.len() > 1);
             self.crashed.extend(replicated.map(|(number, _)| ((topic.id, number), node)));
@@ -31,12 +35,12 @@ impl World {
     pub(super) fn check_crashed(&mut self, operation: &Operation) {
         self.crashed.retain(|&((topic, number), node)| {
             let now = self.image.topic_by_id(topic).and_then(|it| it.partition(number));
-            let Some(now) = now.filter(|it| it.complete().any(|it| it == node)) else {
+            let Some(now) = now.filter(|it| it.isr_and_elr().any(|it| it == node)) else {
                 return false;
             };
 
             let is_compared = matches!(operation, Operation::ForceLeaders(choices)
-                if choices.iter().any(|it| (it.of.topic, it.of.partition) == (topic, number)));
+                if choices.iter().any(|it| (it.partition.topic, it.partition.partition) == (topic, number)));
             if is_compared && now.leader.is_some() {
                 return false;
             }
@@ -65,18 +69,24 @@ impl World {
     pub(super) fn force(&mut self, node: NodeId) {
         let Some(of) = self.any_led() else { return };
         let extends = Some(node).filter(|_| self.chance(2));
-        let choice = ForcedLeader { of, leader: Some(node), log_end: 0, last_epoch: 0, extends };
+        let choice = ForcedLeader {
+            partition: of,
+            leader: Some(node),
+            log_end: 0,
+            last_epoch: 0,
+            contains_log_of: extends,
+        };
         self.run(&Operation::ForceLeaders(vec![choice]), Expect::Unclean);
     }
 
     /// A person drains or removes a node, its disk fills up, or its replica gets stuck.
     pub(super) fn steer(&mut self, node: NodeId) {
-        let report = |trouble| Steer::Report(node, self.epoch(node), trouble);
+        let report = |trouble| PlacementCommand::ReportProblem(node, self.epoch(node), trouble);
         let steer = match self.below(6) {
-            0 => Steer::Serve(node, Service::Drained),
-            1 => Steer::Serve(node, Service::Leaving),
-            2 => Steer::Dismiss(node),
-            3 => report(Trouble::Ailing(
+            0 => PlacementCommand::SetServiceState(node, ServiceState::Drained),
+            1 => PlacementCommand::SetServiceState(node, ServiceState::Leaving),
+            2 => PlacementCommand::RemoveNode(node),
+            3 => report(ReplicaProblem::UnwritableDirectories(
                 self.image
                     .directories(node)
                     .iter()
@@ -84,27 +94,31 @@ impl World {
                     .filter(|_| self.chance(2))
                     .collect(),
             )),
-            4 => report(Trouble::Stuck(self.any_led().into_iter().collect())),
+            4 => report(ReplicaProblem::Stuck(self.any_led().into_iter().collect())),
             _ => return self.restore(node),
         };
         let expect = Expect::Anything;
-        self.run(&Operation::Steer(steer), expect);
+        self.run(&Operation::ManagePlacement(steer), expect);
     }
 
     /// Takes back what [`World::steer`] has done to a node.
     pub(super) fn restore(&mut self, node: NodeId) {
         for steer in [
-            Steer::Serve(node, Service::Serving),
-            Steer::Report(node, self.epoch(node), Trouble::Ailing(Vec::new())),
+            PlacementCommand::SetServiceState(node, ServiceState::Serving),
+            PlacementCommand::ReportProblem(
+                node,
+                self.epoch(node),
+                ReplicaProblem::UnwritableDirectories(Vec::new()),
+            ),
         ] {
-            self.run(&Operation::Steer(steer), Expect::Anything);
+            self.run(&Operation::ManagePlacement(steer), Expect::Anything);
         }
     }
 
     pub(super) fn settle_some(&mut self) {
         let Some(led) = self.any_led() else { return };
         let offset = i64::try_from(self.image.version()).unwrap();
-        self.run(&Operation::Settle(vec![(led, offset)]), Expect::Anything);
+        self.run(&Operation::RecordReplicatedOffsets(vec![(led, offset)]), Expect::Anything);
     }
 
     pub(super) fn change_min_in_sync(&mut self) {
@@ -116,8 +130,8 @@ impl World {
 
         for topic in self.image.topics() {
             for (number, now) in (0..).zip(&topic.partitions) {
-                let has_enough =
-                    now.isr.len() >= Defaults::default().min_in_sync(&self.image, topic, number);
+                let has_enough = now.isr.len()
+                    >= ControllerDefaults::default().min_in_sync(&self.image, topic, number);
                 assert!(
                     now.safety.eligible.is_empty() || now.leader.is_none() || !has_enough,
                     "{now:?} is held up"
@@ -139,15 +153,21 @@ pub(super) fn wrong_safety(
     let old = old_topic.partition(number)?;
     let only_leave =
         matches!(operation, Operation::FenceBroker { .. } | Operation::AlterPartitions { .. });
-    let kept =
-        old.complete().count().min(Defaults::default().min_in_sync(before, old_topic, number));
+    let kept = old
+        .isr_and_elr()
+        .count()
+        .min(ControllerDefaults::default().min_in_sync(before, old_topic, number));
     let is_left = |node: &NodeId| now.replicas.contains(node) && !now.isr.contains(node);
     let rules = [
         ("eligible replicas are replicas outside the ISR", now.safety.eligible.iter().all(is_left)),
-        ("as many stay complete as a commit needs", !only_leave || now.complete().count() >= kept),
+        (
+            "as many stay complete as a commit needs",
+            !only_leave || now.isr_and_elr().count() >= kept,
+        ),
         (
             "tombstones stay for a replica that is away",
-            now.safety.settled() <= old.safety.settled() || old.is_whole(),
+            now.safety.replicated_offset() <= old.safety.replicated_offset()
+                || old.is_fully_in_sync(),
         ),
     ];
     rules.into_iter().find(|(_, holds)| !holds).map(|(rule, _)| rule)

@@ -1,6 +1,6 @@
 //! What has to hold after each step, and after all failures have ended.
 
-use super::{Node, World, index};
+use super::{Node, World, node_index};
 use crate::machine::is_committed;
 
 impl World {
@@ -15,11 +15,11 @@ impl World {
 
         self.check_high_watermark(node)?;
         self.check_acks(node)?;
-        let image = &self.controller.now().image;
+        let image = &self.controller.latest().image;
         let committed = i64::try_from(self.committed.len()).unwrap();
-        for member in image.complete().map(index) {
+        for member in image.isr_and_elr().map(node_index) {
             let Node { log, is_log_lost, .. } = &self.nodes[member];
-            let stored_end = log.ends(self.is_relaxed).held.0;
+            let stored_end = log.ends(self.is_relaxed).stored_end.0;
             if !is_log_lost && stored_end < committed {
                 return Err(format!(
                     "node {member} may lead and holds {stored_end} records of {committed} committed ones"
@@ -70,7 +70,7 @@ impl World {
                     let has_stored = |node: &&Node| {
                         let entry = node.log.get(offset);
                         let has_record = entry.is_some_and(|entry| entry.value == value);
-                        (has_record && node.log.ends(self.is_relaxed).held.0 > offset)
+                        (has_record && node.log.ends(self.is_relaxed).stored_end.0 > offset)
                             || node.was_log_lost
                     };
 
@@ -96,7 +96,7 @@ impl World {
         };
         let mut mismatch = None;
         waits.retain(|(end, epoch, value)| {
-            match is_committed(*end, *epoch, replica.high_watermark(), replica.epoch()) {
+            match is_committed(*end, *epoch, replica.high_watermark(), replica.leader_epoch()) {
                 Some(true) => {
                     let offset = usize::try_from(end.0 - 1).unwrap();
                     if committed.get(offset) != Some(value) {
@@ -119,7 +119,7 @@ impl World {
 
     /// Checks that all replicas are in sync and equal, and that at least three more records than `acknowledged` were acknowledged.
     pub(super) fn check_recovered(&self, acknowledged: u64) -> Result<(), String> {
-        let in_sync = &self.controller.now().image.isr;
+        let in_sync = &self.controller.latest().image.isr;
         if in_sync.len() != self.nodes.len() {
             return Err(format!("after the recovery, only {in_sync:?} are in sync"));
         }

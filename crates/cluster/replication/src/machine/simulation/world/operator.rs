@@ -2,19 +2,24 @@
 
 use records::Offset;
 
-use super::{Node, Role, World, index};
+use super::{Node, Role, World, node_index};
 
 impl World {
     /// Whether another complete replica has its records.
     pub(super) fn has_other_copy(&self, node: usize) -> bool {
-        let mut others =
-            self.controller.now().image.complete().map(index).filter(|other| *other != node);
+        let mut others = self
+            .controller
+            .latest()
+            .image
+            .isr_and_elr()
+            .map(node_index)
+            .filter(|other| *other != node);
         others.any(|other| !self.nodes[other].is_log_lost)
     }
 
     pub(super) fn save_high_watermark(&mut self, node: usize) {
         if let Node { is_up: true, replica, checkpoint: saved, .. } = &mut self.nodes[node] {
-            *saved = replica.committed();
+            *saved = replica.high_watermark_to_checkpoint();
         }
     }
 
@@ -67,11 +72,11 @@ impl World {
 
     /// Removes tombstones as far as the metadata allows. A leader then reports its high watermark to the controller, as the new limit for that.
     pub(super) fn compact(&mut self, node: usize) {
-        let image = &self.controller.now().image;
+        let image = &self.controller.latest().image;
         let newest = self.controller.versions.len() - 1;
         let Node { is_up: true, replica, log, version, .. } = &mut self.nodes[node] else { return };
-        if *version == newest && image.is_whole() {
-            log.compacted = log.compacted.max(image.safety.settled().0.min(log.end()));
+        if *version == newest && image.is_fully_in_sync() {
+            log.compacted = log.compacted.max(image.safety.replicated_offset().0.min(log.end()));
         }
         if matches!(replica.role(), Role::Leader(_)) && replica.high_watermark() > Offset::ZERO {
             self.controller.settle(replica.high_watermark());

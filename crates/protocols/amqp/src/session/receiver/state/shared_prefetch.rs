@@ -4,7 +4,7 @@
 //! then find the prefetch used up gives them back at once, and waits for a *turn*. In its turn, no other subscription asks for any.
 
 use super::ChannelState;
-use crate::session::receiver::events::Subscription;
+use crate::session::receiver::events::SubscriptionId;
 use crate::session::receiver::subscription::{FlowState, SubscriptionState};
 
 impl ChannelState {
@@ -15,7 +15,7 @@ impl ChannelState {
     }
 
     /// Returns how much of the channel's shared prefetch a subscription may ask for. While some wait for it, only the first of them may. `None` if the channel has no such limit.
-    pub fn shared_prefetch_for(&self, id: Subscription) -> Option<u32> {
+    pub fn shared_prefetch_for(&self, id: SubscriptionId) -> Option<u32> {
         let used = u32::try_from(self.unsettled.prefetch_used()).unwrap_or(u32::MAX);
         let may_request = self.prefetch_waiters.front().is_none_or(|first| *first == id);
         let free = if may_request { self.shared_prefetch.saturating_sub(used) } else { 0 };
@@ -36,7 +36,7 @@ impl ChannelState {
     }
 
     /// Pauses a subscription because the channel's shared prefetch is used up, and puts it last among those that wait. Its buffered messages go back to their queue, where other channels can take them.
-    pub(super) fn wait_for_shared_prefetch(&mut self, id: Subscription) {
+    pub(super) fn wait_for_shared_prefetch(&mut self, id: SubscriptionId) {
         if let Some(subscription) = self.subscriptions.get_mut(&id) {
             subscription.set_flow_state(FlowState::Paused);
             self.prefetch_waiters.retain(|other| *other != id);
@@ -51,7 +51,7 @@ impl ChannelState {
             let first_waiter = self.subscriptions.get_mut(id).filter(|state| !state.is_stopped());
             if let Some(subscription) = first_waiter {
                 // All messages that were on their way are given back first, so the order holds.
-                if !subscription.has_received_all() || !subscription.mailbox.is_empty() {
+                if !subscription.has_received_all() || !subscription.buffer.is_empty() {
                     return;
                 }
                 if subscription.is_paused() {

@@ -4,14 +4,14 @@ use gateway::{Error, Kind};
 
 use super::{ChannelState, FailedSubscription};
 use crate::driver::rpc::{DeliveredRange, DispatchedRecord, SubscriptionOptions};
-use crate::session::receiver::events::Subscription;
+use crate::session::receiver::events::SubscriptionId;
 use crate::session::receiver::subscription::{
     BufferedMessage, PartitionState, Phase, SubscribedPartition, SubscriptionState,
 };
 
 impl ChannelState {
     /// Tells the channel that a subscription may have an event.
-    pub(super) fn wake_channel(&mut self, id: Subscription) {
+    pub(super) fn wake_channel(&mut self, id: SubscriptionId) {
         self.mark_pollable(id);
         if let Some(channel) = self.channel_waker.take() {
             channel.wake();
@@ -19,13 +19,12 @@ impl ChannelState {
     }
 
     /// The state of a subscription, which exists as long as its task runs.
-    pub fn subscription(&mut self, id: Subscription) -> Option<&mut SubscriptionState> {
+    pub fn subscription(&mut self, id: SubscriptionId) -> Option<&mut SubscriptionState> {
         self.subscriptions.get_mut(&id)
     }
 
     /// Resets a partition's state before a new consumer attaches to its dispatcher. Returns the consumer's options, and the delivered ranges that it claims: those that the client holds, and those whose settlement is not confirmed. `None` if the subscription is gone.
-    #[deprecated = "RN:pub:7978375:begin_member:prepare_attach"]
-    pub fn begin_member(
+    pub fn prepare_attach(
         &mut self,
         subscribed: SubscribedPartition,
     ) -> Option<(SubscriptionOptions, Vec<DeliveredRange>)> {
@@ -33,9 +32,9 @@ impl ChannelState {
         let subscription = self.subscriptions.get_mut(&id)?;
 
         // The new dispatcher delivers the partition's buffered messages again.
-        subscription.mailbox.retain(|entry| entry.partition != partition);
-        subscription.mailbox_bytes =
-            subscription.mailbox.iter().map(|entry| entry.dispatched.record.len()).sum();
+        subscription.buffer.retain(|entry| entry.partition != partition);
+        subscription.buffer_bytes =
+            subscription.buffer.iter().map(|entry| entry.dispatched.record.len()).sum();
 
         let old_state = std::mem::take(&mut subscription.partitions[partition]);
         let mut settlements = Vec::from_iter(old_state.unconfirmed_settlements().cloned());
@@ -56,9 +55,9 @@ impl ChannelState {
 
         subscription.partitions[partition] = PartitionState {
             settlements,
-            wants_sync: old_state.awaits_sync(),
-            wants_drain: subscription.needs_drain(),
-            unsettled: old_state.unsettled,
+            needs_sync: old_state.awaits_sync(),
+            needs_drain: subscription.needs_drain(),
+            unsettled_count: old_state.unsettled_count,
             position: old_state.position,
             has_unsynced: true,
             ..PartitionState::default()
@@ -69,8 +68,7 @@ impl ChannelState {
     }
 
     /// Records that the dispatcher of a partition has accepted the consumer.
-    #[deprecated = "RN:pub:1216153:attached:on_attached"]
-    pub fn attached(&mut self, subscribed: SubscribedPartition) {
+    pub fn on_attached(&mut self, subscribed: SubscribedPartition) {
         if let Some(subscription) = self.subscriptions.get_mut(&subscribed.subscription) {
             subscription.partitions[subscribed.partition].is_attached = true;
         }
@@ -78,8 +76,7 @@ impl ChannelState {
     }
 
     /// Puts the messages from a partition's dispatcher into the subscription's buffer. A stopped or paused subscription gives them back at once.
-    #[deprecated = "RN:pub:2148741:arrive:buffer_messages"]
-    pub fn arrive(
+    pub fn buffer_messages(
         &mut self,
         subscribed: SubscribedPartition,
         leader_epoch: i32,
@@ -88,13 +85,14 @@ impl ChannelState {
         let SubscribedPartition { subscription: id, partition } = subscribed;
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
 
-        subscription.partitions[partition].received += messages.len() as u64;
-        subscription.partitions[partition].waiting += u32::try_from(messages.len()).unwrap_or(0);
-        subscription.mailbox_bytes +=
+        subscription.partitions[partition].received_count += messages.len() as u64;
+        subscription.partitions[partition].buffered_count +=
+            u32::try_from(messages.len()).unwrap_or(0);
+        subscription.buffer_bytes +=
             messages.iter().map(|message| message.record.len()).sum::<usize>();
-        let entry = |dispatched| BufferedMessage { partition, epoch: leader_epoch, dispatched };
-        subscription.mailbox.extend(messages.into_iter().map(entry));
-        self.has_mail = true;
+        let entry = |dispatched| BufferedMessage { partition, leader_epoch, dispatched };
+        subscription.buffer.extend(messages.into_iter().map(entry));
+        self.may_have_buffered = true;
 
         if subscription.is_stopped() || subscription.is_paused() {
             subscription.release_buffered();
@@ -103,30 +101,33 @@ impl ChannelState {
     }
 
     /// Applies a dispatcher's response to a consumer's update. It has sent `sent_count` deliveries in all, and has `ready_count` messages waiting. After a cancellation or a completed drain, that many deliveries are all that will come.
-    #[deprecated = "RN:pub:4132902:updated:on_update_confirmed"]
-    pub fn updated(&mut self, subscribed: SubscribedPartition, sent_count: u64, ready_count: i64) {
+    pub fn on_update_confirmed(
+        &mut self,
+        subscribed: SubscribedPartition,
+        sent_count: u64,
+        ready_count: i64,
+    ) {
         let Some(subscription) = self.subscriptions.get_mut(&subscribed.subscription) else {
             return;
         };
         let needs_drain = subscription.needs_drain();
         let partition = &mut subscription.partitions[subscribed.partition];
-        let Some(update) = partition.sending.take() else { return };
+        let Some(update) = partition.in_flight_update.take() else { return };
 
-        let completes_drain = update.drains && needs_drain && !partition.wants_drain;
-        if update.cancels || completes_drain {
+        let completes_drain = update.is_drain && needs_drain && !partition.needs_drain;
+        if update.is_cancel || completes_drain {
             partition.final_count = Some(sent_count);
-            partition.ready = ready_count;
-            partition.wants_drain = false;
-        } else if update.drains {
+            partition.ready_count = ready_count;
+            partition.needs_drain = false;
+        } else if update.is_drain {
             // The drain has lowered the dispatcher's limit, so this forces a new update.
-            partition.limit = u64::MAX;
+            partition.send_limit = u64::MAX;
         }
         self.wake_channel(subscribed.subscription);
     }
 
     /// Stops a subscription that cannot go on, and tells the channel. Its consumers stay attached until the client has settled their messages.
-    #[deprecated = "RN:pub:9363678:fail:fail_subscription"]
-    pub fn fail(&mut self, id: Subscription, error: Error) {
+    pub fn fail_subscription(&mut self, id: SubscriptionId, error: Error) {
         let Some(subscription) = self.subscriptions.get(&id) else { return };
         if subscription.is_stopped() {
             return;
@@ -143,8 +144,7 @@ impl ChannelState {
 
     /// Fails a subscription that has lost a dispatcher for good. Unless the queue is deleted, a message whose settlement is not
     /// stored will come again.
-    #[deprecated = "RN:pub:6811768:abandon:on_dispatcher_lost"]
-    pub fn abandon(&mut self, subscribed: SubscribedPartition, error: Error) {
+    pub fn on_dispatcher_lost(&mut self, subscribed: SubscribedPartition, error: Error) {
         let id = subscribed.subscription;
         if let Some(subscription) = self.subscriptions.get(&id)
             && !error.is(Kind::NotFound)
@@ -155,15 +155,15 @@ impl ChannelState {
             if loses_settlement {
                 self.lost_settlements += 1;
             }
-            if partition.unsettled > 0 {
+            if partition.unsettled_count > 0 {
                 self.disconnected.push(id);
             }
         }
-        self.fail(id, error);
+        self.fail_subscription(id, error);
     }
 
     /// Forgets a subscription whose task has ended.
-    pub fn remove(&mut self, id: Subscription) {
+    pub fn remove(&mut self, id: SubscriptionId) {
         self.subscriptions.remove(&id);
         self.wake_channel(id);
     }

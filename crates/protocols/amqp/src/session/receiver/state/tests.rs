@@ -5,12 +5,12 @@ use crate::driver::rpc::{ConsumerUpdate, DeliveredRange, SubscriptionOptions};
 use crate::limits::DELIVERY_WINDOW;
 use crate::session::receiver::subscription::PartitionState;
 
-fn subscribed(allowance: Allowance) -> (ChannelState, SubscribedPartition) {
+fn subscribed(allowance: FlowControl) -> (ChannelState, SubscribedPartition) {
     let mut state = ChannelState::default();
     let mut subscription = SubscriptionState::new(None, SubscriptionOptions::default(), allowance);
     subscription.partitions.push(PartitionState::default());
     let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
-    state.attached(place);
+    state.on_attached(place);
     assert!(matches!(state.attach_result(place.subscription), Some(Ok(()))));
     (state, place)
 }
@@ -19,13 +19,13 @@ fn arrive(state: &mut ChannelState, place: SubscribedPartition, offsets: std::op
     let record = |offset| DispatchedRecord {
         offset,
         timestamp: 0,
-        level: 0,
-        failures: 0,
-        is_inherited: false,
-        is_first: true,
+        priority_level: 0,
+        failed_deliveries: 0,
+        is_from_earlier_leader: false,
+        is_first_delivery: true,
         record: Bytes::new(),
     };
-    state.arrive(place, 7, offsets.map(record).collect());
+    state.buffer_messages(place, 7, offsets.map(record).collect());
 }
 
 fn update(state: &mut ChannelState, place: SubscribedPartition) -> Option<Arc<ConsumerUpdate>> {
@@ -34,7 +34,7 @@ fn update(state: &mut ChannelState, place: SubscribedPartition) -> Option<Arc<Co
 }
 
 fn range(offsets: std::ops::Range<i64>) -> DeliveredRange {
-    DeliveredRange { offsets, level: 0, epoch: 7 }
+    DeliveredRange { offsets, priority_level: 0, epoch: 7 }
 }
 
 fn handed_out(state: &mut ChannelState, max: usize) -> usize {
@@ -43,36 +43,39 @@ fn handed_out(state: &mut ChannelState, max: usize) -> usize {
 
 #[test]
 fn settlements_are_joined_and_raise_the_limit() {
-    let (mut state, place) = subscribed(Allowance::Prefetch(3));
-    assert_eq!(update(&mut state, place).unwrap().limit, 3);
-    state.updated(place, 0, 0);
+    let (mut state, place) = subscribed(FlowControl::Prefetch(3));
+    assert_eq!(update(&mut state, place).unwrap().send_limit, 3);
+    state.on_update_confirmed(place, 0, 0);
     arrive(&mut state, place, 10..13);
     assert_eq!(handed_out(&mut state, 9), 3);
     assert!(update(&mut state, place).is_none());
 
     state.settle(0..=2, Outcome::Accept, None);
     let sent = update(&mut state, place).unwrap();
-    assert_eq!((sent.limit, &sent.settlements), (5, &vec![(range(10..12), Outcome::Accept)]));
+    assert_eq!((sent.send_limit, &sent.settlements), (5, &vec![(range(10..12), Outcome::Accept)]));
     assert!(!state.is_flushed());
 
-    state.updated(place, 3, 0);
+    state.on_update_confirmed(place, 3, 0);
     assert!(state.is_flushed());
 }
 
 #[test]
 fn a_new_dispatcher_gets_the_claims_and_the_unanswered_settlements() {
-    let (mut state, place) = subscribed(Allowance::Prefetch(4));
+    let (mut state, place) = subscribed(FlowControl::Prefetch(4));
     arrive(&mut state, place, 10..14);
     assert_eq!(handed_out(&mut state, 3), 3);
 
     state.settle(1..=1, Outcome::Accept, None);
     update(&mut state, place).unwrap();
     state.settle(3..=3, Outcome::Reject, None);
-    assert_eq!(state.begin_member(place).unwrap().1, [range(11..12), range(10..11), range(12..13)]);
+    assert_eq!(
+        state.prepare_attach(place).unwrap().1,
+        [range(11..12), range(10..11), range(12..13)]
+    );
 
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
-        (sent.limit, &sent.settlements),
+        (sent.send_limit, &sent.settlements),
         (3, &vec![(range(10..11), Outcome::Accept), (range(12..13), Outcome::Reject)])
     );
     assert_eq!(handed_out(&mut state, 9), 0, "the new dispatcher delivers the fourth again");
@@ -80,29 +83,29 @@ fn a_new_dispatcher_gets_the_claims_and_the_unanswered_settlements() {
 
 #[test]
 fn a_close_counts_only_the_deliveries_that_the_client_has_seen() {
-    let (mut state, place) = subscribed(Allowance::Prefetch(0));
+    let (mut state, place) = subscribed(FlowControl::Prefetch(0));
     arrive(&mut state, place, 10..13);
     assert_eq!(handed_out(&mut state, 1), 1);
     state.close();
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
-        (sent.leaves, &sent.settlements),
+        (sent.is_leaving, &sent.settlements),
         (true, &vec![(range(10..11), Outcome::Requeue), (range(11..13), Outcome::Release)])
     );
 }
 
 #[test]
 fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
-    let (mut state, place) = subscribed(Allowance::Prefetch(0));
+    let (mut state, place) = subscribed(FlowControl::Prefetch(0));
     arrive(&mut state, place, 10..12);
     (0..2).for_each(|_| state.pause_stalled_subscriptions());
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
-        (sent.limit, sent.drains, &sent.settlements),
+        (sent.send_limit, sent.is_drain, &sent.settlements),
         (2, true, &vec![(range(10..12), Outcome::Release)])
     );
 
-    state.updated(place, 3, 0);
+    state.on_update_confirmed(place, 3, 0);
     assert_eq!(
         (handed_out(&mut state, 9), update(&mut state, place).is_none()),
         (0, true),
@@ -113,34 +116,34 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
     assert_eq!(handed_out(&mut state, 9), 0);
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
-        (sent.limit, &sent.settlements),
+        (sent.send_limit, &sent.settlements),
         (3 + u64::from(DELIVERY_WINDOW), &vec![(range(12..13), Outcome::Release)])
     );
 }
 
 #[test]
 fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
-    let (mut state, place) = subscribed(Allowance::Prefetch(0));
-    state.subscription(place.subscription).unwrap().options.is_settled = true;
+    let (mut state, place) = subscribed(FlowControl::Prefetch(0));
+    state.subscription(place.subscription).unwrap().options.no_ack = true;
     arrive(&mut state, place, 10..14);
     for end in [100, 200, 300] {
         assert_eq!(handed_out(&mut state, 1), 1);
         state.mark_delivery_written(|| end);
     }
     state.stop_subscription(place.subscription);
-    state.settle_sent_deliveries(listeners::SendProgress { end: 199, is_cut: false });
+    state.settle_sent_deliveries(listeners::SendProgress { end: 199, is_aborted: false });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
-        (sent.leaves, &sent.settlements),
+        (sent.is_leaving, &sent.settlements),
         (false, &vec![(range(13..14), Outcome::Release), (range(10..11), Outcome::Accept)])
     );
-    state.updated(place, 4, 0);
+    state.on_update_confirmed(place, 4, 0);
     assert!(state.is_flushed(), "a cancel does not wait for the socket");
 
-    state.settle_sent_deliveries(listeners::SendProgress { end: 200, is_cut: true });
+    state.settle_sent_deliveries(listeners::SendProgress { end: 200, is_aborted: true });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
-        (sent.leaves, &sent.settlements),
+        (sent.is_leaving, &sent.settlements),
         (true, &vec![(range(11..12), Outcome::Accept), (range(12..13), Outcome::Release)])
     );
 }
@@ -154,7 +157,7 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
         (Kind::NotFound, true, Outcome::Accept, false),
         (Kind::NotFound, false, Outcome::Accept, false),
     ] {
-        let (mut state, place) = subscribed(Allowance::Prefetch(1));
+        let (mut state, place) = subscribed(FlowControl::Prefetch(1));
         arrive(&mut state, place, 0..1);
         assert_eq!(handed_out(&mut state, 1), 1);
 
@@ -162,7 +165,7 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
             state.settle(1..=1, outcome, None);
         }
 
-        state.abandon(place, kind.because("planted"));
+        state.on_dispatcher_lost(place, kind.error("planted"));
         state.remove(place.subscription);
         assert_eq!(state.has_disconnected_delivery(&(0..=1), None), is_lost && !settles_first);
 
@@ -173,12 +176,12 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
 
 #[test]
 fn consumers_that_hold_many_messages_share_their_entries() {
-    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    let (mut state, one) = subscribed(FlowControl::Prefetch(0));
     let mut subscription =
-        SubscriptionState::new(None, SubscriptionOptions::default(), Allowance::Prefetch(0));
+        SubscriptionState::new(None, SubscriptionOptions::default(), FlowControl::Prefetch(0));
     subscription.partitions.push(PartitionState::default());
     let other = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
-    state.attached(other);
+    state.on_attached(other);
     assert!(state.attach_result(other.subscription).is_some());
     arrive(&mut state, one, 0..50_000);
     arrive(&mut state, other, 50_000..100_000);
@@ -188,26 +191,26 @@ fn consumers_that_hold_many_messages_share_their_entries() {
 
 fn another_consumer(state: &mut ChannelState) -> SubscribedPartition {
     let mut subscription =
-        SubscriptionState::new(None, SubscriptionOptions::default(), Allowance::Prefetch(0));
+        SubscriptionState::new(None, SubscriptionOptions::default(), FlowControl::Prefetch(0));
     subscription.partitions.push(PartitionState::default());
     let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
-    state.attached(place);
+    state.on_attached(place);
     assert!(state.attach_result(place.subscription).is_some());
     place
 }
 
 #[test]
 fn a_full_shared_prefetch_asks_for_no_message() {
-    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    let (mut state, one) = subscribed(FlowControl::Prefetch(0));
     state.set_shared_prefetch(1);
     let other = another_consumer(&mut state);
-    assert_eq!(update(&mut state, other).unwrap().limit, 1);
-    state.updated(other, 0, 0);
+    assert_eq!(update(&mut state, other).unwrap().send_limit, 1);
+    state.on_update_confirmed(other, 0, 0);
 
     arrive(&mut state, one, 0..1);
     assert_eq!(handed_out(&mut state, 9), 1);
-    assert_eq!(update(&mut state, other).unwrap().limit, 0);
-    state.updated(other, 0, 0);
+    assert_eq!(update(&mut state, other).unwrap().send_limit, 0);
+    state.on_update_confirmed(other, 0, 0);
 
     let _ = state
         .subscription(other.subscription)
@@ -216,15 +219,15 @@ fn a_full_shared_prefetch_asks_for_no_message() {
     state.settle(1..=1, Outcome::Accept, None);
     assert_eq!(handed_out(&mut state, 9), 0);
     assert!(
-        state.subscription(other.subscription).unwrap().partitions[0].task.is_none(),
+        state.subscription(other.subscription).unwrap().partitions[0].task_waker.is_none(),
         "the partition was not woken"
     );
-    assert_eq!(update(&mut state, other).unwrap().limit, 1);
+    assert_eq!(update(&mut state, other).unwrap().send_limit, 1);
 }
 
 #[test]
 fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
-    let (mut state, cancelled) = subscribed(Allowance::Prefetch(0));
+    let (mut state, cancelled) = subscribed(FlowControl::Prefetch(0));
     let active = another_consumer(&mut state);
     arrive(&mut state, cancelled, 0..1);
     arrive(&mut state, active, 1..2);
@@ -239,13 +242,13 @@ fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
 
 /// A channel whose shared prefetch is used up, and a consumer on it that needs no acknowledgements and has a backlog.
 fn full_beside_no_ack_consumer() -> (ChannelState, SubscribedPartition) {
-    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    let (mut state, one) = subscribed(FlowControl::Prefetch(0));
     state.set_shared_prefetch(1);
     arrive(&mut state, one, 0..1);
     assert_eq!(handed_out(&mut state, 9), 1);
 
     let no_ack = another_consumer(&mut state);
-    state.subscription(no_ack.subscription).unwrap().options.is_settled = true;
+    state.subscription(no_ack.subscription).unwrap().options.no_ack = true;
     arrive(&mut state, no_ack, 10..20);
     (state, no_ack)
 }
@@ -260,7 +263,7 @@ fn a_busy_no_ack_consumer_does_not_keep_the_others_closed() {
     state.settle(1..=1, Outcome::Accept, None);
     assert_eq!(handed_out(&mut state, 1), 1);
 
-    assert!(state.subscription(other.subscription).unwrap().partitions[0].task.is_none());
+    assert!(state.subscription(other.subscription).unwrap().partitions[0].task_waker.is_none());
 }
 
 #[test]
@@ -268,20 +271,20 @@ fn a_parked_no_ack_consumer_resumes_although_the_shared_prefetch_is_full() {
     let (mut state, no_ack) = full_beside_no_ack_consumer();
     state.pause_stalled_subscriptions();
     state.pause_stalled_subscriptions();
-    assert_eq!(update(&mut state, no_ack).unwrap().limit, 10);
-    state.updated(no_ack, 10, 0);
+    assert_eq!(update(&mut state, no_ack).unwrap().send_limit, 10);
+    state.on_update_confirmed(no_ack, 10, 0);
 
     assert_eq!(handed_out(&mut state, 9), 0);
 
-    assert!(update(&mut state, no_ack).unwrap().limit > 10);
+    assert!(update(&mut state, no_ack).unwrap().send_limit > 10);
 }
 
 /// Answers the updates of a subscription as the dispatcher of an endless queue does. Returns how many messages have come back.
 fn dispatch(state: &mut ChannelState, place: SubscribedPartition, sent: &mut u64) -> i64 {
     let Some(update) = update(state, place) else { return 0 };
     let first = *sent;
-    *sent = update.limit.max(first);
-    state.updated(place, *sent, 0);
+    *sent = update.send_limit.max(first);
+    state.on_update_confirmed(place, *sent, 0);
     arrive(state, place, first.cast_signed()..sent.cast_signed());
     let released = update.settlements.iter().filter(|(_, outcome)| *outcome == Outcome::Release);
     released.map(|(range, _)| range.len()).sum()
@@ -289,7 +292,7 @@ fn dispatch(state: &mut ChannelState, place: SubscribedPartition, sent: &mut u64
 
 #[test]
 fn messages_beyond_the_shared_prefetch_go_back_at_once() {
-    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    let (mut state, one) = subscribed(FlowControl::Prefetch(0));
     state.set_shared_prefetch(3);
     let other = another_consumer(&mut state);
     let mut sent = [0, 0];
@@ -306,7 +309,7 @@ fn messages_beyond_the_shared_prefetch_go_back_at_once() {
 
 #[test]
 fn a_near_queue_leaves_a_far_one_its_turns_of_the_shared_prefetch() {
-    let (mut state, near) = subscribed(Allowance::Prefetch(0));
+    let (mut state, near) = subscribed(FlowControl::Prefetch(0));
     state.set_shared_prefetch(1);
     let far = another_consumer(&mut state);
     let mut sent = [0, 0];

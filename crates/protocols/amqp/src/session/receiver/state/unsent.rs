@@ -12,9 +12,9 @@ impl ChannelState {
         let Some(subscription) = self.subscriptions.get_mut(&deliveries.subscription) else {
             return;
         };
-        subscription.unsettled -= 1;
-        subscription.partitions[deliveries.partition].unsettled -= 1;
-        subscription.unsent += 1;
+        subscription.unsettled_count -= 1;
+        subscription.partitions[deliveries.partition].unsettled_count -= 1;
+        subscription.unsent_count += 1;
         self.unsent.push_back(UnsentDelivery { deliveries, end_position: NOT_WRITTEN_YET });
     }
 
@@ -35,7 +35,7 @@ impl ChannelState {
     pub(crate) fn settle_sent_deliveries(&mut self, send_progress: SendProgress) {
         while let Some(UnsentDelivery { deliveries, end_position }) =
             self.unsent.pop_front_if(|delivery| {
-                delivery.end_position <= send_progress.end || send_progress.is_cut
+                delivery.end_position <= send_progress.end || send_progress.is_aborted
             })
         {
             // The client has not seen a delivery that was cut off, so that delivery does not count.
@@ -61,7 +61,7 @@ impl ChannelState {
     /// Settles a no-ack delivery that has been removed from `unsent`.
     fn settle_no_ack_delivery(&mut self, deliveries: DeliveryRun, outcome: Outcome) {
         if let Some(subscription) = self.subscriptions.get_mut(&deliveries.subscription) {
-            subscription.unsent -= 1;
+            subscription.unsent_count -= 1;
             subscription.partitions[deliveries.partition]
                 .queue_settlement(deliveries.range, outcome);
             subscription.wake_tasks();

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::driver::rpc::DeliveredRange;
-use crate::session::receiver::events::Subscription;
+use crate::session::receiver::events::SubscriptionId;
 
 /// Deliveries share an entry only within this time. Their timeout may begin so much later.
 const MERGE_INTERVAL_MAX: Duration = Duration::from_millis(100);
@@ -15,14 +15,12 @@ const MERGE_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// Consecutive deliveries from one partition of one subscription.
 #[derive(Clone)]
 pub(super) struct DeliveryRun {
-    pub subscription: Subscription,
+    pub subscription: SubscriptionId,
     pub partition: usize,
     pub range: DeliveredRange,
-    #[deprecated = "RN:pub:7564936:since:delivered_at"]
-    pub since: Duration,
+    pub delivered_at: Duration,
     /// The deliveries came by `basic.get`.
-    #[deprecated = "RN:pub:8728908:is_fetched:is_basic_get"]
-    pub is_fetched: bool,
+    pub is_basic_get: bool,
 }
 
 #[derive(Default)]
@@ -83,17 +81,17 @@ impl UnsettledDeliveries {
     /// Adds one delivery, whose tag is the highest so far. To save memory, it joins the newest entry if its tag and offset follow directly, and that entry is recent.
     pub(super) fn push(&mut self, tag: u64, mut delivery: DeliveryRun) {
         self.len += 1;
-        self.basic_get_count += usize::from(delivery.is_fetched);
+        self.basic_get_count += usize::from(delivery.is_basic_get);
         if let Some(mut last_entry) = self.entries.last_entry()
             && *last_entry.key() + 1 == tag
             && last_entry.get().subscription == delivery.subscription
             && last_entry.get().partition == delivery.partition
-            && delivery.since < self.last_entry_started_at + MERGE_INTERVAL_MAX
+            && delivery.delivered_at < self.last_entry_started_at + MERGE_INTERVAL_MAX
             && last_entry.get_mut().range.try_extend(&delivery.range)
         {
             delivery.range = last_entry.remove().range;
         } else {
-            self.last_entry_started_at = delivery.since;
+            self.last_entry_started_at = delivery.delivered_at;
         }
         self.entries.insert(tag, delivery);
     }
@@ -113,7 +111,7 @@ impl UnsettledDeliveries {
             self.entries.extract_if(tags, move |_, run| is_selected(run)).map(|(_, run)| run);
         removed.inspect(|run| {
             self.len -= run.len() as usize;
-            if run.is_fetched {
+            if run.is_basic_get {
                 self.basic_get_count -= run.len() as usize;
             }
         })
@@ -137,15 +135,15 @@ mod tests {
     fn holding(offsets: impl IntoIterator<Item = i64>) -> UnsettledDeliveries {
         let mut unsettled = UnsettledDeliveries::default();
         for (tag, offset) in (1..).zip(offsets) {
-            let range = DeliveredRange { offsets: offset..offset + 1, level: 0, epoch: 0 };
+            let range = DeliveredRange { offsets: offset..offset + 1, priority_level: 0, epoch: 0 };
             unsettled.push(
                 tag,
                 DeliveryRun {
-                    subscription: Subscription(1),
+                    subscription: SubscriptionId(1),
                     partition: 0,
                     range,
-                    since: Duration::ZERO,
-                    is_fetched: false,
+                    delivered_at: Duration::ZERO,
+                    is_basic_get: false,
                 },
             );
         }
