@@ -11,10 +11,11 @@ from harness.lab import Lab
 CLIENTS = environments.ALL_PROTOCOLS
 CHECKS = [
     *(f"counts.{it}" for it in ("delayed_lag", "transactional_lag", "stream_length", "own_letters", "countdown", "rabbitmq_metrics",
-                                "default_factor", "http_lag", "rejected_among_delayed")),
+                                "default_factor", "http_lag", "rejected_among_delayed", "ttl_or_delay")),
     *(f"messages.{it}" for it in ("rollback", "blind_copy", "edited_copy", "selected_id", "largest_letter", "request_trace",
                                   "trace_only", "lifted_quota", "old_fetch")),
     "management.requests",
+    "management.stream_offset",
     "management.unread_responses",
     "mirrors.queues",
 ]

@@ -108,7 +108,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     );
 
     let has_passed = if let Some(seed) = options.seed {
-        Simulator::build(options.profile)?.command(seed).arg("--history").status()?.success()
+        let simulator = Simulator::build(options.profile)?;
+        simulator.command(seed).args(options.flags).arg("--history").status()?.success()
     } else if is_series {
         let mut simulator = Simulator::build(options.profile)?;
         simulator.flags = options.flags;
@@ -256,7 +257,8 @@ impl Simulator {
                 let verdict = verdict?;
                 if !summary.add(&verdict)? {
                     let debug_flag = if self.profile == Profile::Debug { " --debug" } else { "" };
-                    println!("cargo xtask sim --seed {seed}{debug_flag}    # {verdict}");
+                    let flags = String::from_iter(self.flags.iter().flat_map(|flag| [" ", flag]));
+                    println!("cargo xtask sim --seed {seed}{debug_flag}{flags}    # {verdict}");
                 }
             }
         })?;

@@ -74,7 +74,8 @@ def countdown(lab: Lab, cleanup: ExitStack) -> None:
     channel.queue_declare("countdown-work", durable=True)
     for exchange in ("countdown", "countdown-delivery"):
         channel.exchange_declare(exchange, "topic", durable=True)
-        channel.queue_bind("countdown-work", exchange, "#")
+    channel.queue_bind("countdown-work", "countdown", "#")
+    channel.exchange_bind("countdown", "countdown-delivery", "#")
     stages = {"countdown-long": (600_000, "countdown-delivery"), "countdown-short": (1, "countdown-long"),
               "countdown-last": (1, "countdown-delivery")}
     for name, (ttl, target) in stages.items():
@@ -86,6 +87,8 @@ def countdown(lab: Lab, cleanup: ExitStack) -> None:
         while channel.queue_declare(reached, passive=True).method.message_count == 0:
             time.sleep(0.1)
         expect(f"the open letters in {reached}", [it["letters"] for it in lab.walser("dlq", "list", reached)], [0])
+    lab.walser("dlq", "redrive", "countdown-work")
+    expect("the tasks after a redrive", channel.queue_declare("countdown-work", passive=True).method.message_count, 1)
     expect("the listed letters", [it for it in lab.walser("dlq", "list") if "countdown" in str(it)], [])
 
 
@@ -151,3 +154,16 @@ def rejected_among_delayed(lab: Lab, cleanup: ExitStack) -> None:
         channel.basic_publish("", source, b"x")
         channel.basic_reject(get(channel, source)[0].delivery_tag, requeue=False)
         until(f"a dead letter in {target}", lambda queue=target: open_letters(queue) == [1], WAIT_SECONDS)  # type: ignore[misc]
+
+
+def ttl_or_delay(lab: Lab, cleanup: ExitStack) -> None:
+    """What a queue with a TTL passes on is a dead letter, unless a consumer takes it as delayed work."""
+    channel = channel_of(lab, cleanup)
+    channel.queue_declare("ttl-next", durable=True)
+    channel.queue_declare("ttl-first", durable=True, arguments=to_queue("ttl-next") | {"x-message-ttl": 1})
+    channel.basic_publish("", "ttl-first", b"x")
+    until("the dead letter in the backlog", lambda: backlog_of(lab, "ttl-first").get("dead_letters") == 1, WAIT_SECONDS)
+    expect("the listed letters", [it["letters"] for it in lab.walser("dlq", "list", "ttl-next")], [1])
+
+    channel.basic_consume("ttl-next", lambda *_: None)
+    until("no letter beside a consumer", lambda: [it["letters"] for it in lab.walser("dlq", "list", "ttl-next")] == [0], WAIT_SECONDS)

@@ -3,10 +3,11 @@
 from contextlib import ExitStack, closing
 from typing import Any
 
-from proton import Delivery, Message
+from proton import Delivery, Described, Message, symbol
+from proton.reactor import Filter
 from proton.utils import BlockingConnection
 
-from clients.faithful.shared import HOST, WAIT_SECONDS
+from clients.faithful.shared import HOST, WAIT_SECONDS, channel_of
 from harness.lab import Lab, expect
 
 
@@ -43,3 +44,14 @@ def unread_responses(lab: Lab, cleanup: ExitStack) -> None:
     request = Message(id="x" * 60_000, subject="GET", address="/queues/none")
     states = [sender.send(request, error_states=[]).remote_state for _ in range(12)]
     expect("the first and the last outcome", (states[0], states[-1]), (Delivery.ACCEPTED, Delivery.REJECTED))
+
+
+def stream_offset(lab: Lab, cleanup: ExitStack) -> None:
+    """The broker confirms the filter with a stream's offset. RabbitMQ's Java client fails without that."""
+    channel_of(lab, cleanup).queue_declare("offset-stream", durable=True, arguments={"x-queue-type": "stream"})
+    name = symbol("rabbitmq:stream-offset-spec")
+    receiver = connect(lab, cleanup).create_receiver("/queues/offset-stream", options=Filter({name: Described(name, "first")}))
+    filters = receiver.link.remote_source.filter
+    filters.rewind()
+    filters.next()
+    expect("the confirmed filters", list(filters.get_object() or {}), [name])

@@ -212,6 +212,8 @@ async fn refresh_stats(
         None => Vec::new(),
     };
     let counted_queues = queues.into_iter().filter_map(|(id, consumed)| Some((id, consumed?)));
+    // Offsets cannot tell dead letters from delayed messages, so a queue with those is not counted.
+    let counted_queues = counted_queues.filter(|(_, consumed)| !consumed.includes_expired);
     let consumed = std::collections::HashMap::<_, _>::from_iter(counted_queues);
     consumed.keys().for_each(|id| stats.mark_dead_letter_topic(*id));
     stats.count_open_dead_letters(|topic, partition, retained| {

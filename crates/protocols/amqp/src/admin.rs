@@ -286,7 +286,12 @@ impl AmqpAgent {
             return Ok(consumed);
         }
 
-        self.queue_manager.open_queue(&queue).await?;
+        // This also opens the queue, which loads its progress.
+        let count = QueueRequest::Count { is_client_use: false };
+        let depth = self.queue_manager.sum_depth(&queue, count).await?;
+        // The topology cannot tell a delay before a work queue from a TTL before a dead-letter queue. A consumer can.
+        consumed.includes_expired |=
+            !depth.consumers.is_empty() && topic_holds(DeadLetterContent::Expired);
         for partition in (0..).take(topic.partitions.len()) {
             let done_ranges = self
                 .queue_manager
@@ -306,7 +311,7 @@ impl AmqpAgent {
     #[must_use]
     pub fn redrivable_dead_letter_topics(&self) -> BTreeSet<String> {
         self.topics_by_dead_letter_content(|content| {
-            matches!(content, DeadLetterContent::Expired | DeadLetterContent::Failed)
+            !matches!(content, DeadLetterContent::Retried | DeadLetterContent::Delayed)
         })
     }
 
@@ -315,9 +320,11 @@ impl AmqpAgent {
         self.topics_by_dead_letter_content(|content| content != DeadLetterContent::Retried)
     }
 
-    /// Returns the topics of the queues whose dead letters are failed messages, as opposed to delayed or retried ones.
+    /// Returns the topics of the queues whose dead letters can be failed messages, as opposed to delayed or retried ones.
     pub(crate) fn failed_message_topics(&self) -> BTreeSet<String> {
-        self.topics_by_dead_letter_content(|content| content == DeadLetterContent::Failed)
+        self.topics_by_dead_letter_content(|content| {
+            matches!(content, DeadLetterContent::Expired | DeadLetterContent::Failed)
+        })
     }
 
     /// Returns the topics of the queues that a dead-letter exchange routes to, if `matches_content` accepts what they hold and the caller may describe them.

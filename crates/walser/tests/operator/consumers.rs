@@ -216,11 +216,11 @@ fn check(way: Way, endings: &[Ending]) {
     let fleet = Fleet::of(1, &[PROTOCOLS]);
     let cases =
         endings.iter().flat_map(|it| [(*it, LONG_PAUSE), (*it, Duration::from_millis(300))]);
-    let faults = each(cases, |(ending, pause)| {
-        let queue = format!("{way:?}-{ending:?}-{}", pause.as_secs());
+    let faults = each(cases, |(ending, delay)| {
+        let queue = format!("{way:?}-{ending:?}-{}", delay.as_secs());
         let mut consumer = Consumer::paused(&fleet, way, queue, ending == Ending::Silence);
         consumer.end(ending);
-        pause(if ending == Ending::Silence { pause + LONG_PAUSE } else { pause });
+        pause(if ending == Ending::Silence { delay + LONG_PAUSE } else { delay });
         consumer.beat();
         judge(&fleet, consumer.read())
     });

@@ -16,7 +16,9 @@ pub(crate) enum DeadLetterContent {
     Retried,
     /// Messages that come only from delay queues, on their way to a consumer. Only those that a consumer of a delay queue has rejected are dead letters.
     Delayed,
-    /// Messages that come only from delay queues, and may be expired or delayed ones. Operators can redrive them, but no alert counts them.
+    /// Like `Expired`, in a queue that has a TTL and a dead-letter exchange itself. Operators can redrive them, but no alert counts them.
+    ExpiresAgain,
+    /// Messages that come only from delay queues. They are delayed ones while the queue has a consumer, and otherwise dead letters.
     Expired,
     /// Dead letters.
     Failed,
@@ -28,7 +30,7 @@ enum RouteNode<'a> {
     Queue(QualifiedName<'a>),
 }
 
-/// Finds the queues that a dead-letter exchange routes to directly, and says for each whether it holds failed messages, or only ones that are delayed or retried.
+/// Finds the queues that a dead-letter exchange routes to, and says for each whether it holds failed messages, or only ones that are delayed or retried.
 ///
 /// A *delay queue* has a TTL and a dead-letter exchange. A *work queue* is one that consumers are expected to read.
 pub(crate) fn classify_dead_letter_queues(
@@ -65,6 +67,13 @@ pub(crate) fn classify_dead_letter_queues(
         }
     }
 
+    // Celery's delay queues reach a work queue through a further exchange.
+    let delay_queues = topology.queues().filter(|queue| is_delay_queue(queue));
+    let after_delay = delay_queues.filter_map(|queue| dead_letter_destination(queue));
+    for node in reachable_nodes(after_delay, binding_edges(topology)) {
+        raise_content(&mut content_by_node, node, DeadLetterContent::Expired);
+    }
+
     let leads_to_work_queue = nodes_leading_to(topology, &work_queues);
     let contents = content_by_node.into_iter().filter_map(|(node, content)| {
         let RouteNode::Queue(key @ (vhost, name)) = node else { return None };
@@ -83,7 +92,7 @@ pub(crate) fn classify_dead_letter_queues(
             {
                 DeadLetterContent::Delayed
             }
-            _ if is_delay_queue(queue) => DeadLetterContent::Expired,
+            DeadLetterContent::Expired if is_delay_queue(queue) => DeadLetterContent::ExpiresAgain,
             content => content,
         };
         Some((key, content))
@@ -110,16 +119,25 @@ fn nodes_leading_to<'a>(
     let expiry_edges = delay_queues.filter_map(|queue| {
         Some((RouteNode::Queue(qualified_name(queue)), dead_letter_destination(queue)?))
     });
-    let mut sources = BTreeMap::<_, Vec<_>>::new();
-    for (source, target) in binding_edges(topology).chain(expiry_edges) {
-        sources.entry(target).or_default().push(source);
+    let reversed = binding_edges(topology).chain(expiry_edges).map(|(from, to)| (to, from));
+    reachable_nodes(work_queues.iter().copied().map(RouteNode::Queue), reversed)
+}
+
+/// Returns `starts` with all exchanges and queues that can be reached from them along `edges`.
+fn reachable_nodes<'a>(
+    starts: impl Iterator<Item = RouteNode<'a>>,
+    edges: impl Iterator<Item = (RouteNode<'a>, RouteNode<'a>)>,
+) -> BTreeSet<RouteNode<'a>> {
+    let mut successors = BTreeMap::<_, Vec<_>>::new();
+    for (from, to) in edges {
+        successors.entry(from).or_default().push(to);
     }
 
     let mut reached = BTreeSet::new();
-    let mut unvisited = Vec::from_iter(work_queues.iter().copied().map(RouteNode::Queue));
+    let mut unvisited = Vec::from_iter(starts);
     while let Some(node) = unvisited.pop() {
         reached.insert(node);
-        unvisited.extend(sources.remove(&node).unwrap_or_default());
+        unvisited.extend(successors.remove(&node).unwrap_or_default());
     }
     reached
 }

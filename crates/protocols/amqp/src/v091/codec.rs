@@ -80,7 +80,9 @@ pub fn decode_frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
         BODY_FRAME => Frame::Body(bytes.slice_ref(payload.0)),
         HEARTBEAT_FRAME => Frame::Heartbeat,
         _ => {
-            return Err(ReplyCode::FRAME_ERROR.exception(format_args!("type {kind}: unknown_frame")));
+            return Err(
+                ReplyCode::FRAME_ERROR.exception(format_args!("type {kind}: unknown_frame"))
+            );
         }
     };
     Ok((channel, frame))

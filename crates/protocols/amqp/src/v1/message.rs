@@ -188,7 +188,10 @@ impl<'a> IncomingMessage<'a> {
         }
         for [name, value] in self.application_properties.entries() {
             let name = name.text().filter(|name| name.len() <= u8::MAX.into());
-            if let Some((name, value)) = name.zip(value_to_field(value)) {
+            // AMQP 0-9-1 has no UUID, so other protocols get its text.
+            let uuid = matches!(value, Value::Uuid(_)).then(|| id_to_string(value)).flatten();
+            let field = uuid.as_deref().map(fields::Value::text).or_else(|| value_to_field(value));
+            if let Some((name, value)) = name.zip(field) {
                 table.put(name, value);
             }
         }
@@ -632,6 +635,10 @@ mod tests {
             is_edited: true,
             ..published.to_message("", "", None, 0)
         };
+
+        let header = message.parsed_properties().headers.unwrap().get("order");
+        let uuid = "urn:uuid:00000000-0000-0000-0000-000000000009";
+        assert_eq!(header, Some(fields::Value::text(uuid)), "for other protocols");
 
         let delivered = encode_delivery_prefix(&message, 0, true);
         let delivered = IncomingMessage::parse(&delivered).unwrap();

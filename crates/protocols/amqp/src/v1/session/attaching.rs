@@ -25,6 +25,9 @@ fn has_topic_capability(capabilities: &Value<'_>) -> bool {
     capabilities.contains_symbol("topic") || capabilities.contains_symbol("temporary-topic")
 }
 
+/// The key of RabbitMQ's filter that says where a consumer of a stream queue begins.
+const STREAM_OFFSET_FILTER: &str = "rabbitmq:stream-offset-spec";
+
 /// Returns the value of the filter with the descriptor `code` in a link's source.
 pub(super) fn source_filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<&'b Value<'a>> {
     source
@@ -36,17 +39,16 @@ pub(super) fn source_filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<
 
 /// Parses RabbitMQ's filter that says where a consumer of a stream queue begins. `None` if the source has none.
 fn parse_stream_offset(source: &Value<'_>) -> Result<Option<StreamStart>, AmqpError> {
-    let start = match source
-        .field(terminus::SOURCE_FILTERS)
-        .get("rabbitmq:stream-offset-spec")
-        .without_descriptor()
-    {
-        Value::Null => return Ok(None),
-        Value::Time(ms) => Some(StreamStart::Time(*ms)),
-        other => {
-            other.number().map(StreamStart::Offset).or_else(|| StreamStart::parse(other.text()?))
-        }
-    };
+    let start =
+        match source.field(terminus::SOURCE_FILTERS).get(STREAM_OFFSET_FILTER).without_descriptor()
+        {
+            Value::Null => return Ok(None),
+            Value::Time(ms) => Some(StreamStart::Time(*ms)),
+            other => other
+                .number()
+                .map(StreamStart::Offset)
+                .or_else(|| StreamStart::parse(other.text()?)),
+        };
     start.map(Some).ok_or_else(|| {
         amqp_error(
             INVALID_FIELD,
@@ -68,10 +70,10 @@ fn echo_terminus<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) 
     fields[terminus::DYNAMIC_NODE_PROPERTIES] = Value::Null;
 
     if code == SOURCE {
-        let applied = terminus
-            .field(terminus::SOURCE_FILTERS)
-            .entries()
-            .filter(|[_, value]| matches!(value.descriptor_code(), Some(NO_LOCAL | SELECTOR)));
+        let applied = terminus.field(terminus::SOURCE_FILTERS).entries().filter(|[key, value]| {
+            key.text() == Some(STREAM_OFFSET_FILTER)
+                || matches!(value.descriptor_code(), Some(NO_LOCAL | SELECTOR))
+        });
         fields[terminus::SOURCE_FILTERS] = Some(Vec::from_iter(applied.flatten().cloned()))
             .filter(|entries| !entries.is_empty())
             .map_or(Value::Null, Value::Map);
