@@ -75,7 +75,7 @@ impl Operation<'_> {
 
         match route.access {
             RequiredAccess::Public | RequiredAccess::EmailLink => {
-                self.value["security"] = json!([])
+                self.value["security"] = json!([]);
             }
             RequiredAccess::EndUserToken(_) => self.value["security"] = json!([{ "bearer": [] }]),
             _ => {}

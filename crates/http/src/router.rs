@@ -205,10 +205,10 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
         RequiredAccess::EndUserToken(check) => check(&mut call)?,
         RequiredAccess::Cluster(action) => call.require(action, Resource::CLUSTER)?,
         RequiredAccess::Topic(action) => {
-            call.require(action, Resource::topic(call.path_param("topic")))?
+            call.require(action, Resource::topic(call.path_param("topic")))?;
         }
         RequiredAccess::Group(action) => {
-            call.require(action, Resource::group(call.path_param("group")))?
+            call.require(action, Resource::group(call.path_param("group")))?;
         }
     }
 

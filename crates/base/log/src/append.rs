@@ -195,7 +195,7 @@ impl Log {
         let bytes = u64::try_from(len).unwrap_or(u64::MAX);
         match origin {
             AppendOrigin::Client | AppendOrigin::Transaction(_) => {
-                free_space.admit_client(bytes)?
+                free_space.admit_client(bytes)?;
             }
             AppendOrigin::Coordinator
             | AppendOrigin::TransactionOffsets(_)

@@ -330,7 +330,11 @@ impl RemotePartition {
                 match manifest.objects.last_mut().filter(|last| last.name == entry.name) {
                     Some(last) => last.end = end,
                     None => {
-                        manifest.objects.push(ManifestEntry { first: offset, end, ..entry.clone() })
+                        manifest.objects.push(ManifestEntry {
+                            first: offset,
+                            end,
+                            ..entry.clone()
+                        });
                     }
                 }
             }

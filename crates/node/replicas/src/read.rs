@@ -329,7 +329,7 @@ impl PartitionRead<'_> {
         let visible_slice = visible::remove_hidden_records(slice, start, find_aborted, read_next)?;
         if visible_slice.is_stand_in && is_consumer {
             self.partition.with_range_cache(epoch, |spans| {
-                spans.insert_hidden_run(from..visible_slice.slice.next_offset)
+                spans.insert_hidden_run(from..visible_slice.slice.next_offset);
             });
         }
         Ok((visible_slice, remote_object))

@@ -42,7 +42,7 @@ impl HubState {
     pub(super) fn handle_actor_reply(&mut self, from: u64, ticket: &str, reply: &Message<'_>) {
         if let Some(ticket) = Ticket::parse(ticket) {
             self.update_actors(|shard, turn| {
-                shard.handle_response(peer(from), ticket, reply, turn)
+                shard.handle_response(peer(from), ticket, reply, turn);
             });
         }
     }
@@ -69,7 +69,7 @@ impl HubState {
                             self.routes.deliver(route, &Message { reply, ..call.view() });
                         }
                         None => effects.extend(self.collect_effects(|shard, turn| {
-                            shard.handle_undelivered(worker, ticket, turn)
+                            shard.handle_undelivered(worker, ticket, turn);
                         })),
                     }
                 }

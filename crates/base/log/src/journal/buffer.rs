@@ -60,7 +60,7 @@ impl EntryBuffer {
     }
 
     /// Returns the `prefix` parts followed by the body, aligned and padded to whole pages, as direct I/O requires. It can be called again with another prefix.
-    pub fn to_aligned_pages(&mut self, prefix: &[&[u8]]) -> &[u8] {
+    pub fn align_to_pages(&mut self, prefix: &[&[u8]]) -> &[u8] {
         let prefix = prefix.concat();
         let len = prefix.len() + self.len();
         let padded_len = entry::padded_len(u64::try_from(len).unwrap_or(u64::MAX));
@@ -132,7 +132,7 @@ mod tests {
 
             for definitions in [0, 500, 5000, 1, 0] {
                 let front = [&header[..], &vec![9; definitions]];
-                let pages = buffer.to_aligned_pages(&front);
+                let pages = buffer.align_to_pages(&front);
                 assert_eq!(taken(pages, &front.concat(), body.len()), body);
                 assert_eq!(buffer.body(), body);
             }
@@ -149,7 +149,7 @@ mod tests {
         for size in [20_000, 20_000, 10_000] {
             buffer.body_mut().extend(vec![1; size]);
             let before = buffer.body().as_ptr();
-            buffer.to_aligned_pages(&[&[7; HEADER_LEN]]);
+            buffer.align_to_pages(&[&[7; HEADER_LEN]]);
             places.push((before, buffer.body().as_ptr()));
             buffer.clear();
         }
@@ -161,11 +161,7 @@ mod tests {
     #[test]
     fn an_entry_can_consist_of_its_front_alone() {
         assert_eq!(
-            taken(
-                EntryBuffer::default().to_aligned_pages(&[&[7; HEADER_LEN]]),
-                &[7; HEADER_LEN],
-                0
-            ),
+            taken(EntryBuffer::default().align_to_pages(&[&[7; HEADER_LEN]]), &[7; HEADER_LEN], 0),
             []
         );
     }

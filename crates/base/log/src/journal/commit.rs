@@ -154,7 +154,7 @@ impl Journal {
             let header_bytes = commit.header.encode(&[&commit.definitions, body.body()]);
             commit
                 .location
-                .write_and_sync(body.to_aligned_pages(&[&header_bytes, &commit.definitions]))
+                .write_and_sync(body.align_to_pages(&[&header_bytes, &commit.definitions]))
         });
         WrittenCommit { commit, grown_bytes: result, timing }
     }

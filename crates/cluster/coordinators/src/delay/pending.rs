@@ -55,7 +55,7 @@ impl PendingMessages {
     pub fn apply(&mut self, change: PendingMessageChange, offset: Offset) {
         match change {
             PendingMessageChange::Half(due) => {
-                self.insert_half_record(FiringKey { due_time: due, original_offset: offset }, 0)
+                self.insert_half_record(FiringKey { due_time: due, original_offset: offset }, 0);
             }
             PendingMessageChange::Checked(key) => self.reschedule_check(key, 1),
             PendingMessageChange::Ended(half_offset, outcome) => {

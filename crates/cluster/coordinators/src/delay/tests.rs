@@ -45,7 +45,7 @@ impl World {
                 Entry::Timer(_) => {}
                 Entry::Mark(mark) => self.timers.apply_checkpoint(*mark),
                 Entry::Snapshot(bytes) => {
-                    self.timers = DelayTimers::from_snapshot(bytes, self.end()).unwrap()
+                    self.timers = DelayTimers::from_snapshot(bytes, self.end()).unwrap();
                 }
             }
         }
@@ -326,7 +326,7 @@ fn half_records_and_recalls_survive_in_notes_and_snapshots() {
         assert_eq!(seen(&stored), visible);
         for_each_hidden_record(&Batch::parse(&stored).unwrap(), |hidden| match hidden {
             HiddenRecord::Change(read, _) if read == note => {
-                timers.pending.apply(read, Offset(offset))
+                timers.pending.apply(read, Offset(offset));
             }
             other => panic!("{note:?} was read as {other:?}"),
         })
@@ -381,7 +381,7 @@ fn one_owner_leaves_half_records_and_recalls_for_others() {
         assert!(fill(&mut next, "other") > max / 12);
 
         (0..).map(Offset).take(taken).for_each(|at| {
-            pending.apply(PendingMessageChange::Ended(at, HalfOutcome::Committed), at)
+            pending.apply(PendingMessageChange::Ended(at, HalfOutcome::Committed), at);
         });
         pending.forget_recalls(|_| true);
         assert_eq!(fill(&mut pending, "greedy"), taken);

@@ -309,11 +309,11 @@ impl SharePartition {
             for range in self.in_flight.take(offsets) {
                 match ack_type {
                     AcknowledgeType::Accept => {
-                        self.record_progress(range.offsets, RecordDeliveryState::Done)
+                        self.record_progress(range.offsets, RecordDeliveryState::Done);
                     }
                     AcknowledgeType::Release => self.fail_delivery(range, now, config),
                     AcknowledgeType::Reject => {
-                        self.give_up(range, DeadLetterCause::Rejected, config)
+                        self.give_up(range, DeadLetterCause::Rejected, config);
                     }
                     AcknowledgeType::Renew => {
                         let until = now.saturating_add(config.lock_duration);
@@ -378,7 +378,7 @@ impl SharePartition {
         for range in self.in_flight.take(offsets) {
             match range.state {
                 DeliveryState::Dead(_) => {
-                    self.record_progress(range.offsets, RecordDeliveryState::Done)
+                    self.record_progress(range.offsets, RecordDeliveryState::Done);
                 }
                 _ => self.in_flight.insert(range),
             }

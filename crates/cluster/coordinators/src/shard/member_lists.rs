@@ -161,10 +161,10 @@ fn apply_member_list_request(
         matches!(request, MemberListRequest::Register(_) | MemberListRequest::Leave(..));
     match request {
         MemberListRequest::Register(registration) => {
-            member_list.register(group, now, registration, records)?
+            member_list.register(group, now, registration, records)?;
         }
         MemberListRequest::Leave(id, connection) => {
-            member_list.leave(group, &id, connection, records)
+            member_list.leave(group, &id, connection, records);
         }
         MemberListRequest::Members | MemberListRequest::Observers => {
             let role = if request == MemberListRequest::Observers {
@@ -180,7 +180,7 @@ fn apply_member_list_request(
             response.locked = member_list.lock(group, now, &client, queues, records);
         }
         MemberListRequest::Unlock(client, queues) => {
-            member_list.unlock(group, &client, queues, records)
+            member_list.unlock(group, &client, queues, records);
         }
         MemberListRequest::Commit(_) => {}
     }

@@ -132,7 +132,7 @@ impl Partition {
         let aligned = self.log_if_open().ok_or(LogError::Closed).and_then(|log| {
             match mirror.phase {
                 MirrorPhase::Cutting(offset) => {
-                    self.quarantine_and_truncate(&log, Offset(offset))?
+                    self.quarantine_and_truncate(&log, Offset(offset))?;
                 }
                 _ if log.log_end().0 >= mirror.start => return Ok(()),
                 _ => {

@@ -21,7 +21,7 @@ pub(super) fn check_mirrors(image: &Image, reports: &[NodeReport], findings: &mu
                 findings.add(RESTORE_UNFINISHED, format!("The restore '{name}' has not finished."));
             }
             MirrorStage::Paused => {
-                findings.add(MIRROR_PAUSED, format!("The mirror '{name}' is paused."))
+                findings.add(MIRROR_PAUSED, format!("The mirror '{name}' is paused."));
             }
             _ if is_stalled => findings
                 .add(MIRROR_STALLED, format!("The mirror '{name}' cannot copy from its source.")),

@@ -203,7 +203,7 @@ fn build_dead_letter_batch(
             Isolation::Uncommitted,
         ) {
             Err(PartitionReadError::OutOfRange { start, .. }) if offset < start => {
-                builder.add_reference()
+                builder.add_reference();
             }
             // Does not wait for tiered storage once the batch has something. The next batch has the rest.
             Err(PartitionReadError::Downloading(_)) if Some(offset) != first_offset => break,

@@ -22,7 +22,7 @@ impl Tiers {
         let Some(manifest_name) = &remote_log.manifest else { return Ok(()) };
         let downloads = &self.replicas.downloads;
         let start_download = |offset: i64| {
-            drop(downloads.get_or_download(manifest_name, Offset(offset)..Offset(offset)))
+            drop(downloads.get_or_download(manifest_name, Offset(offset)..Offset(offset)));
         };
 
         let env = &self.node().env;

@@ -116,6 +116,7 @@ pub struct Publish {
 
 /// The packets that acknowledge a PUBLISH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::enum_variant_names, reason = "the names of the specification")]
 pub enum Ack {
     /// PUBACK.
     PubAck,

@@ -52,7 +52,7 @@ impl Inspect for SessionInspector {
             let mut shares = Vec::new();
             let mut has_sessions = false;
             shard_client.drivers.for_each_machine(|shard: &SessionShard| {
-                has_sessions |= shard.stats().sessions > 0
+                has_sessions |= shard.stats().sessions > 0;
             });
 
             let scanning = async {

@@ -188,7 +188,7 @@ impl SessionShard {
                 self.table.finish_task(client, task, has_failed, changes);
             }
             Work::DeleteShareQueues(generation, _) => {
-                self.shares.finish_deletion(*generation, changes)
+                self.shares.finish_deletion(*generation, changes);
             }
             Work::CountUnmapped(..) => {}
         }

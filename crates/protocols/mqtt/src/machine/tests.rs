@@ -563,7 +563,7 @@ fn a_new_leader_ends_the_sessions_of_a_user_that_was_deleted_meanwhile() {
     let lead = |lab: &mut Lab, birth: Option<u64>| {
         let mut policy = broker::access::Policy::default();
         birth.inspect(|it| {
-            policy.apply(&broker::access::PolicyChange::SetBirth("a".to_owned(), *it))
+            policy.apply(&broker::access::PolicyChange::SetBirth("a".to_owned(), *it));
         });
         lab.shard = SessionShard::new(Arc::new(Users(Arc::new(policy))));
         lab.log.iter().for_each(|it| lab.shard.replay(&it.key, it.value.as_deref()));

@@ -122,7 +122,7 @@ impl Session {
                             );
                         }
                         NatsProtocolError::LineTooLong => {
-                            refusals::record_limit_hit("nats", &error.text())
+                            refusals::record_limit_hit("nats", &error.text());
                         }
                         _ => {}
                     }

@@ -147,7 +147,7 @@ impl World {
         for (_, seen) in self.seen.range_mut(offsets).filter(|_| counts) {
             match verdict {
                 AcknowledgeType::Renew => {
-                    seen.held = Some((who.clone(), self.now + self.rules.lock_duration))
+                    seen.held = Some((who.clone(), self.now + self.rules.lock_duration));
                 }
                 AcknowledgeType::Release => seen.fail(self.now, &self.rules),
                 AcknowledgeType::Accept => {

@@ -152,7 +152,7 @@ fn the_controller_does_not_decide_by_its_own_start_settings() {
     let values =
         strings(&[("unclean.leader.election.enable", "false"), ("min.insync.replicas", "")]);
     (1..=3).for_each(|node| {
-        drop(cluster.run(&Operation::AnnounceSettings(NodeId(node), values.clone())))
+        drop(cluster.run(&Operation::AnnounceSettings(NodeId(node), values.clone())));
     });
     cluster.create(spread("t", 1, 3)).unwrap();
     let own = ControllerDefaults {

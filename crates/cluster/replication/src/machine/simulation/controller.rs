@@ -149,7 +149,7 @@ impl Controller {
     pub fn settle(&mut self, offset: Offset) {
         if self.latest().image.is_fully_in_sync() {
             self.change(|next| {
-                next.image.safety = next.image.safety.with_replicated_offset(offset)
+                next.image.safety = next.image.safety.with_replicated_offset(offset);
             });
         }
     }

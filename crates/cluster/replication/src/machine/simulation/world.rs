@@ -395,7 +395,7 @@ impl World {
                 return Err(format!("node {node} removes committed records from {to} on"));
             }
             FollowerAction::Truncate(to) | FollowerAction::QuarantineAndTruncate(to) => {
-                log.truncate(to.0)
+                log.truncate(to.0);
             }
             FollowerAction::TruncateFully(log_start) => log.restart_at(log_start.0),
             FollowerAction::KeepCommitted(_) if self.is_forked => {
