@@ -8,7 +8,7 @@ use std::path::Path;
 use env::Disk;
 use env::disk::OpenMode;
 use env::sim::Sim;
-use log::{Log, LogConfig, LogDir, AppendOrigin, dump, reread};
+use log::{AppendOrigin, Log, LogConfig, LogDir, dump, reread};
 use records::{Codec, LeaderEpoch, Offset, Timestamp};
 use uuid::Uuid;
 
@@ -88,7 +88,7 @@ fn check(data: &[u8]) {
     let _ = log.append_as_leader(&value, LeaderEpoch(i32::MAX - 1), AppendOrigin::Client);
     let _ = log.sync();
     let start = log.log_start();
-let end = log.log_end();
+    let end = log.log_end();
     let fenced = log.fatal_error().is_some();
     drop(log);
 
@@ -124,7 +124,7 @@ fn read(log: &Log) {
     assert!(at <= end);
 
     while at < end {
-        let Ok(slice) = log.read(at, Offset::MAX, 4096, true) else { break };
+        let Ok(slice) = log.read(at, Offset::MAX, 4096) else { break };
         let Ok(bytes) = slice.load() else { break };
         assert!(slice.next_offset > at || bytes.is_empty(), "a read that does not go on");
         if bytes.is_empty() {
@@ -147,17 +147,7 @@ fn seeds() -> Vec<Vec<u8>> {
 
     let mut times = 2_000_u64.to_be_bytes().to_vec();
     times.extend(1_u32.to_be_bytes());
-    let parts: [&[u8]; 9] = [
-        &records,
-        &index,
-        &times,
-        b"",
-        b"",
-        b"0\n1\n3 0\n",
-        b"",
-        b"",
-        b"",
-    ];
+    let parts: [&[u8]; 9] = [&records, &index, &times, b"", b"", b"0\n1\n3 0\n", b"", b"", b""];
 
     let mut seeds = Vec::new();
     for flags in [MENDED, MENDED | CLEAN] {

@@ -127,7 +127,7 @@ impl ReplicaContents {
         let mut latest_offset_by_key = BTreeMap::new();
         let mut next_offset = offsets.start;
         while next_offset < offsets.end {
-            let bytes = log.read(next_offset, offsets.end, 1 << 20, true)?.load()?;
+            let bytes = log.read(next_offset, offsets.end, 1 << 20)?.load()?;
             // The loop has to advance even if the read returns no batch.
             next_offset = next_offset.next();
             for batch in records::batches(&bytes) {

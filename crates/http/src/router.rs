@@ -232,8 +232,7 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
         let _permits = (permit, body_memory);
         let outcome = call_handler(&route, call, body).await;
         // The cached cluster statistics may be outdated now, and the next list should show the change.
-        let is_urgent = false;
-        app.gateway.stats_collector().record_change(is_urgent);
+        app.gateway.stats_collector().record_change();
         let _ = sender.send(outcome);
     });
     outcome.await.map_err(|_| internal("the request ended without an answer"))?

@@ -98,7 +98,7 @@ async fn a_commit_that_too_few_nodes_store_is_refused_in_time() {
     let (_, others) = three.coordinator_and_others().await;
     let demand = ("min.insync.replicas", ConfigChange::Set("3".to_owned()));
     let offsets = ConfigResource::topic("__consumer_offsets");
-    three.admin.alter_configs(&offsets, &[demand], false).await.unwrap();
+    three.admin.alter_configs(&offsets, &[demand]).await.unwrap();
 
     // The node still counts as in sync when the commit arrives, and never stores it.
     others[0].send(Signal::STOP);

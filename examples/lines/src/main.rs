@@ -25,7 +25,7 @@ async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> 
     let mut terminate = signal(SignalKind::terminate())?;
     walser_lines::attach(&gateway);
 
-    let (listener, address) = listeners::bind::bind(gateway.env(), address, false).await?;
+    let (listener, address) = listeners::bind::bind(gateway.env(), address).await?;
     // Passwords from other machines need TLS, unless the settings allow insecure listeners.
     let is_trusted = address.ip().is_loopback() || allows_insecure;
     if !is_trusted && gateway.guard().is_open() {

@@ -62,7 +62,7 @@ async fn a_client_sends_and_receives_through_a_node_that_does_not_lead() {
     let second =
         start(&folder.join("2"), &[format!("cluster.join={}", first.kafka_addresses[0])]).await;
     walser_lines::attach(second.gateway());
-    let (listener, address) = listeners::bind::bind(&env, "127.0.0.1:0", false).await.unwrap();
+    let (listener, address) = listeners::bind::bind(&env, "127.0.0.1:0").await.unwrap();
     let service = walser_lines::listen(second.gateway().clone(), listener, Tls::Off);
 
     let mut client = BufReader::new(env.net.connect(address).await.unwrap());

@@ -62,10 +62,7 @@ async fn create_queue_and_group(clients: &Clients) -> Cluster {
         let cluster = clients.connect(Site::Main).await;
         let set = |value: &str| ConfigChange::Set(value.to_owned());
         let changes = [("segment.ms", set("200")), ("delivery.delay", set("true"))];
-        let validate_only = false;
-        Admin::new(&cluster)
-            .alter_configs(&ConfigResource::topic(TOPIC), &changes, validate_only)
-            .await?;
+        Admin::new(&cluster).alter_configs(&ConfigResource::topic(TOPIC), &changes).await?;
         commit(&cluster, Offset::ZERO).await?;
         Ok(cluster)
     })

@@ -63,7 +63,7 @@ impl Clients {
         };
 
         let cluster = self.connect(Site::Main).await;
-        Admin::new(&cluster).create_topic(&topic, false).await?;
+        Admin::new(&cluster).create_topic(&topic).await?;
         cluster.topic_or_create(name).await?;
         Ok(cluster)
     }

@@ -171,7 +171,7 @@ async fn reconfigure(clients: &Clients, tracker: &DeliveryTracker) -> Result<()>
             ("segment.ms", ["300", "60000"]),
         ]);
         let change = ConfigChange::Set(random::pick(&values).to_owned());
-        _ = admin.alter_configs(&ConfigResource::topic(TOPIC), &[(name, change)], false).await;
+        _ = admin.alter_configs(&ConfigResource::topic(TOPIC), &[(name, change)]).await;
         random_pause().await;
     }
     Ok(())

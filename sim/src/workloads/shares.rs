@@ -34,7 +34,7 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let cluster = clients.create_topic(TOPIC, 1, &[]).await?;
     let group = ConfigResource { kind: ConfigResourceKind::Group, name: GROUP.to_owned() };
     let from_start = ("share.auto.offset.reset", ConfigChange::Set("earliest".to_owned()));
-    Admin::new(&cluster).alter_configs(&group, &[from_start], false).await?;
+    Admin::new(&cluster).alter_configs(&group, &[from_start]).await?;
 
     clients.spawn_producer(tracker, |body| NewRecord::new(TOPIC, body));
     let accepted = AcceptedOffsets::default();

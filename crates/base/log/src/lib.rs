@@ -91,6 +91,7 @@ pub use lookup::TimestampAndOffset;
 pub use names::{PROBE, REPLACES_LOST};
 pub use producers::verification::VerificationGuard;
 pub use producers::{ProducedBatch, ProducerEntry, ProducerStates, SnapshotError};
+pub use read::FirstBatch;
 pub use records::TimestampType;
 pub use region::Region;
 pub use retention::RetentionReport;

@@ -519,12 +519,19 @@ impl Log {
         }
     }
 
-    /// Whether the disk has space for `bytes` from a coordinator. What a coordinator writes on behalf of a client (`for_client`) may not use the reserve, the last free space that is kept for the broker itself.
+    /// Whether the disk has space for `bytes` that a coordinator writes for itself.
     #[must_use]
-    pub fn has_disk_space(&self, bytes: u64, for_client: bool) -> bool {
-        self.free_space.as_ref().is_none_or(|free_space| {
-            !(for_client && free_space.is_full()) && free_space.has_internal_space(bytes)
-        })
+    pub fn has_disk_space(&self, bytes: u64) -> bool {
+        self.free_space.as_ref().is_none_or(|free_space| free_space.has_internal_space(bytes))
+    }
+
+    /// Whether the disk has space for `bytes` that a coordinator writes on behalf of a client.
+    /// They may not use the reserve, the last free space that is kept for the broker itself.
+    #[must_use]
+    pub fn has_disk_space_for_client(&self, bytes: u64) -> bool {
+        self.free_space
+            .as_ref()
+            .is_none_or(|free_space| !free_space.is_full() && free_space.has_internal_space(bytes))
     }
 
     /// Reports that a write failed because the disk was full.

@@ -199,8 +199,7 @@ impl Log {
         let mut from = offsets.start.max(segment.base_offset);
         let mut bytes_max = FIRST_READ_BYTES;
         while from < offsets.end.min(segment_end) {
-            let min_one_batch = true;
-            let slice = match self.read(from, segment_end, bytes_max, min_one_batch) {
+            let slice = match self.read(from, segment_end, bytes_max) {
                 Ok(slice) if !slice.is_empty() => slice,
                 // Retention has deleted records meanwhile.
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {

@@ -26,6 +26,15 @@ use crate::walk::check_offset_order;
 /// One read loads at most this much into memory, or one larger batch.
 const LOADED_BYTES_MAX: usize = 4 << 20;
 
+/// Whether a read returns its first batch even if that exceeds the size limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirstBatch {
+    /// The first batch is returned whatever its size, so that the reader makes progress.
+    AnySize,
+    /// The read is empty if the first batch exceeds the limit.
+    WithinLimit,
+}
+
 /// The parameters of a read, except for the offset where it starts.
 #[derive(Clone, Copy)]
 struct ReadLimits {
@@ -40,21 +49,26 @@ struct ReadLimits {
 }
 
 impl Log {
-    /// Loads whole batches from the one that contains `from` up to `end` (exclusive), at most `bytes_max` bytes. If `min_one_batch` is set, the first batch is returned even if it is larger. May return fewer batches than fit.
+    /// Loads whole batches from the one that contains `from` up to `end` (exclusive), at most `bytes_max` bytes. The first batch is returned even if it is larger. May return fewer batches than fit.
     ///
     /// Verifies all batches, even those that were just written, which costs little beside the copy.
-    pub fn read(
+    pub fn read(&self, from: Offset, end: Offset, bytes_max: usize) -> Result<LogSlice, ReadError> {
+        self.read_with(from, end, bytes_max, FirstBatch::AnySize)
+    }
+
+    /// Reads like [`Log::read`], but `first_batch` says whether that batch may exceed `bytes_max`.
+    pub fn read_with(
         &self,
         from: Offset,
         end: Offset,
         bytes_max: usize,
-        min_one_batch: bool,
+        first_batch: FirstBatch,
     ) -> Result<LogSlice, ReadError> {
         let wait = DiskWait::Allowed;
         let limits = ReadLimits {
             end_offset: end,
             bytes_max,
-            min_one_batch,
+            min_one_batch: first_batch == FirstBatch::AnySize,
             wait,
             allows_zero_copy: false,
             bytes_so_far: 0,

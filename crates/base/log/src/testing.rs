@@ -109,7 +109,7 @@ impl Bench {
 
     /// All batches of the log.
     pub fn bytes(&self) -> Vec<u8> {
-        let slice = self.log.read(self.log.log_start(), Offset::MAX, usize::MAX, true).unwrap();
+        let slice = self.log.read(self.log.log_start(), Offset::MAX, usize::MAX).unwrap();
         slice.load().unwrap().to_vec()
     }
 

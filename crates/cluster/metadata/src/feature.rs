@@ -22,6 +22,15 @@ pub enum Feature {
     Transaction,
 }
 
+/// Whether an update may lower a feature's level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Downgrade {
+    /// The level may go down.
+    Allowed,
+    /// A lower level is an error.
+    Rejected,
+}
+
 impl Feature {
     /// Every feature, sorted by name.
     pub const ALL: [Feature; 5] =
@@ -61,7 +70,7 @@ impl Feature {
         image: &Image,
         name: &str,
         level: i16,
-        may_lower: bool,
+        downgrade: Downgrade,
     ) -> Result<bool, String> {
         let supported = Feature::ALL.into_iter().find(|feature| feature.name() == name);
         let current = supported.map_or(0, |feature| feature.level(image));
@@ -70,7 +79,7 @@ impl Feature {
             Some(levels) if !levels.contains(&level) => {
                 Err(format!("Walser supports the levels {} to {}.", levels.start(), levels.end()))
             }
-            _ if level < current && !may_lower => {
+            _ if level < current && downgrade == Downgrade::Rejected => {
                 Err(format!("It is at level {current}; ask for a downgrade to lower it."))
             }
             _ => Ok(level != current),

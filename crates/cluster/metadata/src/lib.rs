@@ -54,7 +54,7 @@ pub mod topology;
 pub use controller_error::ControllerError;
 pub use decide::{ControllerDefaults, decide};
 pub use delta::{Delta, PartitionRef};
-pub use feature::Feature;
+pub use feature::{Downgrade, Feature};
 pub use ids::{IdError, NodeId, TopicId};
 pub use image::Image;
 pub use image::broker::{BrokerImage, Directory, Endpoint, SecurityProtocol};

@@ -13,6 +13,7 @@ use broker::{NodeId, TopicImage, TopicRef};
 use bytes::Bytes;
 use env::clock::timeout;
 
+use crate::Delivery;
 use crate::error::{Kind, Result};
 use crate::limits::{BLOCKED_AFTER, CALL_TIME_MAX};
 use crate::producer::Producer;
@@ -117,10 +118,10 @@ impl WriteFlow {
         producer: &Producer,
         topic_partition: (&TopicImage, i32),
         batch: Bytes,
-        is_delayed: bool,
+        delivery: Delivery,
     ) -> Result<Response> {
         let (topic, partition) = topic_partition;
-        let write = |deadlines| producer.append(topic_partition, batch, is_delayed, deadlines);
+        let write = |deadlines| producer.append(topic_partition, batch, delivery, deadlines);
         self.write((&topic.name, partition), write).await
     }
 

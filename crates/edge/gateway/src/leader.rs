@@ -31,15 +31,18 @@ enum AppendKind {
 }
 
 /// Whether consumers may see a batch at once, or only at its delivery time.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Delivery {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// Consumers see the batch at once.
     Immediate,
+    /// The records have a header with the time of their delivery.
     Delayed,
 }
 
 impl Delivery {
-    /// Decodes the `is_delayed` field of a request.
-    fn from_delayed(is_delayed: bool) -> Delivery {
+    /// Converts a flag such as the `is_delayed` field of a request.
+    #[must_use]
+    pub fn from_delayed(is_delayed: bool) -> Delivery {
         if is_delayed { Delivery::Delayed } else { Delivery::Immediate }
     }
 }
@@ -193,8 +196,12 @@ impl RequestHandler {
             } => {
                 let last_attempt =
                     if may_dead_letter { LastAttempt::Counts } else { LastAttempt::Repeats };
-                let lease =
-                    Lease::new(token, self.now().saturating_add(lease_duration), is_sequential);
+                let until = self.now().saturating_add(lease_duration);
+                let lease = if is_sequential {
+                    Lease::sequential(token, until)
+                } else {
+                    Lease::new(token, until)
+                };
                 self.lease_messages(source, lease.with_last_attempt(last_attempt), count, filter)
                     .boxed()
             }

@@ -39,6 +39,7 @@ pub use filter::Expression;
 pub use flow::WriteFlow;
 pub use gateway::Gateway;
 pub use idempotency::IdempotencyKey;
+pub use leader::Delivery;
 pub use operations::accounts::{Accounts, ImportedAccounts};
 pub use operations::backup::BackupRequest;
 pub use operations::batches::FetchedBatches;

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use records::{Batch, BatchBuilder, Codec, ProducerEpoch, ProducerId, Record, sequence};
 use tokio::sync::oneshot;
 
+use crate::Delivery;
 use crate::error::{Error, Kind, Result, unavailable};
 use crate::limits::{BATCHES_IN_FLIGHT_MAX, BLOCKED_AFTER};
 use crate::request::Request;
@@ -140,9 +141,10 @@ impl Producer {
         &self,
         topic_partition: (&TopicImage, i32),
         batch: Bytes,
-        is_delayed: bool,
+        delivery: Delivery,
         deadlines: RequestDeadlines,
     ) -> impl Future<Output = Result<Response>> {
+        let is_delayed = delivery == Delivery::Delayed;
         let (topic, partition) = topic_partition;
         self.send_or_enqueue(
             topic,

@@ -95,9 +95,9 @@ impl StatsCollector {
         self.has_started.call_once(|| _ = self.internal_client.spawn(run_collector(self.clone())));
     }
 
-    /// Makes the next request wait for stats that include a change just made. A large cluster does so only if it `is_urgent`.
-    pub fn record_change(&self, is_urgent: bool) {
-        if is_urgent || self.latest.borrow().item_count <= SMALL_CLUSTER_SIZE {
+    /// Makes the next request wait for stats that include a change just made, if the cluster is small.
+    pub fn record_change(&self) {
+        if self.latest.borrow().item_count <= SMALL_CLUSTER_SIZE {
             self.invalidate();
         }
     }

@@ -42,9 +42,12 @@ impl GroupInspection {
         let mut cache = inspector.groups.lock().await;
         let started_at = client.router.now();
         if started_at >= cache.expires_at {
-            let with_subscriptions = true;
-            let (mut groups, _is_incomplete) =
-                monitor::collect_groups(client.node(), &client.drivers, with_subscriptions).await;
+            let (mut groups, _is_incomplete) = monitor::collect_groups(
+                client.node(),
+                &client.drivers,
+                monitor::GroupDetail::WithSubscriptions,
+            )
+            .await;
             let image = client.node().image();
             for group in groups.iter_mut().filter(|group| !is_share_group(group)) {
                 add_topics_without_offsets(&image, group);

@@ -84,7 +84,7 @@ pub async fn check(agent: &Agent) -> Result<Health> {
 /// Runs all health checks on statistics that are collected after this call. A script checks right after a change, so cached ones would mislead it.
 pub async fn check_with_fresh_stats(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    agent.gateway().stats_collector().record_change(true);
+    agent.gateway().stats_collector().invalidate();
     check(agent).await
 }
 

@@ -38,7 +38,7 @@ pub use self::metrics::{METRICS, scrape};
 pub use self::nodes::Listing;
 pub use self::protocol::{
     Backlog, DeliveryState, DeliveryStatus, MessageLocation, Progress, Question, ReaderBacklog,
-    ReaderProgress, RequiredPermission, RoutePlan, RouteStep, ScanResult, Unsettled,
+    ReaderProgress, RequiredPermission, RouteOutcome, RoutePlan, RouteStep, ScanResult, Unsettled,
 };
 
 /// Starts to serve the views for operators (backlogs, connections, traces, health) to other nodes and the command line, and registers their metrics. Call this before attaching the protocols.

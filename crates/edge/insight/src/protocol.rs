@@ -291,13 +291,35 @@ pub struct RouteStep {
     pub why: String,
 }
 
+/// Whether a destination would receive a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteOutcome {
+    /// It would receive the message.
+    Receives,
+    /// The message would not reach it.
+    Misses,
+}
+
+impl RouteOutcome {
+    /// Returns `Receives` if `condition` holds, and `Misses` otherwise.
+    #[must_use]
+    pub fn receives_if(condition: bool) -> RouteOutcome {
+        if condition { RouteOutcome::Receives } else { RouteOutcome::Misses }
+    }
+}
+
 impl RouteStep {
     /// Creates a step that says whether the destination `name` would receive the message, and why.
-    pub fn new(kind: &str, name: &str, receives: bool, reason: impl Into<String>) -> RouteStep {
+    pub fn new(
+        kind: &str,
+        name: &str,
+        outcome: RouteOutcome,
+        reason: impl Into<String>,
+    ) -> RouteStep {
         RouteStep {
             kind: kind.to_owned(),
             name: name.to_owned(),
-            gets: receives,
+            gets: outcome == RouteOutcome::Receives,
             why: reason.into(),
         }
     }

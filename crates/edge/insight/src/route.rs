@@ -10,7 +10,7 @@ use crate::inspector::Inspector;
 use crate::limits::{AT_ONCE, STANDINGS_MAX};
 use crate::nodes::Listing;
 use crate::protocol::{
-    DeliveryState, DeliveryStatus, MessageLocation, Question, RoutePlan, RouteStep,
+    DeliveryState, DeliveryStatus, MessageLocation, Question, RouteOutcome, RoutePlan, RouteStep,
 };
 use crate::trace::collect_delivery_statuses;
 
@@ -72,7 +72,7 @@ async fn explain_topic_route(
             vec![RouteStep::new(
                 "topic",
                 &name,
-                false,
+                RouteOutcome::Misses,
                 "it does not exist yet, so nobody reads it",
             )],
             Vec::new(),
@@ -90,7 +90,8 @@ async fn explain_topic_route(
         },
         None => (true, "any partition".to_owned()),
     };
-    let mut topic_step = RouteStep::new("topic", &name, is_stored, reason);
+    let mut topic_step =
+        RouteStep::new("topic", &name, RouteOutcome::receives_if(is_stored), reason);
 
     let location = MessageLocation {
         topic: name,
@@ -108,7 +109,12 @@ async fn explain_topic_route(
         // A full AMQP queue rejects what is published to it by AMQP or STOMP. Other protocols write to its topic directly.
         if matches!(protocol, "amqp" | "stomp") {
             statuses = vec![statuses.swap_remove(index)];
-            topic_step = RouteStep::new("topic", &topic_step.name, false, "its queue is full");
+            topic_step = RouteStep::new(
+                "topic",
+                &topic_step.name,
+                RouteOutcome::Misses,
+                "its queue is full",
+            );
         } else {
             statuses[index].state = DeliveryState::Waiting;
             statuses[index].detail = String::new();
@@ -124,7 +130,7 @@ async fn explain_topic_route(
         RouteStep::new(
             &reader.backlog.kind,
             &reader.backlog.reader,
-            state != DeliveryState::Skipped,
+            RouteOutcome::receives_if(state != DeliveryState::Skipped),
             reason,
         )
     });

@@ -10,31 +10,35 @@ use env::net::Listener;
 const PORTS_TRIED: u16 = 100;
 
 /// Listens on `HOST:PORT`.
+pub async fn bind(env: &Env, host_and_port: &str) -> io::Result<(Listener, SocketAddr)> {
+    let address = resolve_first(env, host_and_port).await?;
+    let socket = env.net.listen(address).await?;
+    socket.local_address().map(|address| (socket, address))
+}
+
+/// Listens on a `HOST:PORT` that no setting has named.
 ///
-/// `is_default` says that no setting has named the address. If its port is taken, the next free one is then used, so that several nodes run on one machine without settings. A default loopback address is bound for both IPv4 and IPv6.
-pub async fn bind(
-    env: &Env,
-    host_and_port: &str,
-    is_default: bool,
-) -> io::Result<(Listener, SocketAddr)> {
-    let no_address = || io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    let address = *env.net.resolve(host_and_port).await?.first().ok_or_else(no_address)?;
+/// If the port is taken, the next free one is used, so that several nodes run on one machine
+/// without settings. A loopback address is bound for both IPv4 and IPv6.
+pub async fn bind_default(env: &Env, host_and_port: &str) -> io::Result<(Listener, SocketAddr)> {
+    let address = resolve_first(env, host_and_port).await?;
     // As the last resort, port 0 lets the operating system choose.
     let mut fallback_ports =
         (1..PORTS_TRIED).map(|step| address.port().saturating_add(step)).chain([0]);
     let mut result = env.net.listen(address).await;
-    while is_default
-        && result.is_err()
+    while result.is_err()
         && let Some(port) = fallback_ports.next()
     {
         result = env.net.listen(SocketAddr::new(address.ip(), port)).await;
     }
 
-    let mut socket = result?;
-    if is_default {
-        socket = bind_both_loopbacks(env, socket).await;
-    }
+    let socket = bind_both_loopbacks(env, result?).await;
     socket.local_address().map(|address| (socket, address))
+}
+
+async fn resolve_first(env: &Env, host_and_port: &str) -> io::Result<SocketAddr> {
+    let no_address = || io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    env.net.resolve(host_and_port).await?.first().copied().ok_or_else(no_address)
 }
 
 /// Binds the second loopback address for a listener on `127.0.0.1` or `::1`, because clients resolve `localhost` to either.

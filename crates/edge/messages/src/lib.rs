@@ -153,12 +153,12 @@ pub fn header_text<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
     str::from_utf8(value?).ok()
 }
 
-/// The key that orders a message, which RocketMQ calls its message group. The keys of records from other producers count only with
-/// `all_keys`, since most Kafka producers ask for no order.
+/// The key that orders a message, which RocketMQ calls its message group. The keys of records from other producers do not count,
+/// since most Kafka producers ask for no order.
 #[must_use]
-pub fn message_group<'a>(record: &Record<'a>, all_keys: bool) -> Option<&'a [u8]> {
+pub fn message_group<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
     let key = record.key?;
-    (all_keys || header_text(record, ID_HEADER).is_some()).then_some(key)
+    header_text(record, ID_HEADER).is_some().then_some(key)
 }
 
 /// Whether a header means something to the broker or to one of its protocols. A client's own header must not pose as one.

@@ -47,15 +47,15 @@ pub use waiting::NodeInStartup;
 pub use drivers::delay::{Delays, PendingMessageError};
 pub use drivers::{Drivers, claims, coordinator, groups, queues, transactions};
 pub use log::{
-    AppendError, DiskWait, LogDir, LogError, LogSlice, ProducedBatch, ProducerEntry, Region,
-    RejectedRecord, TransactionMarker,
+    AppendError, DiskWait, FirstBatch, LogDir, LogError, LogSlice, ProducedBatch, ProducerEntry,
+    Region, RejectedRecord, TransactionMarker,
 };
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{
-    BrokerImage, ConfigResource, ControllerError, CreatedTopic, Endpoint, Feature, Image, Level,
-    MemberStatus, MetadataRecord, MoveReason, NewReplicas, NodeId, Operation, PartitionAtEpoch,
-    PartitionImage, PlacementMode, QuorumStatus, SecurityProtocol, ServiceState, TopicId,
-    TopicImage, check_topic_name,
+    BrokerImage, ConfigResource, ControllerError, CreatedTopic, Downgrade, Endpoint, Feature,
+    Image, Level, MemberStatus, MetadataRecord, MoveReason, NewReplicas, NodeId, Operation,
+    PartitionAtEpoch, PartitionImage, PlacementMode, QuorumStatus, SecurityProtocol, ServiceState,
+    TopicId, TopicImage, check_topic_name,
 };
 pub use metadata::{internal, mirrors, topology};
 pub use replicas::conditional::ConditionalAppendError;
@@ -65,7 +65,8 @@ pub use replicas::offsets::OffsetError;
 pub use replicas::positions::{LogPosition, PositionValidation};
 pub use replicas::topics::{CreateTopic, GrowTopic, TopicError, is_internal};
 pub use replicas::{
-    ColdReads, Node, OfflineLogDir, Replicas, StartError, Topic, TopicRef, TopicTable,
+    ColdReads, DeadLetterTopicCreation, Node, OfflineLogDir, Replicas, StartError, Topic, TopicRef,
+    TopicTable,
 };
 pub use replicas::{
     append, budget, counting, endpoint_address, entries, error, limits, offsets, pauses, read,

@@ -35,7 +35,8 @@ pub use self::consumer::{QueueConsumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;
 pub use self::fetch::{AcquiredBatches, FetchLimits, FetchResults};
 pub use self::leases::{
-    LEASE_RESPONSE_BYTES, LeaseSubscription, LeaseUpdate, LeasedRecord, Leases, RecordSelector,
+    LEASE_RESPONSE_BYTES, LeaseSubscription, LeaseUpdate, LeasedRecord, Leases, PartitionOrder,
+    RecordSelector,
 };
 pub(crate) use self::stats::CountQueues;
 pub use self::stats::QueueStats;

@@ -404,8 +404,7 @@ impl ClaimCollector {
         self.last_reviews.lock().insert(partition_key(partition), review);
 
         if policy.is_queue_storage {
-            let is_deletable = true;
-            delete_records(&self.replicas.node, partition, is_deletable, Some(start), |_| Ok(()))?;
+            delete_records(&self.replicas.node, partition, Some(start), |_| Ok(()))?;
         } else if start > log.log_start() {
             self.replicas.apply_retention(partition, &log, || Ok(start))?;
         }

@@ -16,6 +16,7 @@ mod survey;
 
 pub use history::{LeaderChange, StatsHistory, TimeSeries};
 pub use report::{
-    DiskStats, GetReport, GroupPosition, GroupStats, NodeReport, PartitionOffsets, collect_groups,
+    DiskStats, GetReport, GroupDetail, GroupPosition, GroupStats, NodeReport, PartitionOffsets,
+    collect_groups,
 };
 pub use survey::{NodeStats, PartitionCounts, Survey, TopicStats};

@@ -122,7 +122,7 @@ impl NodeReport {
         let mut report =
             env::blocking(move || collect_storage_report(&broker_handle)).await.ok()?;
         (report.groups, report.has_incomplete_groups) =
-            collect_groups(broker.local_node(), broker.drivers(), false).await;
+            collect_groups(broker.local_node(), broker.drivers(), GroupDetail::Positions).await;
         Some(report)
     }
 
@@ -190,16 +190,26 @@ fn disk_stats(dir: &LogDir) -> DiskStats {
     }
 }
 
-/// Collects the groups that this node coordinates, with their positions. Also returns whether some groups or their offsets are missing because a coordinator was too slow or has failed. Only share groups have their lag filled in; that of the others needs the leaders' offsets. `has_interests` adds what the members subscribe to.
+/// What [`collect_groups`] reports about each group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupDetail {
+    /// Its state and positions.
+    Positions,
+    /// Also what its members subscribe to.
+    WithSubscriptions,
+}
+
+/// Collects the groups that this node coordinates, with their positions. Also returns whether some groups or their offsets are missing because a coordinator was too slow or has failed. Only share groups have their lag filled in; that of the others needs the leaders' offsets.
 #[env::boxed]
 pub async fn collect_groups(
     node: &Node,
     drivers: &Drivers,
-    has_interests: bool,
+    detail: GroupDetail,
 ) -> (Vec<GroupStats>, bool) {
     let image = node.image();
     let deadline = Deadline::after(ALL_GROUPS_TIMEOUT);
-    let filter = ListFilter { includes_subscriptions: has_interests, ..ListFilter::default() };
+    let includes_subscriptions = detail == GroupDetail::WithSubscriptions;
+    let filter = ListFilter { includes_subscriptions, ..ListFilter::default() };
     let (listed_groups, list_error) =
         drivers.groups.list_available(&filter, Some(ALL_GROUPS_TIMEOUT / 2)).await;
     let mut is_incomplete = list_error.is_some();

@@ -153,7 +153,7 @@ fn for_each_record(
 ) -> Result<(), ConditionalAppendError> {
     let Range { start: mut next, end } = offsets;
     while next < end {
-        let slice = log.read(next, end, SCAN_READ_BYTES, true).map_err(unreadable_error)?;
+        let slice = log.read(next, end, SCAN_READ_BYTES).map_err(unreadable_error)?;
         for region in &slice.regions {
             let batch_bytes = load_region(region, DiskWait::Allowed)
                 .map_err(ConditionalAppendError::Unreadable)?;

@@ -81,14 +81,24 @@ pub(crate) struct AppendDeadLetters {
 
 link::request!(AppendDeadLetters, "letters.append", IdempotentWrite, Data => Result<(), String>);
 
+/// When a missing dead-letter topic is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeadLetterTopicCreation {
+    /// The caller's protocol needs the topic. It gets a size limit that fits every message.
+    Always,
+    /// Only if the settings allow it.
+    IfConfigured,
+}
+
 impl Replicas {
-    /// Returns the topic `name` if it accepts dead letters. Creates a missing topic if the settings allow that, or if it `is_required` because the caller's protocol cannot do without one. A required topic gets a size limit that fits every message.
+    /// Returns the topic `name` if it accepts dead letters. Creates a missing one as `creation` says.
     #[env::boxed]
     pub async fn dead_letter_topic(
         &self,
         name: &str,
-        is_required: bool,
+        creation: DeadLetterTopicCreation,
     ) -> Result<Arc<Topic>, DeadLetterError> {
+        let is_required = creation == DeadLetterTopicCreation::Always;
         let config = self.node.config();
         check_dead_letter_topic(&self.node, name)?;
 

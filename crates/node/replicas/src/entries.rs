@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinators::delay::limits::SECTION_BYTES_MAX;
-use log::DiskWait;
+use log::{DiskWait, FirstBatch};
 use records::{Batch, Codec, Offset, Record, Records, Timestamp, batches};
 use replication::Partition;
 
@@ -172,7 +172,7 @@ impl Replicas {
             let log = replica.log().ok()?;
             // Only durable records count as damaged, and only a failed read makes their segment a suspect.
             let _ = log.sync();
-            let _ = log.read(from, log.log_end(), 1, true);
+            let _ = log.read(from, log.log_end(), 1);
             replica.storage().dir.scrub_suspect_segments(&log::Unthrottled);
             log.damaged_ranges()
                 .into_iter()
@@ -203,13 +203,12 @@ fn read_window(
     isolation: Isolation,
     wait: DiskWait,
 ) -> Result<RecordWindow, PartitionReadError> {
-    let at_least_one = true;
     let mut fetched = match read_for_consumer(
         downloads,
         partition,
         from,
         WINDOW_READ_BYTES,
-        at_least_one,
+        FirstBatch::AnySize,
         wait,
         isolation,
     ) {

@@ -55,7 +55,7 @@ mod visible;
 pub mod watermarks;
 
 pub use cold_reads::ColdReads;
-pub use dead_letters::{DuplicateSearch, check_dead_letter_topic};
+pub use dead_letters::{DeadLetterTopicCreation, DuplicateSearch, check_dead_letter_topic};
 pub use node::{Node, SubmitMode, endpoint_address};
 pub use observer::Observer;
 pub use replicas::Replicas;

@@ -228,17 +228,14 @@ fn find_in_closed_log(partition: &Partition, spec: OffsetSpec) -> Option<TimedOf
     }
 }
 
-/// Deletes all records below the offset `before`, as `DeleteRecords` does; `None` deletes all acknowledged records. Returns the new log start. `deletable` says whether the topic's `cleanup.policy` allows that, and `check` may reject the offset. Waits for the disk, and on a tiered topic for the metadata.
+/// Deletes all records below the offset `before`, as `DeleteRecords` does; `None` deletes all acknowledged records. Returns the new log start. The caller checks the topic's `cleanup.policy`, and `check` may reject the offset. Waits for the disk, and on a tiered topic for the metadata.
 pub fn delete_records(
     node: &Node,
     partition: &Arc<Partition>,
-    deletable: bool,
+
     before: Option<Offset>,
     check: impl FnOnce(Offset) -> Result<(), OffsetError>,
 ) -> Result<Offset, OffsetError> {
-    if !deletable {
-        return Err(OffsetError::NotDeletable);
-    }
     if partition.is_mirror() {
         return Err(OffsetError::Mirrored);
     }

@@ -8,14 +8,14 @@ pub use archive::RemoteLogCache;
 use archive::RemoteObject;
 use bytes::Bytes;
 pub use coordinators::delay::has_hidden_records;
-use log::{AbortedTransaction, DiskWait, Log, LogSlice, ReadError, Region};
+use log::{AbortedTransaction, DiskWait, FirstBatch, Log, LogSlice, ReadError, Region};
 use records::{LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::Notify;
 
 use crate::error::{PartitionError, PartitionReadError};
+use crate::tiers;
 pub use crate::tiers::reads::{DOWNLOAD_TIMEOUT, read_with_download};
-use crate::tiers::{self, reads::FirstBatch};
 pub use crate::visible::is_aborted;
 use crate::visible::{self, VisibleSlice};
 
@@ -137,13 +137,13 @@ impl FetchResult {
 
 /// Reads batches of a partition for a consumer, from `offset` up to what `isolation` allows. Leaves out delayed records that still wait.
 ///
-/// With `at_least_one`, returns the first batch even if it is larger than `bytes_max`. With [`DiskWait::Never`], fails with [`PartitionReadError::NotInMemory`] instead of waiting for the disk or opening the log. It never waits for tiered storage; see [`read_with_download`].
+/// With [`FirstBatch::AnySize`], returns the first batch even if it is larger than `bytes_max`. With [`DiskWait::Never`], fails with [`PartitionReadError::NotInMemory`] instead of waiting for the disk or opening the log. It never waits for tiered storage; see [`read_with_download`].
 pub fn read_for_consumer(
     downloads: &RemoteLogCache,
     partition: &Arc<Partition>,
     offset: Offset,
     bytes_max: usize,
-    at_least_one: bool,
+    first_batch: FirstBatch,
     wait: DiskWait,
     isolation: Isolation,
 ) -> Result<FetchResult, PartitionReadError> {
@@ -199,7 +199,7 @@ pub fn read_for_consumer(
         log: &log,
         end,
         bytes_max,
-        at_least_one,
+        first_batch,
         wait,
         isolation,
         high_watermark,
@@ -247,7 +247,7 @@ struct PartitionRead<'a> {
     end: Offset,
     high_watermark: Offset,
     bytes_max: usize,
-    at_least_one: bool,
+    first_batch: FirstBatch,
     wait: DiskWait,
     isolation: Isolation,
 }
@@ -259,8 +259,8 @@ impl PartitionRead<'_> {
         from: Offset,
         bytes_max: usize,
     ) -> Result<(LogSlice, Option<Arc<RemoteObject>>), PartitionReadError> {
-        let PartitionRead { downloads, partition, log, end, at_least_one, wait, .. } = *self;
-        match log.try_read(from..end, (bytes_max, at_least_one), wait) {
+        let PartitionRead { downloads, partition, log, end, first_batch, wait, .. } = *self;
+        match log.try_read(from..end, (bytes_max, first_batch == FirstBatch::AnySize), wait) {
             Ok(Some(slice)) => Ok((slice, None)),
             Ok(None) => Err(PartitionReadError::NotInMemory),
             Err(ReadError::OutOfRange { log_start: local_start, .. }) => {
@@ -279,8 +279,6 @@ impl PartitionRead<'_> {
                     return Err(PartitionReadError::NotInMemory);
                 }
 
-                let first_batch =
-                    if at_least_one { FirstBatch::AnySize } else { FirstBatch::WithinLimit };
                 let (slice, object) = tiers::reads::read_remote(
                     downloads,
                     partition,
@@ -323,7 +321,7 @@ impl PartitionRead<'_> {
         let read_next = |offset| {
             remote_object
                 .is_none()
-                .then(|| self.log.read(offset, self.end, bytes_max, self.at_least_one).ok())
+                .then(|| self.log.read_with(offset, self.end, bytes_max, self.first_batch).ok())
                 .flatten()
         };
         let visible_slice = visible::remove_hidden_records(slice, start, find_aborted, read_next)?;

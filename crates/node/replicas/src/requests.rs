@@ -211,7 +211,7 @@ fn read_verified_batches(
     replica: &Arc<Partition>,
     offsets: std::ops::Range<Offset>,
 ) -> Option<Bytes> {
-    match replica.log().ok()?.read(offsets.start, offsets.end, COLD_READ_BYTES, true) {
+    match replica.log().ok()?.read(offsets.start, offsets.end, COLD_READ_BYTES) {
         Ok(slice) => slice.load().ok(),
         Err(error) => {
             if error.is_damage() {

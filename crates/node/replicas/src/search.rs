@@ -14,14 +14,14 @@ use bytes::Bytes;
 use coordinators::delay::limits::SECTION_BYTES_MAX;
 use coordinators::delay::{has_hidden_records, strip_hidden_records};
 pub use log::Direction;
-use log::{Log, ReadError};
+use log::{FirstBatch, Log, ReadError};
 use records::{Batch, Offset, Record, Timestamp, batches};
 use replication::Partition;
 
 use crate::entries::Entry;
 use crate::error::{PartitionError, PartitionReadError};
 use crate::read::{Isolation, RemoteLogCache, is_aborted, to_read_error};
-use crate::tiers::{self, reads::FirstBatch};
+use crate::tiers;
 
 /// A step ends once it has read this much, so that it holds its thread for milliseconds.
 pub const SEARCH_STEP_BYTES_MAX: usize = 8 << 20;
@@ -253,7 +253,7 @@ impl RecordSearch<'_> {
             let from = window.offsets.end;
             // For a single offset, one batch is enough. A read always returns its first batch.
             let bytes_max = if requested.end - from > 1 { SCAN_READ_BYTES } else { 1 };
-            let (slice, remote_object) = match log.read(from, end, bytes_max, true) {
+            let (slice, remote_object) = match log.read(from, end, bytes_max) {
                 Ok(slice) => (slice, None),
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
                     let start = partition.log_start_given_local(log_start);

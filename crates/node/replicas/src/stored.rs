@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use archive::RemoteLogCache;
 use bytes::Bytes;
-use log::ReadError;
+use log::{FirstBatch, ReadError};
 use records::{BatchHeader, LeaderEpoch, Offset};
 use replication::Partition;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{PartitionError, PartitionReadError};
 use crate::read::{DOWNLOAD_TIMEOUT, read_with_download, to_read_error};
 use crate::replicas::Replicas;
-use crate::tiers::{self, reads::FirstBatch};
+use crate::tiers;
 
 /// The size of one response, unless its first batch is larger.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -157,7 +157,7 @@ fn read_stored_batches(
     let start = partition.log_start();
     let end = partition.high_watermark();
     let batches_at = |offset: Offset, bytes_max| {
-        let slice = match log.read(offset, end, bytes_max, true) {
+        let slice = match log.read(offset, end, bytes_max) {
             // The records were deleted meanwhile. The caller retries after this error, and learns the new start offset.
             Err(ReadError::OutOfRange { .. }) if offset < partition.log_start() => {
                 return Err(PartitionError::HighWatermarkUnknown.into());
@@ -210,7 +210,7 @@ fn read_stored_batches(
     for damage in log.damaged_ranges() {
         if (damage.start_offset..damage.end_offset).contains(&first_intact)
             && log
-                .read(first_intact, end, 0, true)
+                .read(first_intact, end, 0)
                 .is_err_and(|error| !partition.report_read_error(&error))
         {
             first_intact = damage.end_offset.min(end);

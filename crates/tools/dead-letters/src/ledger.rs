@@ -148,8 +148,7 @@ impl Ledger {
             configs,
             ..NewTopic::default()
         };
-        let validate_only = false;
-        match Admin::new(cluster).create_topic(&topic, validate_only).await {
+        match Admin::new(cluster).create_topic(&topic).await {
             Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => Err(error.into()),
             // Waits until the topic is in the metadata of the node that serves this client.
             _ => Ok(cluster.topic_or_create(LEDGER_TOPIC).await.map(drop)?),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use registry::{Config, DeletedFilter, Mode, RegistryCall, Submission, Version, VersionSelector};
 use serde_json::Value;
 
-pub use self::plan::{ImportPlan, ImportStep, RegistryContents};
+pub use self::plan::{ImportPlan, ImportStep, RegistryContents, RuleSetPolicy};
 use crate::failure::RegistryClientError;
 use crate::server::RegistryClient;
 

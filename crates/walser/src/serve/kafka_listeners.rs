@@ -33,8 +33,7 @@ impl KafkaListeners {
         let mut addresses = Vec::new();
         for listener in &config.listeners {
             let to_start_error = |error| listen_error(listener, &error);
-            let may_move_port = false;
-            let bound = listeners::bind::bind(env, &listener.host_and_port(), may_move_port).await;
+            let bound = listeners::bind::bind(env, &listener.host_and_port()).await;
             let (mut socket, _) = bound.map_err(to_start_error)?;
             if has_default_host(config) {
                 socket = listeners::bind::bind_both_loopbacks(env, socket).await;

@@ -86,9 +86,12 @@ impl Binder<'_> {
                 )));
             }
 
-            let (socket, address) = match bind::bind(self.env, &configured_address, is_default)
-                .await
-            {
+            let bound = if is_default {
+                bind::bind_default(self.env, &configured_address).await
+            } else {
+                bind::bind(self.env, &configured_address).await
+            };
+            let (socket, address) = match bound {
                 Ok(bound) => bound,
                 Err(error) if is_default && derived_listener.is_none() => {
                     tracing::warn!(%error, protocol = protocol.name, "a protocol is not served");

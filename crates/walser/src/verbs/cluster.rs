@@ -229,8 +229,7 @@ async fn setting_by_node(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTre
     let mut values = BTreeMap::new();
     for node in log_dirs.iter().map(|dir| dir.broker).collect::<BTreeSet<_>>() {
         let broker = ConfigResource::broker(node);
-        let entries =
-            admin.describe_configs(&broker, Some(&[name]), /* with_documentation */ false).await;
+        let entries = admin.describe_configs(&broker, Some(&[name])).await;
         let value = entries.into_iter().flatten().find_map(|entry| entry.value);
         values.extend(value.map(|value| (node, value)));
     }

@@ -100,14 +100,7 @@ async fn dead_letter_topics(cluster: &Cluster, node: &NodeClient) -> Result<Vec<
     let mut denied_count = 0;
     for topic in admin.list_topics().await? {
         let resource = ConfigResource::topic(&*topic.name);
-        let settings = match admin
-            .describe_configs(
-                &resource,
-                Some(&[DLQ_ENABLE_KEY]),
-                /* with_documentation */ false,
-            )
-            .await
-        {
+        let settings = match admin.describe_configs(&resource, Some(&[DLQ_ENABLE_KEY])).await {
             Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
                 denied_count += 1;
                 continue;

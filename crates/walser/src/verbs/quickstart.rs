@@ -180,8 +180,7 @@ async fn demonstrate(env: &Env, address: &str, count: u64) -> Result<(), Failure
     let cluster = Cluster::connect(env, address, ClientOptions::named("walser-quickstart")).await?;
     let topic =
         NewTopic { name: TOPIC.to_owned(), partitions: Some(PARTITIONS), ..NewTopic::default() };
-    let validate_only = false;
-    let topic_line = match Admin::new(&cluster).create_topic(&topic, validate_only).await {
+    let topic_line = match Admin::new(&cluster).create_topic(&topic).await {
         Ok(_) => format!("created topic '{TOPIC}' with {PARTITIONS} partitions"),
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {
             format!("found topic '{TOPIC}' from an earlier run")

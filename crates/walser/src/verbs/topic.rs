@@ -66,8 +66,7 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     };
 
     print_unit_conversions(&args.config);
-    let validate_only = false;
-    let was_new = match admin.create_topic(&new_topic, validate_only).await {
+    let was_new = match admin.create_topic(&new_topic).await {
         Ok(_) => true,
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {
             if !args.if_not_exists {
@@ -171,7 +170,11 @@ async fn alter(args: &AlterTopicArgs, consent: LossConsent) -> Result<(), Failur
             consent,
         )
         .await?;
-        admin.alter_configs(&resource, &changes, dry_run).await?;
+        if dry_run {
+            admin.validate_configs(&resource, &changes).await?;
+        } else {
+            admin.alter_configs(&resource, &changes).await?;
+        }
     }
     if super::backlogs::stop_if_dry_run(consent) {
         return Ok(());

@@ -39,8 +39,7 @@ pub(super) async fn ensure_topic(
         Err(client::ClientError::UnknownTopic { .. }) => {}
         result => return Ok(result?),
     }
-    let validate_only = false;
-    match Admin::new(cluster).create_topic(new_topic, validate_only).await {
+    match Admin::new(cluster).create_topic(new_topic).await {
         Ok(_) => eprintln!("created topic {}", new_topic.name),
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {}
         Err(error) => return Err(error.into()),

@@ -71,8 +71,7 @@ fn clone_behind_by(uploads: usize) -> Fleet {
     assert_eq!(fleet.problem(1, "bucket_ahead"), None, "a restart is no clone");
     fleet.stop(1);
 
-    let is_in_place = true;
-    fleet.restore(1, is_in_place);
+    fleet.restore_in_place(1);
     fleet.start(&[1]);
     fleet
 }

@@ -200,18 +200,26 @@ impl Fleet {
         copy(self.folder(node), self.sandbox.path(&format!("backup-{node}")));
     }
 
-    /// Puts the copy in the place of the folder. Files keep their identity if `is_in_place`, as after the rollback of a
-    /// disk's snapshot.
-    pub fn restore(&self, node: i32, is_in_place: bool) {
-        let file = self.folder(node).join("__cluster_metadata/incarnation");
-        let kept = self.sandbox.path("incarnation");
-        disk().rename(&file, &kept).unwrap();
+    /// Puts the copy in the place of the folder.
+    pub fn restore(&self, node: i32) {
+        disk().rename(&self.incarnation_file(node), &self.sandbox.path("incarnation")).unwrap();
         self.wipe(node);
         copy(self.sandbox.path(&format!("backup-{node}")), self.folder(node));
-        if is_in_place {
-            copy(file.clone(), kept.clone());
-            disk().rename(&kept, &file).unwrap();
-        }
+    }
+
+    /// Restores the folder so that files keep their identity, as after the rollback of a disk's
+    /// snapshot.
+    pub fn restore_in_place(&self, node: i32) {
+        self.restore(node);
+        let file = self.incarnation_file(node);
+        // `restore` has moved the original file here.
+        let original = self.sandbox.path("incarnation");
+        copy(file.clone(), original.clone());
+        disk().rename(&original, &file).unwrap();
+    }
+
+    fn incarnation_file(&self, node: i32) -> PathBuf {
+        self.folder(node).join("__cluster_metadata/incarnation")
     }
 
     /// Restores a folder that does not hold the metadata.

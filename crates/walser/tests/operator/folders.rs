@@ -30,7 +30,7 @@ fn the_last_node_in_sync_comes_back_from_an_old_copy() {
     fleet.until_whole(1, 3);
     fleet.write(1, "t", 10..20);
     stop_in_order(&mut fleet);
-    fleet.restore(3, true);
+    fleet.restore_in_place(3);
     fleet.start(&[3, 1, 2]);
     fleet.until_whole(3, 3);
     fleet.until_holds(3, "t", 0..20);
@@ -42,7 +42,7 @@ fn a_single_node_applies_retention_after_a_start_from_a_copy() {
     fleet.out(1, "topic create t --partitions 1 --config retention.ms=1");
     fleet.stop(1);
     fleet.back_up(1);
-    fleet.restore(1, false);
+    fleet.restore(1);
     fleet.start(&[1]);
     fleet.write(1, "t", 0..10);
     until("retention", || {
@@ -62,7 +62,7 @@ fn a_snapshot_of_a_running_node_counts_as_old() {
 
     fleet.until_whole(1, 3);
     stop_in_order(&mut fleet);
-    fleet.restore(3, true);
+    fleet.restore_in_place(3);
 
     // Only node 1 can tell, and it left before the others.
     fleet.launch(&[3, 1]);
@@ -90,7 +90,7 @@ fn a_snapshot_counts_as_old_if_only_a_partition_with_one_replica_was_written() {
     }
 
     fleet.kill(&[leader]);
-    fleet.restore(leader, true);
+    fleet.restore_in_place(leader);
     fleet.start(&[leader]);
     until("all nodes are alive", || {
         let nodes = fleet.status(leader)["nodes"].take();
@@ -121,7 +121,7 @@ fn a_copy_makes_no_majority_with_a_node_that_is_behind() {
     // Node 1 stores in the background that node 3 has run again.
     env::thread::pause(std::time::Duration::from_secs(2));
     fleet.kill(&[1, 3]);
-    fleet.restore(3, false);
+    fleet.restore(3);
     fleet.launch(&[2, 3]);
     until("node 3 does not vote", || {
         fleet.problem(2, "no_majority").is_some_and(|it| it.contains("does not vote"))
@@ -143,7 +143,7 @@ fn a_node_that_went_on_from_an_old_snapshot_stops_and_the_intact_one_keeps_its_h
     fleet.kill(&[1, 3]);
 
     // Nothing that nodes 2 and 3 have can show what happened.
-    fleet.restore(3, true);
+    fleet.restore_in_place(3);
     fleet.start(&[2, 3]);
     fleet.kill(&[3]);
     let intact = fleet.refused(1);
@@ -262,7 +262,7 @@ fn tombstones_stay_until_every_replica_has_them() {
 
     // The old copy has the value, and no node has the tombstone.
     fleet.stop(3);
-    fleet.restore(3, false);
+    fleet.restore(3);
     fleet.start(&[3]);
     fleet.until_whole(1, 3);
     fleet.stop(3);

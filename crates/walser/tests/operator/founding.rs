@@ -156,8 +156,7 @@ fn a_forgotten_node_stops_neither_an_established_node_nor_its_copy() {
     fleet.write(1, "own", 0..10);
 
     fleet.stop(1);
-    let is_in_place = false;
-    fleet.restore(1, is_in_place);
+    fleet.restore(1);
     fleet.start_beside_waiting(1);
     until("node 2 calls the copy", || fleet.problem(1, "other_cluster").is_some());
     fleet.write(1, "own", 0..10);

@@ -35,7 +35,7 @@ fn back_up(fleet: &mut Fleet, node: i32) {
 /// Gives up all that only this node has stored since.
 fn go_back(fleet: &mut Fleet, node: i32) {
     fleet.kill(&[node]);
-    fleet.restore(node, false);
+    fleet.restore(node);
     fleet.start(&[node]);
     until("a recovery", || {
         fleet.run(node, "topic recover --yes").out.contains("partitions recovered")

@@ -31,7 +31,7 @@ pub async fn contents(cluster: &Cluster, groups: &[&str]) -> Result<String, Clie
 
     for topic in topics {
         let resource = ConfigResource::topic(&*topic.name);
-        let mut settings = admin.describe_configs(&resource, None, false).await?;
+        let mut settings = admin.describe_configs(&resource, None).await?;
         settings.retain(|setting| setting.source == SET_FOR_TOPIC);
         settings.sort_by(|one, other| one.name.cmp(&other.name));
         write!(text, "{}", topic.name).unwrap();

@@ -231,7 +231,13 @@ impl Machine for HostedLedger {
             _ => false,
         };
         !partition.is_under_min_isr()
-            && partition.log().is_ok_and(|log| log.has_disk_space(STEP_BYTES, for_client))
+            && partition.log().is_ok_and(|log| {
+                if for_client {
+                    log.has_disk_space_for_client(STEP_BYTES)
+                } else {
+                    log.has_disk_space(STEP_BYTES)
+                }
+            })
     }
 
     fn must_share_batch(one: &[u8], other: &[u8]) -> bool {

@@ -183,9 +183,8 @@ impl Machine for RegistryMachine {
     }
 
     fn has_capacity(partition: &Arc<Partition>, _: Option<&Request>) -> bool {
-        let for_client = true;
         !partition.is_under_min_isr()
-            && partition.log().is_ok_and(|log| log.has_disk_space(STEP_BYTES, for_client))
+            && partition.log().is_ok_and(|log| log.has_disk_space_for_client(STEP_BYTES))
     }
 
     fn must_share_batch(_: &[u8], _: &[u8]) -> bool {

@@ -319,7 +319,7 @@ fn small_segments_are_merged() {
     assert_eq!(shown(&bench), ["19 a=19"]);
 
     // A reader whose offset was removed continues with the next record.
-    let slice = bench.log.read(Offset(3), Offset::MAX, 1000, true).unwrap();
+    let slice = bench.log.read(Offset(3), Offset::MAX, 1000).unwrap();
     assert_eq!((slice.start_offset, slice.next_offset), (Offset(19), Offset(20)));
 }
 
@@ -330,7 +330,7 @@ fn readers_of_a_replaced_segment_can_continue() {
         put(&bench, &[("a", Some(&n.to_string()))]);
     }
     seal(&bench);
-    let before = bench.log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap();
+    let before = bench.log.read(Offset(0), Offset::MAX, usize::MAX).unwrap();
     compact(&bench).unwrap();
     let bytes = before.load().unwrap();
     assert_eq!(batches(&bytes).count(), 20);

@@ -71,7 +71,7 @@ fn leader() -> Bench {
 fn follow(leader: &Bench, follower: &Bench, bytes_max: usize) {
     while follower.log.log_end() < leader.log.log_end() {
         let from = follower.log.log_end();
-        let slice = leader.log.read(from, Offset::MAX, bytes_max, true).unwrap();
+        let slice = leader.log.read(from, Offset::MAX, bytes_max).unwrap();
         let info = follower.log.append_as_follower(&slice.load().unwrap()).unwrap();
         assert_eq!(info.log_end, follower.log.log_end());
     }
@@ -93,7 +93,7 @@ fn check_same(leader: &Bench, follower: &Bench, story: &str) {
     assert_eq!(producers(one), producers(other), "{story}");
     for offset in 0..one.log_end().0 {
         let offset = Offset(offset);
-        let start = |log: &Log| log.read(offset, Offset::MAX, 1, true).unwrap().start_offset;
+        let start = |log: &Log| log.read(offset, Offset::MAX, 1).unwrap().start_offset;
         assert_eq!(start(one), start(other), "{story}: {offset}");
         assert_eq!(
             one.epoch_for_offset(start(one)),
@@ -133,7 +133,7 @@ fn a_copy_of_a_compacted_log_survives_crashes_and_can_be_compacted() {
         }
         let follower = Bench::on(sim, config());
         let limit = Offset(follower.log.log_end().0 / 2);
-        let after = |bench: &Bench| bench.log.read(limit, Offset::MAX, usize::MAX, true).unwrap();
+        let after = |bench: &Bench| bench.log.read(limit, Offset::MAX, usize::MAX).unwrap();
         let before = after(&follower).load().unwrap();
         compact(&follower, limit);
         assert!(follower.log.cleaned_end().is_some_and(|end| end <= limit));

@@ -191,7 +191,7 @@ fn a_journal_without_room_continues_when_there_is_room() {
     let dir = open();
     let log = dir.open_log("t", 0, topic, LogConfig::default()).unwrap();
     assert_eq!(log.log_end(), acknowledged);
-    log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap().load().unwrap();
+    log.read(Offset(0), Offset::MAX, usize::MAX).unwrap().load().unwrap();
 }
 
 /// A commit on a full disk may carry records of other logs too, and must not forget them.

@@ -94,7 +94,7 @@ fn damaged(log: &Log) -> Vec<(i64, i64)> {
 }
 
 fn records(log: &Log) -> Vec<String> {
-    let slice = log.read(log.log_start(), Offset::MAX, usize::MAX, true).unwrap();
+    let slice = log.read(log.log_start(), Offset::MAX, usize::MAX).unwrap();
     let bytes = slice.load().unwrap();
     let text = |batch: records::Batch<'_>| {
         let values: Vec<String> = batch

@@ -335,7 +335,7 @@ proptest! {
         for gap in super::uncovered_ranges(ALL, runs.into_iter()) {
             let sealed = gap.start.max(bench.log.log_start())..gap.end.min(active);
             if !sealed.is_empty() {
-                let slice = bench.log.read(sealed.start, sealed.end, 1, true).unwrap();
+                let slice = bench.log.read(sealed.start, sealed.end, 1).unwrap();
                 prop_assert!(slice.is_empty(), "{sealed:?} is not indexed");
             }
         }

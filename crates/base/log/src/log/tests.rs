@@ -36,7 +36,7 @@ fn batch(values: &[&str]) -> Vec<u8> {
 }
 
 fn values(log: &Log, from: Offset) -> io::Result<Vec<String>> {
-    let slice = log.read(from, log.log_end(), usize::MAX, true).map_err(io::Error::other)?;
+    let slice = log.read(from, log.log_end(), usize::MAX).map_err(io::Error::other)?;
     let bytes = slice.load()?;
     let mut values = Vec::new();
     for batch in batches(&bytes) {
@@ -130,7 +130,7 @@ mod faults {
         bench.append(&["b"]);
         bench.log.sync().unwrap();
         assert!(bench.sim.disk.flip_bit(Path::new(SEGMENT), 16, 3));
-        let error = bench.log.read(Offset(0), Offset(2), 10, true).unwrap_err();
+        let error = bench.log.read(Offset(0), Offset(2), 10).unwrap_err();
         assert!(matches!(error, ReadError::Storage(LogError::Damaged { .. })), "{error}");
     }
 
@@ -166,7 +166,7 @@ mod faults {
         bench.append(&["after"]);
         bench.log.commit().unwrap();
 
-        let tenth = 10 * bench.log.read(Offset(0), Offset(1), 1, true).unwrap().len() as u64;
+        let tenth = 10 * bench.log.read(Offset(0), Offset(1), 1).unwrap().len() as u64;
         let sim = bench.sim.clone();
         drop(bench);
         sim.disk.crash(CrashLoss::Nothing);
@@ -175,8 +175,8 @@ mod faults {
         assert!(sim.disk.flip_bit(Path::new(SEGMENT), tenth + 16, 3));
         let bench = Bench::on(sim, config);
         assert_eq!(bench.log.log_end(), Offset(41));
-        assert!(bench.log.read(Offset(20), Offset(41), usize::MAX, true).is_ok());
-        assert!(bench.log.read(Offset(10), Offset(12), 1, true).is_err());
+        assert!(bench.log.read(Offset(20), Offset(41), usize::MAX).is_ok());
+        assert!(bench.log.read(Offset(10), Offset(12), 1).is_err());
     }
 
     #[test]
@@ -283,10 +283,10 @@ mod rolling {
         let bench = Bench::new(config);
         bench.append_times(4, "0123456789");
         bench.log.sync().unwrap();
-        let slice = bench.log.read(Offset(0), Offset(4), usize::MAX, true).unwrap();
+        let slice = bench.log.read(Offset(0), Offset(4), usize::MAX).unwrap();
         assert!(bench.log.apply_retention().unwrap().segments_deleted > 0);
         assert_eq!(slice.load().unwrap().len(), slice.len());
-        assert!(bench.log.read(Offset(0), Offset(4), 1, true).is_err());
+        assert!(bench.log.read(Offset(0), Offset(4), 1).is_err());
     }
 
     #[test]
@@ -360,7 +360,7 @@ mod at_once {
                 scope.spawn(|| {
                     let mut at = Offset(0);
                     while at < Offset(EACH * WRITERS) {
-                        let slice = log.read(at, log.log_end(), 3_000, true).unwrap();
+                        let slice = log.read(at, log.log_end(), 3_000).unwrap();
                         let bytes = slice.load().unwrap();
                         for batch in batches(&bytes) {
                             let batch = batch.unwrap();
@@ -492,7 +492,7 @@ fn a_read_does_not_skip_the_lost_end_of_a_segment() {
         file.set_len(left).unwrap();
         let log = open(true);
         for from in 0..2 {
-            let read = log.read(Offset(from), log.log_end(), 1, true);
+            let read = log.read(Offset(from), log.log_end(), 1);
             let read = read.map(|slice| slice.next_offset);
             if from < readable {
                 assert_eq!(read.unwrap(), Offset(from + 1));
@@ -503,6 +503,6 @@ fn a_read_does_not_skip_the_lost_end_of_a_segment() {
                 );
             }
         }
-        assert_eq!(log.read(Offset(2), log.log_end(), 1, true).unwrap().next_offset, Offset(3));
+        assert_eq!(log.read(Offset(2), log.log_end(), 1).unwrap().next_offset, Offset(3));
     }
 }

@@ -130,7 +130,7 @@ fn an_idle_log_is_closed_and_reopened_unchanged() {
     assert_eq!(resting.size_bytes, value(&sim).len() as u64);
     assert!(resting.retention_timestamp.is_some());
     // Anyone who still holds the log can read, but must open it again before writing.
-    assert!(log.read(Offset(0), Offset(1), 100, true).is_ok());
+    assert!(log.read(Offset(0), Offset(1), 100).is_ok());
     let refused =
         log.append_as_leader(&value(&sim), records::LeaderEpoch(0), crate::AppendOrigin::Client);
     assert!(matches!(refused, Err(crate::AppendError::Storage(LogError::Closed))));
@@ -420,8 +420,8 @@ fn damaged_files_do_not_cause_panics() {
         match dir.open_log("t", 0, id, config.clone()) {
             Ok(log) => {
                 opened += 1;
-                let _ = log.read(log.log_start(), log.log_end(), usize::MAX, true);
-                let _ = log.read(Offset(11), log.log_end(), 100, true);
+                let _ = log.read(log.log_start(), log.log_end(), usize::MAX);
+                let _ = log.read(Offset(11), log.log_end(), 100);
                 let _ = log.offset_for_time(records::Timestamp(1), log.log_end());
                 let _ = log.max_timestamp(log.log_end());
                 let _ = log.apply_retention();
@@ -526,7 +526,7 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
 
     let read = log(&dir, 1).unwrap();
     assert_eq!(read.log_end(), Offset(1));
-    read.read(Offset(0), Offset(1), 100, true).unwrap().load().unwrap();
+    read.read(Offset(0), Offset(1), 100).unwrap().load().unwrap();
     assert!(matches!(dir.checkpoint(), Err(LogError::Fenced { .. })));
     assert!(dir.close().is_err());
     assert_eq!(sim.disk.change_count(), before);

@@ -51,7 +51,7 @@ fn reads_from_memory_and_from_disk_return_the_same_batches() {
         for from in offsets() {
             bench.sim.disk.drop_page_cache();
             let cold = in_memory(&bench, from, bytes_max);
-            let waited = bench.log.read(from, Offset::MAX, bytes_max, true).unwrap();
+            let waited = bench.log.read(from, Offset::MAX, bytes_max).unwrap();
             let warm = in_memory(&bench, from, bytes_max);
             if let Some(cold) = cold {
                 assert_eq!(content(&cold), content(&waited), "from {from}, {bytes_max} bytes");
@@ -78,7 +78,7 @@ fn a_read_from_memory_never_waits() {
 
     let read = |from| in_memory(&bench, from, 1 << 20);
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| bench.log.read(Offset(0), Offset::MAX, 1 << 20, true));
+        let waiting = scope.spawn(|| bench.log.read(Offset(0), Offset::MAX, 1 << 20));
         for _ in 0..100 {
             for from in offsets() {
                 assert!(read(from).is_none(), "from {from}");

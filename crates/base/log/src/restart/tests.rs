@@ -40,7 +40,7 @@ fn check_empty(bench: &Bench, at: Offset, story: &str) {
     let offsets = [log.log_start(), log.log_end(), log.durable_end()];
     assert_eq!(offsets, [at; 3], "{story}");
     assert_eq!(log.latest_epoch(), None, "{story}");
-    assert!(log.read(at, Offset::MAX, 100, true).unwrap().is_empty(), "{story}");
+    assert!(log.read(at, Offset::MAX, 100).unwrap().is_empty(), "{story}");
 }
 
 /// Starts before the log, at its start, at the base of a segment, inside one, at its end, after it.
@@ -213,7 +213,7 @@ fn heir_knows(leader: &Bench, start: Offset, producer: records::ProducerId) -> b
     follower.log.truncate_fully_and_start_at(start).unwrap();
     follower.log.inherit_producers(&leader.log.encode_producers_below(start).unwrap()).unwrap();
     while follower.log.log_end() < leader.log.log_end() {
-        let slice = leader.log.read(follower.log.log_end(), Offset::MAX, 1 << 20, true).unwrap();
+        let slice = leader.log.read(follower.log.log_end(), Offset::MAX, 1 << 20).unwrap();
         follower.log.append_as_follower(&slice.load().unwrap()).unwrap();
     }
 

@@ -55,7 +55,7 @@ fn a_log_with_few_keys_stays_small() {
 
     assert!(largest < 2 * EARLY_ROLL_BYTES_MIN, "{largest} bytes");
     assert!(runs > 10, "{runs} runs");
-    let kept = bench.log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap().load().unwrap();
+    let kept = bench.log.read(Offset(0), Offset::MAX, usize::MAX).unwrap().load().unwrap();
     for key in 995..1000 {
         assert!(
             records::batches(&kept).any(|batch| batch.unwrap().header.base_offset == Offset(key))
@@ -150,7 +150,7 @@ fn offsets_after(days: usize, bench: &Bench, cleaner: &Cleaner) -> Vec<i64> {
         clean(cleaner, &bench.log, true);
     }
     let has_record = |offset: &i64| {
-        let Ok(read) = bench.log.read(Offset(*offset), Offset(offset + 1), usize::MAX, true) else {
+        let Ok(read) = bench.log.read(Offset(*offset), Offset(offset + 1), usize::MAX) else {
             return false;
         };
         let bytes = read.load().unwrap();
@@ -169,7 +169,7 @@ fn a_value_in_a_damaged_segment_never_outlives_its_tombstone() {
     assert_eq!(offsets_after(2, &bench, &cleaner), [0, 1, 2]);
     delete(&bench, b"2");
 
-    let intact = bench.log.read(Offset(0), Offset(1), usize::MAX, true).unwrap().load().unwrap();
+    let intact = bench.log.read(Offset(0), Offset(1), usize::MAX).unwrap().load().unwrap();
     assert!(bench.sim.disk.flip_bit("/data/t-0/00000000000000000000.log".as_ref(), 100, 0));
     bench.log.scrub(&Unthrottled).unwrap();
     assert_eq!(offsets_after(4, &bench, &cleaner), [1, 2, 3]);

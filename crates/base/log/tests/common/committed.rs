@@ -42,7 +42,7 @@ pub fn committed(
     let mut at = from;
     let mut found = Vec::new();
     while at < to {
-        if log.read(at, to, bytes_max, true).is_ok_and(|slice| slice.is_empty()) {
+        if log.read(at, to, bytes_max).is_ok_and(|slice| slice.is_empty()) {
             // A follower's log can have a gap right before the last stable offset.
             break;
         }

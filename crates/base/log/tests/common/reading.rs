@@ -13,8 +13,7 @@ pub fn read(
     bytes_max: usize,
     mut each: impl FnMut(&Batch<'_>, &[u8]) -> Result<(), String>,
 ) -> Result<Offset, String> {
-    let slice =
-        log.read(at, end, bytes_max, true).map_err(|error| format!("read {at}: {error}"))?;
+    let slice = log.read(at, end, bytes_max).map_err(|error| format!("read {at}: {error}"))?;
     let bytes = slice.load().map_err(|error| format!("load {at}: {error}"))?;
     if bytes.is_empty() {
         return Err(format!("nothing to read at {at} before the end {end}"));

@@ -84,7 +84,7 @@ pub fn undamaged(log: &Log) -> Result<Vec<Appended>, String> {
         }
         for inside in [damage.start_offset, damage.end_offset - 1] {
             if inside >= log.log_start() && damage.start_offset < damage.end_offset {
-                let read = log.read(inside, end, usize::MAX, true);
+                let read = log.read(inside, end, usize::MAX);
                 if !read.is_err_and(|error| error.is_damage()) {
                     return Err(format!("offset {inside} is damaged, but is served"));
                 }

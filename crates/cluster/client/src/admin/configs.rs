@@ -8,9 +8,6 @@ use wire::messages::incremental_alter_configs::{
 use super::{Admin, TargetNode, check_error_code, missing_in_response};
 use crate::error::ClientError;
 
-/// The first version of DescribeConfigs that returns documentation.
-const DOCUMENTATION_MIN_VERSION: i16 = 3;
-
 /// The kinds of things that have settings.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ConfigResourceKind {
@@ -109,22 +106,28 @@ impl ConfigResource {
     }
 }
 
+/// Whether the broker makes the requested changes or only checks them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AlterMode {
+    Apply,
+    ValidateOnly,
+}
+
 impl Admin {
     /// Reads the configs of a resource with DescribeConfigs: those in `keys`, or all if it is `None`.
     pub async fn describe_configs(
         &self,
         resource: &ConfigResource,
         keys: Option<&[&str]>,
-        with_documentation: bool,
     ) -> Result<Vec<ConfigEntry>, ClientError> {
-        let build_request = |version| DescribeConfigsRequest {
+        let build_request = |_| DescribeConfigsRequest {
             resources: vec![DescribeConfigsResource {
                 resource_type: resource.resource_type(),
                 resource_name: resource.name.as_str().into(),
                 configuration_keys: keys.map(|keys| keys.iter().map(|&key| key.into()).collect()),
             }],
             include_synonyms: false,
-            include_documentation: with_documentation && version >= DOCUMENTATION_MIN_VERSION,
+            include_documentation: false,
         };
         self.send_with_retries(resource.target_node(), build_request, |response| {
             let Some(result) = response.results.into_iter().next() else {
@@ -150,12 +153,29 @@ impl Admin {
         .await
     }
 
-    /// Changes configs of a resource with IncrementalAlterConfigs, or only validates the change.
+    /// Changes configs of a resource with IncrementalAlterConfigs.
     pub async fn alter_configs(
         &self,
         resource: &ConfigResource,
         changes: &[(&str, ConfigChange)],
-        validate_only: bool,
+    ) -> Result<(), ClientError> {
+        self.send_config_changes(resource, changes, AlterMode::Apply).await
+    }
+
+    /// Checks that [`Admin::alter_configs`] would accept the changes, without making them.
+    pub async fn validate_configs(
+        &self,
+        resource: &ConfigResource,
+        changes: &[(&str, ConfigChange)],
+    ) -> Result<(), ClientError> {
+        self.send_config_changes(resource, changes, AlterMode::ValidateOnly).await
+    }
+
+    async fn send_config_changes(
+        &self,
+        resource: &ConfigResource,
+        changes: &[(&str, ConfigChange)],
+        mode: AlterMode,
     ) -> Result<(), ClientError> {
         let build_request = |_| IncrementalAlterConfigsRequest {
             resources: vec![AlterConfigsResource {
@@ -170,7 +190,7 @@ impl Admin {
                     })
                     .collect(),
             }],
-            validate_only,
+            validate_only: mode == AlterMode::ValidateOnly,
         };
         self.send_with_retries(resource.target_node(), build_request, |response| {
             let Some(result) = response.responses.into_iter().next() else {

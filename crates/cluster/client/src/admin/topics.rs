@@ -45,13 +45,9 @@ pub struct CreatedTopic {
 }
 
 impl Admin {
-    /// Creates a topic, or only validates the request.
+    /// Creates a topic.
     #[env::boxed]
-    pub async fn create_topic(
-        &self,
-        topic: &NewTopic,
-        validate_only: bool,
-    ) -> Result<CreatedTopic, ClientError> {
+    pub async fn create_topic(&self, topic: &NewTopic) -> Result<CreatedTopic, ClientError> {
         let build_request = |_| CreateTopicsRequest {
             topics: vec![CreatableTopic {
                 name: topic.name.as_str().into(),
@@ -69,7 +65,7 @@ impl Admin {
                 ..CreatableTopic::default()
             }],
             timeout_ms: CHANGE_TIMEOUT_MS,
-            validate_only,
+            validate_only: false,
         };
 
         let outcome = self

@@ -82,15 +82,21 @@ pub struct FetchBudget {
 }
 
 impl FetchBudget {
-    /// Allows `records` records. Unless the limit is strict, the response also takes the rest of its last batch.
+    /// Allows `records` records, and the rest of the batch that has the last of them.
     #[must_use]
-    pub fn new(records: i64, is_strict: bool) -> FetchBudget {
+    pub fn whole_batches(records: i64) -> FetchBudget {
         FetchBudget {
             remaining: records,
-            is_strict,
+            is_strict: false,
             is_unused: true,
             last_attempt: LastAttempt::Counts,
         }
+    }
+
+    /// Allows at most `records` records, even if that ends the response inside a batch.
+    #[must_use]
+    pub fn strict(records: i64) -> FetchBudget {
+        FetchBudget { is_strict: true, ..FetchBudget::whole_batches(records) }
     }
 
     /// Sets what a failed last attempt of this consumer leads to.
@@ -222,12 +228,18 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// `token` identifies the response. It is positive, and no other response may use it. A sequential consumer processes a
-    /// response in order, so it may get several records with the same ordering key.
+    /// `token` identifies the response. It is positive, and no other response may use it.
     #[must_use]
-    pub fn new(token: i64, until: Duration, is_sequential: bool) -> Lease {
+    pub fn new(token: i64, until: Duration) -> Lease {
         let holder = Lease::holder_of(token);
-        Lease { token, holder, until, is_sequential, last_attempt: LastAttempt::Counts }
+        Lease { token, holder, until, is_sequential: false, last_attempt: LastAttempt::Counts }
+    }
+
+    /// Like [`Lease::new`], for a consumer that processes a response in order. It may get several
+    /// records with the same ordering key.
+    #[must_use]
+    pub fn sequential(token: i64, until: Duration) -> Lease {
+        Lease { is_sequential: true, ..Lease::new(token, until) }
     }
 
     /// Sets what a failed last attempt of this consumer leads to.

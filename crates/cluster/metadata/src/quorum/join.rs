@@ -92,10 +92,9 @@ pub(super) fn handle_hello(node: &Arc<Node>, from: Option<NodeId>, address: &str
         // The caller introduces itself again if this fails.
         env::spawn(async move {
             tracing::info!(node = %from, host = member.host, port = member.port, "a node joins the cluster");
-            let waits_for_catch_up = false;
             let addition = env::clock::timeout(
                 ADD_LEARNER_TIMEOUT,
-                node.raft.add_learner(from, member, waits_for_catch_up),
+                node.raft.add_learner(from, member, /* blocking */ false),
             );
             if let Some(Err(error)) = addition.await {
                 tracing::info!(node = %from, %error, "the node cannot join yet");

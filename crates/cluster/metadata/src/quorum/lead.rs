@@ -274,8 +274,7 @@ fn due_membership_change(node: &Node) -> Option<Change> {
 /// Proposes a change of the quorum's members. After a failure it pauses, so that the caller does not retry at once.
 async fn change_members(node: &Node, change: Change) {
     tracing::info!(?change, "the members of the metadata quorum change");
-    let keeps_removed_as_learners = true;
-    if let Err(error) = node.raft.change_membership(change, keeps_removed_as_learners).await {
+    if let Err(error) = node.raft.change_membership(change, /* retain as learners */ true).await {
         tracing::warn!(%error, "cannot change the members of the metadata quorum yet");
         env::clock::sleep(PING_INTERVAL).await;
     }

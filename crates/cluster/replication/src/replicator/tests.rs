@@ -238,7 +238,7 @@ impl Node {
     /// The batches of a partition.
     fn bytes(&self, index: usize) -> Bytes {
         let log = self.partition(index).log().unwrap();
-        log.read(log.log_start(), Offset::MAX, usize::MAX, true).unwrap().load().unwrap()
+        log.read(log.log_start(), Offset::MAX, usize::MAX).unwrap().load().unwrap()
     }
 }
 

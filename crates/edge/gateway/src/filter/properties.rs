@@ -45,10 +45,7 @@ impl<'a> Properties<'a> {
                 self.entry.timestamp.0,
             )),
             "__SHARDINGKEY" if last_header(LITE_HEADER).is_some() => None,
-            "__SHARDINGKEY" => {
-                let includes_record_key = false;
-                message_group(&record, includes_record_key).map(String::from_utf8_lossy)
-            }
+            "__SHARDINGKEY" => message_group(&record).map(String::from_utf8_lossy),
             "__BORNHOST" => last_header(HOST_HEADER),
             "BORN_TIMESTAMP" => last_header(BORN_HEADER),
             "TIMER_DELIVER_MS" => last_header(DELIVER_AT),

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::queues::{LEASE_RESPONSE_BYTES, Lease, RecordSelector};
+use broker::queues::{LEASE_RESPONSE_BYTES, Lease, PartitionOrder, RecordSelector};
 use broker::read::wait_for_records;
 use env::clock::timeout;
 use futures_util::StreamExt;
@@ -77,11 +77,16 @@ impl RequestHandler {
 
             let partitions = &source.partitions;
             let remaining_count = max_count - leased.len();
-            let is_priority_order = false;
             let acquire = async {
                 Result::Ok(
                     self.subscription(&source)?
-                        .lease(partitions, is_priority_order, lease, remaining_count, selector)
+                        .lease(
+                            partitions,
+                            PartitionOrder::SkipUnready,
+                            lease,
+                            remaining_count,
+                            selector,
+                        )
                         .await?,
                 )
             };

@@ -8,7 +8,7 @@ use broker::config::ConsumeOrder;
 use broker::entries::Entry;
 use broker::error::PartitionReadError;
 use broker::offsets::OffsetSpec;
-use broker::queues::{Lease, LeaseSubscription, OrderingKeyHash, RecordSelector};
+use broker::queues::{Lease, LeaseSubscription, OrderingKeyHash, PartitionOrder, RecordSelector};
 use broker::read::{Isolation, wait_for_records};
 use env::clock::timeout;
 use messages::message_group;
@@ -35,7 +35,8 @@ impl RecordSelector for MessageSelector {
     }
 
     fn ordering_key(&self, entry: &Entry) -> Option<OrderingKeyHash> {
-        let group = message_group(&entry.record(), self.orders_by_record_key)?;
+        let record = entry.record();
+        let group = if self.orders_by_record_key { record.key? } else { message_group(&record)? };
         Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(group))
     }
 }
@@ -72,10 +73,14 @@ impl RequestHandler {
                 .await;
         }
 
-        let is_priority_order = order == ConsumeOrder::Priority;
+        let partition_order = if order == ConsumeOrder::Priority {
+            PartitionOrder::Strict
+        } else {
+            PartitionOrder::SkipUnready
+        };
         let leased = self
             .subscription(&source)?
-            .lease(&source.partitions, is_priority_order, &lease, max_count, &selector)
+            .lease(&source.partitions, partition_order, &lease, max_count, &selector)
             .await?;
         Ok(Response { is_early: leased.is_none(), ..Response::from(leased.unwrap_or_default()) })
     }

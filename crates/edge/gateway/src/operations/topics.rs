@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use broker::access::Action;
 use broker::admin::{DeleteTopic, ExecutionMode};
-use broker::{CreateTopic, GrowTopic, TopicImage};
+use broker::{CreateTopic, DeadLetterTopicCreation, GrowTopic, TopicImage};
 use wire::ErrorCode;
 use wire::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
@@ -47,8 +47,12 @@ impl Agent {
     #[env::boxed]
     pub async fn create_dead_letter_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         self.require_topic_change(Action::Create, name)?;
-        let is_required = true;
-        let outcome = self.gateway.broker.replicas().dead_letter_topic(name, is_required).await;
+        let outcome = self
+            .gateway
+            .broker
+            .replicas()
+            .dead_letter_topic(name, DeadLetterTopicCreation::Always)
+            .await;
         self.audit("CreateTopics", name, outcome.map_err(|error| Kind::Invalid.error(error)))?;
         self.gateway.topic(name)
     }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use wire::{ApiKey, ErrorCode};
 
+use crate::Delivery;
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::idempotency::{FindBatches, IdempotencyKey};
@@ -87,8 +88,9 @@ impl Agent {
             let is_delayed = deferral == Deferral::Delayed;
             let batch = if is_delayed { self.with_author_headers(batch)? } else { batch };
             let producer = &gateway.internal_client().producer;
-            let response =
-                producer.append((topic, partition), batch, is_delayed, deadlines).await?;
+            let response = producer
+                .append((topic, partition), batch, Delivery::from_delayed(is_delayed), deadlines)
+                .await?;
             return Ok(response.offset);
         };
 
@@ -201,11 +203,10 @@ impl Agent {
                 .await
             }
             None => {
-                let is_delayed = false;
                 self.gateway
                     .internal_client()
                     .producer
-                    .append(topic_partition, batch, is_delayed, deadlines)
+                    .append(topic_partition, batch, Delivery::Immediate, deadlines)
                     .await
             }
         }

@@ -60,8 +60,7 @@ impl LocalLog {
             let start = log.log_start();
             let end = log.log_end();
             let last_batch = if start < end {
-                let at_least_one = true;
-                Some(BatchHeader::parse(&log.read(end - 1, end, 0, at_least_one)?.load()?)?)
+                Some(BatchHeader::parse(&log.read(end - 1, end, 0)?.load()?)?)
             } else {
                 None
             };

@@ -157,7 +157,7 @@ async fn read_local_batches(
 ) -> Result<Bytes, String> {
     let partition = worker.partition.clone();
     let read = move || -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>> {
-        Ok(partition.log()?.read(from, end, bytes_max, true)?.load()?)
+        Ok(partition.log()?.read(from, end, bytes_max)?.load()?)
     };
     let outcome = worker
         .mirrors

@@ -2,7 +2,7 @@
 
 use client::Cluster;
 use registry::{DeletedFilter, Mode, RegistryCall};
-use schema_client::import::{self, ImportPlan};
+use schema_client::import::{self, ImportPlan, RuleSetPolicy};
 use schema_client::{RegistryClient, RegistryClientError, RegistryFailureKind};
 use serde::de::IgnoredAny;
 
@@ -32,8 +32,7 @@ pub(super) async fn sync_schemas(sync: &SyncContext<'_>) -> Result<(), String> {
         let mut problems = Vec::new();
         // The other subjects go on without those that have problems.
         let plan = loop {
-            let drops_rules = true;
-            let plan = ImportPlan::build(&contents, &local_registry, drops_rules).await?;
+            let plan = ImportPlan::build(&contents, &local_registry, RuleSetPolicy::Drop).await?;
             if plan.rejected_subjects.is_empty() {
                 break plan;
             }

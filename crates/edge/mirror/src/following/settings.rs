@@ -46,7 +46,7 @@ pub(super) async fn read_source_configs(
 ) -> Result<(Settings, Settings), String> {
     let entries = sync
         .source_admin()
-        .describe_configs(&ConfigResource::topic(topic), None, false)
+        .describe_configs(&ConfigResource::topic(topic), None)
         .await
         .err_to_string()?;
     let defaults = sync.mirrors.node().config().describe_topic(&Settings::new());
@@ -124,9 +124,8 @@ async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Re
 
     let local_admin = Admin::new(&sync.local_cluster);
     let resource = ConfigResource::topic(name);
-    let with_documentation = false;
     let local_configs = local_admin
-        .describe_configs(&resource, Some(&RETENTION_KEYS), with_documentation)
+        .describe_configs(&resource, Some(&RETENTION_KEYS))
         .await
         .err_to_string()
         .map_err(to_problem)?;
@@ -161,12 +160,7 @@ async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Re
         .filter(|key| !source.contains_key(*key) && !RETENTION_KEYS.contains(&key.as_str()));
     changes.extend(removed.map(|key| (key.as_str(), ConfigChange::Delete)));
     if !changes.is_empty() {
-        let validate_only = false;
-        local_admin
-            .alter_configs(&resource, &changes, validate_only)
-            .await
-            .err_to_string()
-            .map_err(to_problem)?;
+        local_admin.alter_configs(&resource, &changes).await.err_to_string().map_err(to_problem)?;
     }
     if (&source, &waiting) != (&mirrored.settings, &mirrored.pending_keys) {
         sync.submit_change(MirrorChange::SetTopicSettings(topic.id, source, waiting)).await?;

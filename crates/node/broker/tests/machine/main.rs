@@ -19,7 +19,7 @@ use broker::config::{BrokerConfig, Settings, Source};
 use broker::error::PartitionReadError;
 use broker::groups::{CommitOffsets, CommitPartition, CommitTopic, GroupReply, GroupRequest};
 use broker::read::{FetchResult, Isolation, read_for_consumer};
-use broker::{Broker, CreateTopic, DiskWait, Partition, TopicRef};
+use broker::{Broker, CreateTopic, DiskWait, FirstBatch, Partition, TopicRef};
 
 fn config(settings: &[(&str, &str)]) -> BrokerConfig {
     let mut all = Settings::new();
@@ -63,7 +63,7 @@ fn fetch(
         partition,
         at,
         bytes_max,
-        true,
+        FirstBatch::AnySize,
         DiskWait::Allowed,
         Isolation::Uncommitted,
     )

@@ -36,8 +36,7 @@ pub(super) fn replay<M: Machine>(
             log.damaged_ranges() != damages_before
         };
 
-        let at_least_one_batch = true;
-        let slice = match log.read(offset, end, CHUNK_BYTES, at_least_one_batch) {
+        let slice = match log.read(offset, end, CHUNK_BYTES) {
             Ok(slice) => slice,
             // `report_damage` returns true if a repair from another replica is worth waiting for.
             Err(error) if error.is_damage() && partition.report_damage() => {

@@ -15,6 +15,7 @@ use super::error::{PendingMessageError, unavailable};
 use super::scan;
 use super::schedule::{DelaySchedule, DelayedBacklog};
 use super::workers::Delays;
+use replicas::DeadLetterTopicCreation;
 use replicas::append::wait_for_acks;
 use replicas::entries::Entry;
 
@@ -287,9 +288,11 @@ impl Delays {
         check_count: i16,
         topic: &str,
     ) -> Result<(), PendingMessageError> {
-        let is_required = true;
-        let topic =
-            self.replicas.dead_letter_topic(topic, is_required).await.map_err(unavailable)?;
+        let topic = self
+            .replicas
+            .dead_letter_topic(topic, DeadLetterTopicCreation::Always)
+            .await
+            .map_err(unavailable)?;
         let id = partition.id();
         let offsets = entry.offset..entry.offset.next();
         let dead_ranges = vec![DeadRange {

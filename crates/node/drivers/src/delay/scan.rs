@@ -62,8 +62,7 @@ pub(super) fn read_entry(
         return Ok(None);
     }
     // Reads exactly one batch.
-    let (bytes_max, at_least_one_batch) = (0, true);
-    let slice = log.read(offset, Offset::MAX, bytes_max, at_least_one_batch);
+    let slice = log.read(offset, Offset::MAX, 0);
     // `awaits_repair` also reports damage, which starts the repair.
     let batch_bytes = slice.inspect_err(|error| _ = partition.report_read_error(error))?.load()?;
     Batch::parse(&batch_bytes)
@@ -138,10 +137,9 @@ pub(super) fn for_each_hidden_batch_limited(
     let mut offset = range.start;
     while offset < range.end && *bytes_left > 0 {
         let log = partition.log()?;
-        let at_least_one_batch = true;
-        let read_result = match log.read(offset, range.end, CHUNK_BYTES, at_least_one_batch) {
+        let read_result = match log.read(offset, range.end, CHUNK_BYTES) {
             // The range ends inside this batch, so it is read alone.
-            Ok(slice) if slice.is_empty() => log.read(offset, Offset::MAX, 0, at_least_one_batch),
+            Ok(slice) if slice.is_empty() => log.read(offset, Offset::MAX, 0),
             other => other,
         };
         let slice = match read_result {

@@ -125,18 +125,17 @@ impl Delays {
         self.workers.lock().retain(|_, handle| handle.worker.is_current());
     }
 
-    /// Serves a DeleteRecords request: deletes all records below `before`, or without it all acknowledged records. Fails if one of them still waits for its delayed delivery. `deletable` says whether the topic's `cleanup.policy` allows deletion.
+    /// Serves a DeleteRecords request: deletes all records below `before`, or without it all acknowledged records. Fails if one of them still waits for its delayed delivery. The caller checks the topic's `cleanup.policy`.
     ///
     /// Returns the new log start offset.
     pub fn delete_records(
         &self,
         partition: &Arc<Partition>,
-        deletable: bool,
         before: Option<Offset>,
     ) -> Result<Offset, OffsetError> {
         let old_start = partition.log_start();
         let check = |end| self.check_deletion(partition, end);
-        let start = delete_records(&self.replicas.node, partition, deletable, before, check)?;
+        let start = delete_records(&self.replicas.node, partition, before, check)?;
         if start > old_start {
             // So that queues which lose records can name the request as the reason.
             self.drops.record_delete_request(partition, start);

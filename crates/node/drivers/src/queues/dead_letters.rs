@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coordinators::queue::{DeadLetterBatch, DeadRange};
-use log::DiskWait;
+use log::{DiskWait, FirstBatch};
 use records::Timestamp;
 use replication::Partition;
 
@@ -15,11 +15,11 @@ use super::common::ConsumerStyle;
 use super::group::{Backoff, QueueGroup};
 use super::leader_queue::LeaderQueue;
 use super::table::Queues;
-use replicas::DuplicateSearch;
 use replicas::error::PartitionReadError;
 use replicas::read::{
     DOWNLOAD_TIMEOUT, Isolation, RemoteLogCache, read_for_consumer, read_with_download,
 };
+use replicas::{DeadLetterTopicCreation, DuplicateSearch};
 
 /// Ranges of one queue that are looked at for one batch of dead letters.
 const DEAD_RANGES_PER_BATCH_MAX: usize = 1_024;
@@ -109,7 +109,12 @@ impl QueueGroup {
 
         let mut target = None;
         if let Some(name) = destination {
-            let topic = driver.replicas.dead_letter_topic(&name, uses_leases).await?;
+            let creation = if uses_leases {
+                DeadLetterTopicCreation::Always
+            } else {
+                DeadLetterTopicCreation::IfConfigured
+            };
+            let topic = driver.replicas.dead_letter_topic(&name, creation).await?;
             // Each source partition has a fixed partition in the dead-letter topic.
             let partition = queue.id.partition % i32::try_from(topic.partition_count())?.max(1);
             let end = driver.replicas.dead_letter_end_offset(&topic, partition).await?;
@@ -192,13 +197,12 @@ fn build_dead_letter_batch(
 
         // Reads exactly one batch.
         let bytes_max = 0;
-        let at_least_one = true;
         match read_for_consumer(
             downloads,
             source,
             offset,
             bytes_max,
-            at_least_one,
+            FirstBatch::AnySize,
             DiskWait::Allowed,
             Isolation::Uncommitted,
         ) {

@@ -10,7 +10,7 @@ use coordinators::queue::{Delivery, FetchBudget, QueueConfig, SharePartition};
 use env::clock::Deadline;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use log::{DiskWait, Region};
+use log::{DiskWait, FirstBatch, Region};
 use records::Offset;
 use records::delivery::QueueId;
 use replication::Partition;
@@ -140,13 +140,12 @@ impl FetchAttempt<'_> {
         let bytes_min = self.limits.bytes_min.min(self.limits.bytes_max);
         let available_bytes = |queue: &Arc<LeaderQueue>| {
             let from = self.next_offset(queue, Offset::ZERO)?;
-            let at_least_one_batch = false;
             let fetched = read_for_consumer(
                 &self.consumer.driver.replicas.downloads,
                 &queue.partition,
                 from,
                 bytes_min,
-                at_least_one_batch,
+                FirstBatch::WithinLimit,
                 DiskWait::Never,
                 self.isolation,
             );

@@ -191,9 +191,8 @@ impl LeaderQueue {
         config: &QueueConfig,
         change: impl FnOnce(&mut SharePartition) -> T,
     ) -> Option<T> {
-        let is_strict = true;
         let next_available = |machine: &SharePartition| {
-            machine.next_acquirable_offset(Offset::ZERO, &FetchBudget::new(1, is_strict), config)
+            machine.next_acquirable_offset(Offset::ZERO, &FetchBudget::strict(1), config)
         };
         let mut state = self.state.lock();
         let has_no_consumers = state.consumers.is_empty();

@@ -205,15 +205,24 @@ impl Leases {
     }
 }
 
+/// What a lease request does at a partition that is still loading or downloading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartitionOrder {
+    /// That partition holds back the partitions after it.
+    Strict,
+    /// The request goes on to the next partition.
+    SkipUnready,
+}
+
 impl LeaseSubscription {
     /// Leases up to `records_max` records to a consumer, from the partitions in their order. `selector` filters the records and finds their ordering keys. Does not wait for records.
     ///
-    /// With `is_strict`, a partition that is still loading or downloading holds back the partitions after it. The result is `None` if that happens before any record is leased.
+    /// With [`PartitionOrder::Strict`], a partition that is still loading or downloading holds back the partitions after it. The result is `None` if that happens before any record is leased.
     #[env::boxed]
     pub async fn lease(
         &self,
         partitions: &[i32],
-        is_strict: bool,
+        order: PartitionOrder,
         lease: &Lease,
         records_max: usize,
         selector: &dyn RecordSelector,
@@ -221,14 +230,16 @@ impl LeaseSubscription {
         // Only an empty response waits for tiered storage, because the leases of other records would run out meanwhile.
         let started = env::clock::Deadline::after(Duration::ZERO);
         loop {
-            match self.try_lease(partitions, is_strict, lease, records_max, selector).await {
+            match self.try_lease(partitions, order, lease, records_max, selector).await {
                 Err(error)
                     if error.is_waiting_for_bucket() && started.elapsed() < DOWNLOAD_WAIT =>
                 {
                     let time_left = DOWNLOAD_WAIT.saturating_sub(started.elapsed());
                     env::clock::timeout(time_left, error.wait_before_retry()).await;
                 }
-                Err(PartitionReadError::Downloading(_)) if is_strict => return Ok(None),
+                Err(PartitionReadError::Downloading(_)) if order == PartitionOrder::Strict => {
+                    return Ok(None);
+                }
                 Err(PartitionReadError::Downloading(_)) => return Ok(Some(Vec::new())),
                 outcome => return outcome,
             }
@@ -237,11 +248,11 @@ impl LeaseSubscription {
 
     /// Makes one pass over the partitions, in their order, and leases up to `records_max` records. Does not wait for a download from tiered storage.
     ///
-    /// With `is_strict`, stops at a partition that is still loading or downloading. Returns `None` if a loading one comes before any record.
+    /// With [`PartitionOrder::Strict`], stops at a partition that is still loading or downloading. Returns `None` if a loading one comes before any record.
     async fn try_lease(
         &self,
         partitions: &[i32],
-        is_strict: bool,
+        order: PartitionOrder,
         lease: &Lease,
         records_max: usize,
         selector: &dyn RecordSelector,
@@ -266,12 +277,14 @@ impl LeaseSubscription {
                     if let Err(read_error) = self.lease_from_queue(&queue, &mut batch).await {
                         failure = Some(read_error);
                     }
-                    if is_strict && matches!(failure, Some(PartitionReadError::Downloading(_))) {
+                    if order == PartitionOrder::Strict
+                        && matches!(failure, Some(PartitionReadError::Downloading(_)))
+                    {
                         break;
                     }
                 }
                 // The queue is still loading.
-                Ok(None) if is_strict => {
+                Ok(None) if order == PartitionOrder::Strict => {
                     is_held_back = true;
                     break;
                 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use log::{DiskWait, Region};
+use log::{DiskWait, FirstBatch, Region};
 use records::batch::HEADER_LEN;
 use records::{BatchHeader, Offset};
 use replication::Partition;
@@ -61,13 +61,17 @@ impl BatchScan {
         let mut read_bytes = FIRST_READ_BYTES;
         loop {
             let bytes_max = read_bytes.min(bytes_left);
-            let at_least_one = self.at_least_one && batches.is_empty();
+            let first_batch = if self.at_least_one && batches.is_empty() {
+                FirstBatch::AnySize
+            } else {
+                FirstBatch::WithinLimit
+            };
             let outcome = read_for_consumer(
                 downloads,
                 partition,
                 from,
                 bytes_max,
-                at_least_one,
+                first_batch,
                 wait,
                 self.isolation,
             );

@@ -171,8 +171,7 @@ impl Queues {
             partition.log()?.sync()?;
             let Checkpoint(record_count) = checkpoint.task;
             let checkpoint_start = checkpoint.after_offset - record_count;
-            let is_deletable = true;
-            delete_records(&node, &partition, is_deletable, Some(checkpoint_start), |_| Ok(()))
+            delete_records(&node, &partition, Some(checkpoint_start), |_| Ok(()))
         });
         if let Ok(Err(error)) = deletion.await {
             tracing::warn!(partition = checkpoint.shard, %error, "old state of queues was not deleted");

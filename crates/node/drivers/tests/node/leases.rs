@@ -7,7 +7,8 @@ use broker::entries::Entry;
 use records::delivery::QueueId;
 use records::{BatchBuilder, Codec, Offset};
 use walser_drivers::queues::{
-    AcknowledgeType, Lease, LeaseUpdate, OrderingKeyHash, RecordSelector, SettleError, anchored,
+    AcknowledgeType, Lease, LeaseUpdate, OrderingKeyHash, PartitionOrder, RecordSelector,
+    SettleError, anchored,
 };
 
 use crate::{Site, eventually};
@@ -44,9 +45,10 @@ impl Site {
         let subscription =
             leases.subscribe(&group(), self.jobs().id().topic_id, &[0]).expect("room");
         let until = self.broker.env().clock.monotonic() + Duration::from_secs(600);
-        let lease = Lease::new(token, until, false);
+        let lease = Lease::new(token, until);
         let leased = eventually("a record is free", async || {
-            let leased = subscription.lease(&[0], true, &lease, 10, &Everything).await;
+            let leased =
+                subscription.lease(&[0], PartitionOrder::Strict, &lease, 10, &Everything).await;
             leased.expect("readable").filter(|records| !records.is_empty())
         });
         leased.await.iter().map(|record| record.entry.offset.0).collect()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use archive::{CacheMiss, RemoteLogCache, RemoteObject};
 use env::clock::{Deadline, timeout};
-use log::LogSlice;
+use log::{FirstBatch, LogSlice};
 use records::Offset;
 use replication::Partition;
 
@@ -17,13 +17,6 @@ use crate::error::{PartitionError, PartitionReadError};
 
 /// How long a read waits for the bucket. The download goes on for the next attempt.
 pub const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Whether a read returns its first batch even if that exceeds the size limit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FirstBatch {
-    AnySize,
-    WithinLimit,
-}
 
 /// Reads batches at `offsets` from tiered storage, and returns them with the object that they come from. Never waits: if the object is not in the cache `downloads`, starts its download and fails with `Downloading`.
 pub(crate) fn read_remote(

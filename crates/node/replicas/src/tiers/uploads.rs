@@ -10,7 +10,7 @@ use std::time::Duration;
 use archive::{Manifest, ManifestEntry, MissingPart, ObjectBuilder, RemotePartition};
 use bucket::BucketError;
 use bytes::Bytes;
-use log::Log;
+use log::{FirstBatch, Log};
 use metadata::{CrossingTransaction, PartitionImage, RemoteLogRange};
 use records::{LeaderEpoch, Offset, batches};
 
@@ -490,8 +490,9 @@ fn build_object(
     loop {
         let remaining = draft.offsets().end..offsets.end;
         let is_first_read = draft.offsets().is_empty();
+        let first_batch = if is_first_read { FirstBatch::AnySize } else { FirstBatch::WithinLimit };
         let slice =
-            match log.read(remaining.start, remaining.end, draft.free_bytes(), is_first_read) {
+            match log.read_with(remaining.start, remaining.end, draft.free_bytes(), first_batch) {
                 // After a read error, the records before it still get their object.
                 Err(_) if !is_first_read => None,
                 slice => Some(slice?),

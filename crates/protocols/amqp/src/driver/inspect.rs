@@ -19,7 +19,8 @@ use gateway::{Agent, Gateway, Kind, PartitionId, Result};
 use insight::permission::{PermissionDecision, PermissionQuery};
 use insight::{
     DeliveryState, DeliveryStatus, Inspect, Inspector, MessageLocation, Progress, Question,
-    ReaderBacklog, ReaderProgress, RecordFilter, RequiredPermission, RoutePlan, RouteStep,
+    ReaderBacklog, ReaderProgress, RecordFilter, RequiredPermission, RouteOutcome, RoutePlan,
+    RouteStep,
 };
 use records::Offset;
 use records::delivery::QueueId;
@@ -390,11 +391,10 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
         "The name of a header has at most 255 bytes.",
     )?;
     if first_exchange.is_internal {
-        let gets_message = false;
         let steps = vec![RouteStep::new(
             "exchange",
             &first_exchange.name.local,
-            gets_message,
+            RouteOutcome::Misses,
             "it is internal, so only exchanges can send to it",
         )];
         return Ok(RoutePlan { steps, topics: Vec::new() });
@@ -437,7 +437,7 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
                 RouteStep::new(
                     "exchange",
                     alternate,
-                    exists,
+                    RouteOutcome::receives_if(exists),
                     format!(
                         "it is the alternate of '{name}'{}",
                         if exists { "" } else { ", but does not exist" }
@@ -460,7 +460,12 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
                     next_exchange_names.extend(is_match.then_some(&**target));
                     (
                         exchange_resource(vhost, target),
-                        RouteStep::new("exchange", target, is_match, explanation),
+                        RouteStep::new(
+                            "exchange",
+                            target,
+                            RouteOutcome::receives_if(is_match),
+                            explanation,
+                        ),
                     )
                 }
                 Target::Queue(target) => {
@@ -476,7 +481,7 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
                         RouteStep::new(
                             "queue",
                             &display_name(&Name::new(vhost, target.clone())),
-                            gets_message,
+                            RouteOutcome::receives_if(gets_message),
                             explanation,
                         ),
                     )
@@ -494,15 +499,19 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
             };
             exchange_steps.push((
                 queue_topic_name(vhost, key),
-                RouteStep::new("queue", &name, gets_message, explanation),
+                RouteStep::new(
+                    "queue",
+                    &name,
+                    RouteOutcome::receives_if(gets_message),
+                    explanation,
+                ),
             ));
         } else if matching.len() + not_matching.len() == 0 {
-            let gets_message = false;
             exchange_steps.insert(
                 0,
                 (
                     exchange_resource(vhost, name),
-                    RouteStep::new("exchange", name, gets_message, "it has no binding"),
+                    RouteStep::new("exchange", name, RouteOutcome::Misses, "it has no binding"),
                 ),
             );
         }

@@ -544,14 +544,21 @@ async fn append_to_partition(
             let topic_partition = (&*topic, partition);
             match write_flow {
                 Some(write_flow) => {
-                    write_flow.append(producer, topic_partition, batch, has_delay).await
+                    write_flow
+                        .append(
+                            producer,
+                            topic_partition,
+                            batch,
+                            gateway::Delivery::from_delayed(has_delay),
+                        )
+                        .await
                 }
                 None => {
                     producer
                         .append(
                             topic_partition,
                             batch,
-                            has_delay,
+                            gateway::Delivery::from_delayed(has_delay),
                             internal_client.router.deadlines_after(CALL_TIME_MAX),
                         )
                         .await

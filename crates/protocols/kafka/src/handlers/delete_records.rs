@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use broker::error::PartitionError;
-use broker::{Broker, Partition, TopicRef};
+use broker::{Broker, OffsetError, Partition, TopicRef};
 use records::Offset;
 use wire::ErrorCode;
 use wire::messages::delete_records::{
@@ -83,12 +83,16 @@ fn delete_partition_records(
     offset: i64,
 ) -> Result<Offset, ErrorCode> {
     let partition = partition.map_err(|error| error.error_code())?;
+    if !policy_allows_delete {
+        return Err(OffsetError::NotDeletable.error_code());
+    }
+
     let before_offset = (offset != HIGH_WATERMARK).then_some(Offset(offset));
     // The service for delayed delivery goes first, as it may object to deleting records that it has not delivered yet.
     broker
         .drivers()
         .delays
-        .delete_records(&partition, policy_allows_delete, before_offset)
+        .delete_records(&partition, before_offset)
         .map_err(|error| error.error_code())
 }
 

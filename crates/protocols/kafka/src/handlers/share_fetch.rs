@@ -45,11 +45,13 @@ pub(crate) fn handle(
     request: ShareFetchRequest,
 ) -> Reply {
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
+    let allowance = if request.share_acquire_mode == RECORD_LIMIT {
+        FetchBudget::strict(request.max_records.into())
+    } else {
+        FetchBudget::whole_batches(request.max_records.into())
+    };
     let mut demand = FetchLimits {
-        allowance: FetchBudget::new(
-            request.max_records.into(),
-            request.share_acquire_mode == RECORD_LIMIT,
-        ),
+        allowance,
         bytes_min: size(request.min_bytes),
         bytes_max: size(request.max_bytes).min(server.broker.config().fetch_max_bytes),
         wait_max: Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0))

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use broker::admin::{ExecutionMode, UpdateFeatures};
-use broker::{Broker, Feature};
+use broker::{Broker, Downgrade, Feature};
 use wire::ErrorCode;
 use wire::messages::update_features::{
     UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
@@ -66,10 +66,11 @@ async fn update_features(
         let level = update.max_version_level;
         let validation = match update.upgrade_type {
             _ if !seen.insert(name) => Err("The request names it twice.".to_owned()),
-            UPGRADE => Feature::check_update(&image, name, level, update.allow_downgrade),
-            SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => {
-                let may_lower = true;
-                Feature::check_update(&image, name, level, may_lower)
+            UPGRADE if !update.allow_downgrade => {
+                Feature::check_update(&image, name, level, Downgrade::Rejected)
+            }
+            UPGRADE | SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => {
+                Feature::check_update(&image, name, level, Downgrade::Allowed)
             }
             other => Err(format!("There is no upgrade type {other}.")),
         };

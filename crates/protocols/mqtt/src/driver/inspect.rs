@@ -14,7 +14,8 @@ use gateway::{Agent, Gateway, Kind, PartitionId, Result};
 use insight::permission::{PermissionDecision, PermissionQuery};
 use insight::{
     DeliveryState, DeliveryStatus, Inspect, Inspector, MessageLocation, Progress, Question,
-    ReaderBacklog, ReaderProgress, RecordFilter, RequiredPermission, RoutePlan, RouteStep,
+    ReaderBacklog, ReaderProgress, RecordFilter, RequiredPermission, RouteOutcome, RoutePlan,
+    RouteStep,
 };
 use records::{Offset, Record};
 
@@ -254,7 +255,7 @@ impl Inspect for SessionInspector {
             let mut steps = vec![RouteStep::new(
                 "rule",
                 &format!("{}#", mapping.prefix),
-                true,
+                RouteOutcome::Receives,
                 "it has the longest prefix of the name",
             )];
 
@@ -270,7 +271,7 @@ impl Inspect for SessionInspector {
                 steps.push(RouteStep::new(
                     "exchange",
                     SHARED_EXCHANGE,
-                    true,
+                    RouteOutcome::Receives,
                     format!("the name is shared with it as the key '{key}'"),
                 ));
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use broker::config::MqttMappingRule;
 use broker::entries::Entry;
-use broker::queues::{Lease, OrderingKeyHash, RecordSelector};
+use broker::queues::{Lease, OrderingKeyHash, PartitionOrder, RecordSelector};
 use broker::{NodeId, TopicRef};
 use env::clock::{sleep, timeout};
 use futures_util::future::join_all;
@@ -156,11 +156,10 @@ impl ShardClient {
         let subscription = subscription.map_err(|error| Kind::Busy.error(error))?;
 
         loop {
-            let is_sequential = false;
-            let lease = Lease::new(token, self.router.now() + SHARED_LEASE, is_sequential);
-            let is_strict = true;
-            let leased =
-                subscription.lease(&partitions, is_strict, &lease, count, &selection).await?;
+            let lease = Lease::new(token, self.router.now() + SHARED_LEASE);
+            let leased = subscription
+                .lease(&partitions, PartitionOrder::Strict, &lease, count, &selection)
+                .await?;
             let time_left = deadline.saturating_sub(self.router.now());
             match leased {
                 Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),

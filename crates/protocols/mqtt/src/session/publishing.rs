@@ -474,8 +474,13 @@ impl ShardClient {
             .await?;
         } else {
             let is_delayed = record::has_first_header(batch, DELIVER_AT);
-            flow.append(&self.producer, (&topic, partition.number), batch.clone(), is_delayed)
-                .await?;
+            flow.append(
+                &self.producer,
+                (&topic, partition.number),
+                batch.clone(),
+                gateway::Delivery::from_delayed(is_delayed),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -516,7 +521,12 @@ impl ShardClient {
         let topic_partition = (&*topic, packed.partition.number);
         let deadlines = self.router.deadlines_after(CALL_TIME_MAX);
         self.producer
-            .append(topic_partition, packed.batch.clone(), is_delayed, deadlines)
+            .append(
+                topic_partition,
+                packed.batch.clone(),
+                gateway::Delivery::from_delayed(is_delayed),
+                deadlines,
+            )
             .await
             .map(drop)
     }

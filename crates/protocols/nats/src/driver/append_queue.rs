@@ -239,12 +239,11 @@ impl AppendQueue {
                 flow.write((&partition.0.name, partition.1), write).await
             }
             None => {
-                let is_delayed = false;
                 flow.append(
                     &self.agent.router.internal_client.producer,
                     partition,
                     batch,
-                    is_delayed,
+                    gateway::Delivery::Immediate,
                 )
                 .await
             }

@@ -8,7 +8,8 @@ use futures_util::future::BoxFuture;
 use gateway::{Agent, Gateway, Kind, Result};
 use insight::permission::{PermissionDecision, PermissionQuery};
 use insight::{
-    Inspect, Inspector, Question, ReaderBacklog, RequiredPermission, RoutePlan, RouteStep,
+    Inspect, Inspector, Question, ReaderBacklog, RequiredPermission, RouteOutcome, RoutePlan,
+    RouteStep,
 };
 use subjects::service::Mode;
 
@@ -115,7 +116,12 @@ impl SubjectInspector {
                 _ if has_workers => (true, "one of its workers gets the call"),
                 _ => (false, "no worker subscribes to it in a queue group"),
             };
-            plan.steps.push(RouteStep::new("service", pattern, gets_message, reason));
+            plan.steps.push(RouteStep::new(
+                "service",
+                pattern,
+                RouteOutcome::receives_if(gets_message),
+                reason,
+            ));
         }
 
         let subscribers = selection
@@ -144,17 +150,16 @@ impl SubjectInspector {
             RouteStep::new(
                 "subscriber",
                 &format!("{} at {}", identity.principal, identity.address),
-                may_read,
+                RouteOutcome::receives_if(may_read),
                 reason,
             )
         }));
 
         if plan.steps.is_empty() {
-            let gets_message = false;
             plan.steps.push(RouteStep::new(
                 "subject",
                 subject,
-                gets_message,
+                RouteOutcome::Misses,
                 "nobody subscribes to it, and no service stores it",
             ));
         }
@@ -169,11 +174,10 @@ impl SubjectInspector {
         plan.steps.extend(near_misses.take(NEAR_MISSES_MAX).map(|interest| {
             let identity =
                 format!("{} at {}", interest.identity.principal, interest.identity.address);
-            let gets_message = false;
             RouteStep::new(
                 "subscriber",
                 &identity,
-                gets_message,
+                RouteOutcome::Misses,
                 format!("its filter '{}' does not match", interest.filter),
             )
         }));

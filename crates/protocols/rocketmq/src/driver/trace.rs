@@ -120,10 +120,14 @@ async fn append_trace_batch(internal_client: &InternalClient, batch: &BatchBuild
     let topic = internal_client.topic(TRACE_TOPIC)?;
     let partition = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));
     let batch = batch.build().map_err(unavailable)?;
-    let is_delayed = false;
     internal_client
         .producer
-        .append(partition, batch, is_delayed, internal_client.router.deadlines_after(CALL_TIME_MAX))
+        .append(
+            partition,
+            batch,
+            gateway::Delivery::Immediate,
+            internal_client.router.deadlines_after(CALL_TIME_MAX),
+        )
         .await
         .map(drop)
 }

@@ -46,7 +46,10 @@ pub(crate) fn to_message(
         queue_id: stored.partition,
         queue_offset: Some(stored.offset),
         delivery_attempt: Some(stored.count.into()),
-        message_group: message_group(&record, group_keys == MessageGroupKeys::All).map(lossy),
+        message_group: match group_keys {
+            MessageGroupKeys::RocketMqOnly => message_group(&record).map(lossy),
+            MessageGroupKeys::All => record.key.map(lossy),
+        },
         ..SystemProperties::default()
     };
 

@@ -117,7 +117,7 @@ impl RocketAgent {
         let outcome =
             self.call_coordinator(group, MemberListRequest::Commit(commits), timeout).await;
         // Refresh the cached cluster stats at once, so that admin tools see the new offsets.
-        self.gateway().stats_collector().record_change(true);
+        self.gateway().stats_collector().invalidate();
         self.audit("ResetOffsets", group, outcome)?;
         self.notify_all_nodes(Notification::OffsetsReset(group.clone(), offsets)).await;
         Ok(())

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
 use broker::groups::queue::{DeadLetterBatch, DeadLetterCause, DeadRange};
-use broker::{CreateTopic, TopicImage};
+use broker::{CreateTopic, DeadLetterTopicCreation, TopicImage};
 use bytes::Bytes;
 use gateway::{
     Deferral, Error, Kind, Result, TopicAndPartition, retry_while_unavailable, unavailable,
@@ -132,9 +132,11 @@ impl RocketAgent {
             configured_topic.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
         self.require_not_denied(Action::Write, &topic_name)?;
         let replicas = &self.driver.internal_client.replicas;
-        let is_required = true;
         let topic = retry_while_unavailable(|| async {
-            replicas.dead_letter_topic(&topic_name, is_required).await.map_err(unavailable)
+            replicas
+                .dead_letter_topic(&topic_name, DeadLetterTopicCreation::Always)
+                .await
+                .map_err(unavailable)
         });
         let config = Box::pin(topic).await?.config();
         let bytes_max = config
@@ -245,7 +247,7 @@ impl RocketAgent {
             .append(
                 topic_partition,
                 batch,
-                is_delayed,
+                gateway::Delivery::from_delayed(is_delayed),
                 self.driver.internal_client.router.deadlines_after(timeout),
             )
             .await?

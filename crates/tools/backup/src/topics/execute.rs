@@ -221,7 +221,7 @@ impl RestorePlan<'_> {
             let changes = Vec::from_iter(topic.overridden_settings.keys().filter_map(|setting| {
                 Some((*setting, ConfigChange::Set(topic.new_topic.configs.get(*setting)?.clone())))
             }));
-            admin.alter_configs(&ConfigResource::topic(topic.name()), &changes, false).await?;
+            admin.alter_configs(&ConfigResource::topic(topic.name()), &changes).await?;
         }
         Ok(())
     }

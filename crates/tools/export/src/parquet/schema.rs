@@ -92,8 +92,8 @@ pub(super) fn decimal_storage(precision: u8) -> Physical {
 fn primitive_type(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr> {
     let mut decimal_precision = -1;
     let mut decimal_scale = -1;
-    let is_utc = true;
-    let timestamp_types = |unit| (Physical::INT64, Some(LogicalType::timestamp(is_utc, unit)));
+    let timestamp_types =
+        |unit| (Physical::INT64, Some(LogicalType::timestamp(/* is_adjusted_to_utc */ true, unit)));
     let (physical, logical) = match kind {
         ColumnType::Boolean => (Physical::BOOLEAN, None),
         ColumnType::Int => (Physical::INT32, None),

@@ -58,22 +58,23 @@ pub struct ImportPlan<'a> {
 
 /// What an import does about rule sets, which it cannot copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum RuleSetPolicy {
+pub enum RuleSetPolicy {
+    /// Copies the schemas without them.
     Drop,
+    /// Reports them as a problem.
     Reject,
 }
 
 impl<'a> ImportPlan<'a> {
     /// Plans the steps that copy the schemas of one registry, `source`, into `target` with their ids and version numbers. Records in `problems` what would stop the import.
     ///
-    /// Rule sets cannot be copied. With `drops_rules` they are left out, and otherwise they are a problem.
+    /// Rule sets cannot be copied. `rule_set_policy` says what happens to them.
     pub async fn build(
         source: &'a RegistryContents,
         target: &RegistryClient,
-        drops_rules: bool,
+        rule_set_policy: RuleSetPolicy,
     ) -> Result<ImportPlan<'a>, RegistryClientError> {
         let mut plan = ImportPlan::default();
-        let rule_set_policy = if drops_rules { RuleSetPolicy::Drop } else { RuleSetPolicy::Reject };
         let mut target_versions = BTreeMap::new();
         for subject in source.configs.keys() {
             if subject.starts_with(":.") {
@@ -91,7 +92,7 @@ impl<'a> ImportPlan<'a> {
         }
 
         for (owner, name) in &source.unsupported_settings {
-            if name.ends_with("RuleSet") && !drops_rules {
+            if name.ends_with("RuleSet") && rule_set_policy == RuleSetPolicy::Reject {
                 plan.problems
                     .push(format!("{owner} has the {name}; --without-rules copies it without"));
             } else {

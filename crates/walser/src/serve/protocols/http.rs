@@ -61,8 +61,11 @@ mod built {
 
             for spec in listener_specs {
                 let listener = parse_listener(&spec, config)?;
-                let may_move_port = settings.has_default_listener;
-                let bound = bind::bind(binder.env, &listener.host_and_port(), may_move_port).await;
+                let bound = if settings.has_default_listener {
+                    bind::bind_default(binder.env, &listener.host_and_port()).await
+                } else {
+                    bind::bind(binder.env, &listener.host_and_port()).await
+                };
                 let (socket, address) = match bound {
                     Ok(bound) => bound,
                     Err(_) if is_optional => {

@@ -23,9 +23,8 @@ pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
     let set_false = || ConfigChange::Set("false".to_owned());
     let changes =
         [("remote.storage.delete.paused", set_false()), ("remote.storage.read.only", set_false())];
-    let validate_only = false;
     let all_nodes = ConfigResource { kind: ConfigResourceKind::Broker, name: String::new() };
-    admin.alter_configs(&all_nodes, &changes, validate_only).await?;
+    admin.alter_configs(&all_nodes, &changes).await?;
     let text = "this cluster now writes and deletes objects in its bucket\n";
     Ok(output::print_json_or_text(args.connection.output, &json!({ "adopted": true }), text)?)
 }

@@ -35,11 +35,8 @@ pub(crate) async fn confirm_message_loss(
         Some(broker) if resource.name.is_empty() => &ConfigResource::broker(broker.id),
         _ => resource,
     };
-    let with_documentation = false;
-    let entries = Admin::new(cluster)
-        .describe_configs(described_resource, None, with_documentation)
-        .await
-        .unwrap_or_default();
+    let entries =
+        Admin::new(cluster).describe_configs(described_resource, None).await.unwrap_or_default();
 
     for (key, change) in changes {
         let Some(entry) = entries.iter().find(|entry| entry.name == *key) else { continue };

@@ -42,11 +42,9 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     let unset = args.unset.iter().map(|key| (key.as_str(), ConfigChange::Delete));
     let changes: Vec<_> = set.chain(unset).collect();
 
-    let with_documentation = false;
-    let old_entries = admin.describe_configs(&resource, None, with_documentation).await?;
+    let old_entries = admin.describe_configs(&resource, None).await?;
     // An invalid change is reported before any prompt.
-    let validate_only = true;
-    admin.alter_configs(&resource, &changes, validate_only).await?;
+    admin.validate_configs(&resource, &changes).await?;
     super::risks::confirm_message_loss(
         &args.connection,
         &cluster,
@@ -56,7 +54,11 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     )
     .await?;
     let overridden_values = find_overridden_settings(args).await?;
-    admin.alter_configs(&resource, &changes, args.consent.dry_run).await?;
+    if args.consent.dry_run {
+        admin.validate_configs(&resource, &changes).await?;
+    } else {
+        admin.alter_configs(&resource, &changes).await?;
+    }
 
     let mut rows = Rows::new(&["setting", "from", "to"]);
     for (key, change) in &changes {

@@ -70,8 +70,7 @@ async fn demonstrate(env: &Env, nodes: &mut LocalCluster) -> Result<(), Failure>
     let cluster = Cluster::connect(env, &nodes.addresses(), options).await?;
     let admin = Admin::new(&cluster);
     let topic = NewTopic { name: TOPIC.to_owned(), partitions: Some(1), ..NewTopic::default() };
-    let validate_only = false;
-    match admin.create_topic(&topic, validate_only).await {
+    match admin.create_topic(&topic).await {
         Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => {
             return Err(error.into());
         }

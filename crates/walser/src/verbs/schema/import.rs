@@ -4,7 +4,8 @@
 
 use registry::RegistryCall;
 use schema_client::import::{
-    ImportPlan, ImportStep, RegistryContents, execute_plan, read_registry, restore_modes,
+    ImportPlan, ImportStep, RegistryContents, RuleSetPolicy, execute_plan, read_registry,
+    restore_modes,
 };
 use serde_json::{Value, json};
 
@@ -29,7 +30,9 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     let source = server::RegistryClient::for_url(&env::Env::system(), "--from", &source)?;
     let target = open_target(&args.target)?;
     let (contents, last_id) = read_registry(&source, &args.skip).await?;
-    let plan = ImportPlan::build(&contents, &target, args.without_rules).await?;
+    let rule_set_policy =
+        if args.without_rules { RuleSetPolicy::Drop } else { RuleSetPolicy::Reject };
+    let plan = ImportPlan::build(&contents, &target, rule_set_policy).await?;
     for note in &plan.notes {
         eprintln!("{}", escape_control_chars(note));
     }

@@ -193,9 +193,8 @@ async fn new_topic_like(
     name: &str,
 ) -> Result<NewTopic, Failure> {
     let resource = ConfigResource::topic(&*source.name);
-    let settings = Admin::new(cluster)
-        .describe_configs(&resource, Some(&INHERITED_SETTINGS), /* with_documentation */ false)
-        .await?;
+    let settings =
+        Admin::new(cluster).describe_configs(&resource, Some(&INHERITED_SETTINGS)).await?;
     Ok(NewTopic {
         name: name.to_owned(),
         partitions: i32::try_from(source.partitions.len()).ok(),

@@ -88,9 +88,7 @@ async fn describe_topic(
         Ok(topic) => topic,
         Err(error) => return Err(suggestions::suggest_similar_topic(cluster, error).await),
     };
-    let with_documentation = false;
-    let entries =
-        admin.describe_configs(&ConfigResource::topic(name), None, with_documentation).await?;
+    let entries = admin.describe_configs(&ConfigResource::topic(name), None).await?;
     let setting = |key: &str| {
         entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.clone())
     };

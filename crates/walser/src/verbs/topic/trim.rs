@@ -23,10 +23,8 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
 
     let admin = Admin::new(&cluster);
     let resource = ConfigResource::topic(&args.name);
-    let with_documentation = false;
     // The permission to trim does not include the permission to see settings.
-    let settings =
-        admin.describe_configs(&resource, None, with_documentation).await.unwrap_or_default();
+    let settings = admin.describe_configs(&resource, None).await.unwrap_or_default();
     let setting = |name| settings.iter().find(|entry| entry.name == name)?.value.as_deref();
 
     if setting("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) {

@@ -130,7 +130,7 @@ fn a_stream_goes_back_to_the_first_of_two_recoveries() {
     // The last recovery loses nothing: the node comes back from a copy of its folder.
     fleet.stop(only);
     fleet.back_up(only);
-    fleet.restore(only, false);
+    fleet.restore(only);
     start(&mut fleet, &[only]);
     follows(&fleet, node, "t", &id, 20..25);
     follows(&fleet, node, "t", &undated, 20..25);

@@ -131,7 +131,7 @@ fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_co
     start(&mut fleet, &[only]);
     fleet.until_whole(only, 3);
     fleet.stop(only);
-    fleet.restore(only, false);
+    fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || {
         fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
@@ -213,7 +213,7 @@ fn a_commit_from_before_a_recovery_covers_no_aborted_record() {
     fleet.stop(only);
     until("the commit", || end_transaction(&fleet, other, committed, true) == 0);
 
-    fleet.restore(only, false);
+    fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || {
         fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
@@ -240,7 +240,7 @@ fn a_commit_from_before_a_recovery_holds_although_an_old_abort_marker_is_deleted
     fleet.stop(only);
     until("the commit", || end_transaction(&fleet, other, committed, true) == 0);
 
-    fleet.restore(only, false);
+    fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || {
         fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
@@ -266,7 +266,7 @@ fn a_transaction_with_a_lost_marker_ends_although_nobody_uses_its_log() {
     until("the abort", || end_transaction(&fleet, only, aborted, false) == 0);
     until("its marker", || fleet.partition(only, "t")["end"] == 2);
     fleet.stop(only);
-    fleet.restore(only, false);
+    fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || fleet.run(only, "topic recover --yes").err.contains("A transaction"));
     fleet.write(only, "t", 0..1);
@@ -341,7 +341,7 @@ fn committed_after_a_backup_with(kept: &str) -> String {
     assert_eq!(fleet.partition(only, "t")["end"], 3, "the marker is written");
 
     fleet.stop(only);
-    fleet.restore(only, false);
+    fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || {
         fleet.run(only, "topic recover --yes").out.contains("partitions recovered")

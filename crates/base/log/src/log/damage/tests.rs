@@ -60,7 +60,7 @@ fn readable(log: &Log) -> Vec<i64> {
         let mut at = log.log_start();
         let mut found = Vec::new();
         while at < log.log_end() {
-            match log.read(at, Offset::MAX, bytes_max, true) {
+            match log.read(at, Offset::MAX, bytes_max) {
                 Ok(slice) => {
                     let bytes = slice.load().unwrap();
                     for batch in batches(&bytes) {
@@ -131,17 +131,17 @@ fn a_scrub_finds_damage_anywhere_and_reports_it_once() {
 fn a_read_that_finds_damage_schedules_an_examination() {
     let bench = filled();
     flip(&bench.sim, 5, 16);
-    assert_eq!(bench.log.read(Offset(4), Offset(7), 100, true).unwrap().next_offset, Offset(5));
-    let error = bench.log.read(Offset(5), Offset(7), 100, true).unwrap_err();
+    assert_eq!(bench.log.read(Offset(4), Offset(7), 100).unwrap().next_offset, Offset(5));
+    let error = bench.log.read(Offset(5), Offset(7), 100).unwrap_err();
     assert!(error.is_damage(), "{error}");
     assert!(damaged(&bench.log).is_empty(), "the reader does not examine the segment itself");
     assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 1);
     assert_eq!(damaged(&bench.log), [(5, 6)]);
     assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 0, "it is examined only once");
 
-    let slice = bench.log.read(Offset(4), Offset(10), usize::MAX, true).unwrap();
+    let slice = bench.log.read(Offset(4), Offset(10), usize::MAX).unwrap();
     assert_eq!(slice.next_offset, Offset(5), "a read stops before the damage");
-    let error = bench.log.read(Offset(5), Offset(10), usize::MAX, true).unwrap_err().to_string();
+    let error = bench.log.read(Offset(5), Offset(10), usize::MAX).unwrap_err().to_string();
     assert!(error.contains("/data/t-0") && error.contains("go on from 6"), "{error}");
     assert_eq!(readable(&bench.log), without(5..6));
 }
@@ -231,7 +231,7 @@ fn extra_bytes_at_the_end_of_a_segment_are_not_served() {
         .collect();
     assert_eq!(places, [(4, 8, 8)], "the range has bytes but no offsets");
 
-    let slice = bench.log.read(Offset(5), Offset::MAX, usize::MAX, true).unwrap();
+    let slice = bench.log.read(Offset(5), Offset::MAX, usize::MAX).unwrap();
     assert_eq!((slice.next_offset, slice.len()), (Offset(8), 3 * 72));
     assert_eq!(readable(&bench.log), without(0..0));
 }
@@ -502,7 +502,7 @@ fn a_wrong_leader_epoch_is_found_in_the_only_batch_of_a_segment() {
     bench.append_times(3, "x");
     bench.log.sync().unwrap();
     flip(&bench.sim, 12, 15);
-    assert!(bench.log.read(Offset(12), Offset::MAX, 1, true).unwrap_err().is_damage());
+    assert!(bench.log.read(Offset(12), Offset::MAX, 1).unwrap_err().is_damage());
     assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 1);
     assert_eq!(damaged(&bench.log), [(12, 13)]);
 }
@@ -514,7 +514,7 @@ fn a_wrong_list_of_epochs_neither_stops_reads_nor_ends_the_checks() {
     assert_eq!(readable(&bench.log), without(0..0));
 
     flip(&bench.sim, 2, 15);
-    assert!(bench.log.read(Offset(2), Offset::MAX, 1, true).unwrap_err().is_damage());
+    assert!(bench.log.read(Offset(2), Offset::MAX, 1).unwrap_err().is_damage());
 }
 
 #[test]
@@ -524,7 +524,7 @@ fn a_damaged_header_makes_no_reader_skip_records() {
     bench.append(&["9"]);
     // The last offset delta falls from 8 to 0, which looks like a gap from compaction.
     assert!(bench.sim.disk.flip_bit(&path(0), 26, 3));
-    assert!(bench.log.read(Offset(4), Offset::MAX, 1, true).unwrap_err().is_damage());
+    assert!(bench.log.read(Offset(4), Offset::MAX, 1).unwrap_err().is_damage());
 }
 
 #[test]

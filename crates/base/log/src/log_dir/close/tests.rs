@@ -384,7 +384,7 @@ fn logs_closed_before_a_failure_can_still_be_read() {
         for key in [0, 1].map(|partition| (TOPIC, partition)) {
             if dir.log(key.0, key.1).is_none() {
                 let log = log(&dir, key.1);
-                let slice = log.read(Offset(0), Offset(1), 1 << 20, true).unwrap();
+                let slice = log.read(Offset(0), Offset(1), 1 << 20).unwrap();
                 assert!(!slice.load().unwrap().is_empty(), "at write {nth}");
                 read += 1;
             }
@@ -400,7 +400,7 @@ fn describe(log: &Log) -> String {
     let now = log.env.clock.wall_ms();
     let time = |ago: i64| log.offset_for_time(Timestamp(now - ago * 1000), log.log_end()).unwrap();
     let times: Vec<_> = (0..12).map(time).collect();
-    let all = log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap().load().unwrap();
+    let all = log.read(Offset(0), Offset::MAX, usize::MAX).unwrap().load().unwrap();
     format!("{producers:?} {epochs:?} {times:?} {}", all.len())
 }
 

@@ -84,7 +84,7 @@ fn a_deleted_log_can_still_read_its_active_segment() {
     let (sim, dir) = delete(bench);
     dir.remove_deleted_files().unwrap();
     assert!(doomed(&sim).is_empty());
-    let slice = log.read(Offset(1), Offset(2), 1, true).unwrap();
+    let slice = log.read(Offset(1), Offset(2), 1).unwrap();
     assert_eq!(slice.load().unwrap().len(), 163);
 }
 
@@ -167,7 +167,7 @@ fn a_deleted_log_never_reads_the_files_of_a_new_topic_with_its_name() {
     let next = Bench { sim, dir, log: next };
     next.append_times(2, &"y".repeat(90));
 
-    let first = || log.read(Offset(0), Offset(1), 1, true).map(|slice| slice.load().unwrap());
+    let first = || log.read(Offset(0), Offset(1), 1).map(|slice| slice.load().unwrap());
     let text = String::from_utf8_lossy(&first().unwrap()).into_owned();
     assert!(text.contains("xxx") && !text.contains("yyy"), "{text:?}");
 

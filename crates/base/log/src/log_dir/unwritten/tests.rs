@@ -65,7 +65,7 @@ fn check_all(dir: &LogDir, more: i64, story: &str) {
     for (topic, _) in PARTITIONS {
         let log = open_log(dir, topic).unwrap_or_else(|error| panic!("{story}: {topic}: {error}"));
         assert_eq!(log.log_end(), Offset(3 + more), "{story}: {topic}");
-        let slice = log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap();
+        let slice = log.read(Offset(0), Offset::MAX, usize::MAX).unwrap();
         let bytes = slice.load().unwrap();
         assert_eq!(records::batches(&bytes).count(), usize::try_from(3 + more).unwrap());
         assert!(log.damaged_ranges().is_empty(), "{story}: {topic}");

@@ -65,7 +65,7 @@ fn committed(log: &Log) -> Seen<Vec<(i64, String, bool)>> {
     let end = log.last_stable_offset(log.log_end());
     let mut found = Vec::new();
     while at < end {
-        let slice = log.read(at, end, 200, true)?;
+        let slice = log.read(at, end, 200)?;
         let aborted = log.aborted_transactions(at, slice.next_offset)?;
         for batch in batches(&slice.load()?) {
             let batch = batch?;
@@ -96,7 +96,7 @@ fn by_key(log: &Log) -> Seen<BTreeSet<i64>> {
     let all = log.log_start()..log.log_end();
     let mut found = BTreeSet::new();
     for range in log.look_up_key(b"a", &all, 0..=i64::MAX, Direction::Forward) {
-        let bytes = log.read(range.start, range.end, usize::MAX, true)?.load()?;
+        let bytes = log.read(range.start, range.end, usize::MAX)?.load()?;
         let records = batches(&bytes).filter_map(|batch| record(&batch.ok()?));
         found.extend(records.filter(|(_, key, _)| key == "a").map(|(offset, ..)| offset));
     }
@@ -119,7 +119,7 @@ fn expired(sim: &Sim, log: &Log) -> Seen<Vec<i64>> {
 
 /// The offsets that the last batches of the idempotent producers get when they are sent again.
 fn repeated(log: &Log) -> Seen<Vec<(i64, bool)>> {
-    let bytes = log.read(Offset(24), Offset::MAX, usize::MAX, true)?.load()?;
+    let bytes = log.read(Offset(24), Offset::MAX, usize::MAX)?.load()?;
     let idempotent =
         batches(&bytes).flatten().filter(|it| it.header.producer_id.is_some_and(|id| id.0 < 10));
     let again = |batch: Batch<'_>| {

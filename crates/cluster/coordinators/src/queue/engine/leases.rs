@@ -21,9 +21,7 @@ impl SharePartition {
     /// The record that the driver has to lease or skip next, if the log has one there. That is the first available record, or an earlier one whose ordering key this leader has not read yet.
     #[must_use]
     pub fn next_lease_candidate(&self, config: &QueueConfig) -> Option<Offset> {
-        let is_strict = true;
-        let next =
-            self.next_acquirable_offset(Offset::ZERO, &FetchBudget::new(1, is_strict), config)?;
+        let next = self.next_acquirable_offset(Offset::ZERO, &FetchBudget::strict(1), config)?;
         Some(self.key_order.unknown_keys.first().map_or(next, |unread| next.min(*unread)))
     }
 

@@ -83,7 +83,7 @@ proptest! {
                     open.remove(&at);
                 }
                 _ => {
-                    let lease = Lease::new(token, now + MINUTE, is_sequential);
+                    let lease = if is_sequential { Lease::sequential(token, now + MINUTE) } else { Lease::new(token, now + MINUTE) };
                     let got = answer(&mut queue, &keys, &lease, number);
                     prop_assert!(got.iter().all(|at| open.contains(at)));
                     for &at in &open {
@@ -105,7 +105,7 @@ proptest! {
 #[test]
 fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
     let (mut queue, mut store) = empty();
-    assert_eq!(answer(&mut queue, &[1, 1], &Lease::new(10, MINUTE, true), 9), [0, 1]);
+    assert_eq!(answer(&mut queue, &[1, 1], &Lease::sequential(10, MINUTE), 9), [0, 1]);
     let extend = |queue: &mut SharePartition, why| {
         queue.extend_lease((Offset::ZERO, 10), (why, 9 * MINUTE), &PATIENT)
     };
@@ -119,7 +119,7 @@ fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
     assert_eq!(extend(&mut queue, LeaseExtension::Renew), Err(NotAcquired(Offset::ZERO)));
     assert_eq!(accept(&mut queue, 10, 0), Err(NotAcquired(Offset::ZERO)));
 
-    let next = Lease::new(20, 60 * MINUTE, true);
+    let next = Lease::sequential(20, 60 * MINUTE);
     assert_eq!(answer(&mut queue, &[1, 1, 2], &next, 9), [2]);
     assert_eq!(queue.deadline(), Some(7 * MINUTE));
     assert_eq!(accept(&mut queue.clone(), 11, 0), Ok(()));
@@ -133,7 +133,7 @@ fn a_suspended_delivery_does_not_count() {
     let (mut queue, _) = empty();
     for token in 1..9 {
         assert_eq!(queue.next_lease_candidate(&RULES), Some(Offset::ZERO));
-        assert_eq!(queue.lease(None, &Lease::new(token, MINUTE, false), &RULES), Some(1));
+        assert_eq!(queue.lease(None, &Lease::new(token, MINUTE), &RULES), Some(1));
         queue
             .extend_lease((Offset::ZERO, token), (LeaseExtension::Suspend, MINUTE), &RULES)
             .unwrap();

@@ -96,7 +96,8 @@ impl World {
     fn fetch(&mut self, who: &ConsumerId) -> Checked {
         let limit = 1 + self.below(6);
         let is_strict = self.below(2) == 0;
-        let mut allowance = FetchBudget::new(limit, is_strict);
+        let mut allowance =
+            if is_strict { FetchBudget::strict(limit) } else { FetchBudget::whole_batches(limit) };
         let rules = self.given();
         let mut cursor = Offset::ZERO;
         let mut got = Vec::new();

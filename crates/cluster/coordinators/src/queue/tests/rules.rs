@@ -28,7 +28,7 @@ impl Bench {
     fn acquire(&mut self, log_end: i64) -> Vec<(Range<i64>, i16)> {
         let batch = Offset::ZERO..Offset(log_end);
         let mut got = Vec::new();
-        let allowance = &mut FetchBudget::new(1, false);
+        let allowance = &mut FetchBudget::whole_batches(1);
         self.queue.acquire(&"a".into(), batch, allowance, &mut got, (self.now, &self.rules));
         got.iter().map(|it| (it.offsets.start.0..it.offsets.end.0, it.count)).collect()
     }
@@ -107,7 +107,7 @@ fn an_answer_that_has_records_already_passes_a_last_retry() {
     let mut bench = Bench::new(QueueConfig { deliveries_max: 2, ..RULES });
     bench.acquire(1);
     bench.settle(0..1, AcknowledgeType::Release);
-    let allowance = FetchBudget { is_unused: false, ..FetchBudget::new(5, false) };
+    let allowance = FetchBudget { is_unused: false, ..FetchBudget::whole_batches(5) };
     assert_eq!(
         bench.queue.next_acquirable_offset(Offset::ZERO, &allowance, &bench.rules),
         Some(Offset(1))
@@ -123,7 +123,7 @@ fn a_consumer_that_is_denied_the_dead_letter_topic_uses_up_no_record() {
         ..RULES
     });
     for _ in 0..3 {
-        let allowance = &mut FetchBudget::new(1, false).with_last_attempt(LastAttempt::Repeats);
+        let allowance = &mut FetchBudget::whole_batches(1).with_last_attempt(LastAttempt::Repeats);
         let when = (bench.now, &bench.rules);
         let batch = Offset::ZERO..Offset(1);
         assert!(bench.queue.acquire(&"a".into(), batch, allowance, &mut Vec::new(), when));
@@ -131,8 +131,7 @@ fn a_consumer_that_is_denied_the_dead_letter_topic_uses_up_no_record() {
     }
 
     // The next leader knows only the stored lease, and not its consumer.
-    let lease =
-        Lease::new(7, Duration::from_secs(1), false).with_last_attempt(LastAttempt::Repeats);
+    let lease = Lease::new(7, Duration::from_secs(1)).with_last_attempt(LastAttempt::Repeats);
     assert_eq!(bench.queue.lease(None, &lease, &bench.rules), Some(2));
     let (start, stored) = bench.queue.take_changes();
     bench.queue = SharePartition::restore(start, &stored, bench.now, &bench.rules);

@@ -10,7 +10,7 @@ use broker::error::{Download, PartitionError, PartitionReadError};
 use broker::limits::{COLD_READ_BYTES, FETCH_LOADED_BYTES_MAX};
 use broker::read::{FetchResult, Isolation, check_leader_epoch, read_for_consumer};
 use broker::sources::{FILTERED_READ_BYTES_MAX, remove_denied_dead_letters};
-use broker::{Broker, DiskWait, NodeId, Partition, Region, TopicId, TopicRef};
+use broker::{Broker, DiskWait, FirstBatch, NodeId, Partition, Region, TopicId, TopicRef};
 use records::{LeaderEpoch, Offset};
 use smallvec::SmallVec;
 
@@ -276,7 +276,7 @@ fn read_partition(
         bytes_max
     };
     // The first partition with records returns a whole batch, whatever the limits are (KIP-74).
-    let at_least_one = bytes_used == 0;
+    let first_batch = if bytes_used == 0 { FirstBatch::AnySize } else { FirstBatch::WithinLimit };
 
     let mut download = None;
     let mut fetched =
@@ -297,7 +297,7 @@ fn read_partition(
                 &log,
                 offset,
                 bytes_max,
-                at_least_one,
+                first_batch,
                 wait,
                 params.isolation,
             ) {

@@ -80,9 +80,8 @@ pub(super) async fn import(
         let all_brokers =
             ConfigResource { kind: client::ConfigResourceKind::Broker, name: String::new() };
         let change = ConfigChange::Set("true".to_owned());
-        let validate_only = false;
         Admin::new(&crate::verbs::connect(connection).await?)
-            .alter_configs(&all_brokers, &[("mqtt.drop.denied", change)], validate_only)
+            .alter_configs(&all_brokers, &[("mqtt.drop.denied", change)])
             .await.map_err(|error| {
             let mut failure = Failure::from(error);
             failure.messages.push("nothing was changed; setting mqtt.drop.denied needs 'alter-configs' on the cluster".to_owned());
@@ -122,8 +121,7 @@ async fn raise_message_size_limits(connection: &ConnectionArgs, bytes: u32) -> R
 
     let broker_resource =
         ConfigResource::broker(cluster.info().brokers.first().map_or(0, |broker| broker.id));
-    let with_documentation = false;
-    let settings = admin.describe_configs(&broker_resource, None, with_documentation).await?;
+    let settings = admin.describe_configs(&broker_resource, None).await?;
     // Compared with an empty value, every mapped topic counts as unmapped.
     let mapped_topics = settings.iter().flat_map(|setting| {
         metadata::unmapped_topics(&setting.name, setting.value.as_deref().unwrap_or_default(), "")
@@ -137,12 +135,10 @@ async fn raise_message_size_limits(connection: &ConnectionArgs, bytes: u32) -> R
         crate::verbs::config::fetch_topic_setting(&cluster, &topics, MAX_MESSAGE_BYTES).await?
     {
         if limit.parse().is_ok_and(|limit: u32| limit < bytes) {
-            let validate_only = false;
             admin
                 .alter_configs(
                     &ConfigResource::topic(&topic),
                     &[(MAX_MESSAGE_BYTES, ConfigChange::Set(bytes.to_string()))],
-                    validate_only,
                 )
                 .await?;
             eprintln!("note: the topic {topic} now has {MAX_MESSAGE_BYTES}={bytes}");
