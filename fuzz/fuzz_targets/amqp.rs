@@ -48,7 +48,7 @@ mod limits;
 use stomp::{destination, headers};
 
 mod refusals {
-    pub fn note(_: &str, _: &dyn std::fmt::Display) {}
+    pub fn record_limit_hit(_: &str, _: &dyn std::fmt::Display) {}
 }
 
 mod session {
@@ -86,9 +86,10 @@ mod message {
         pub sections: Option<&'a [u8]>,
         pub due_ms: Option<i64>,
         pub jms: Jms<'a>,
-        pub deaths: usize,
-        pub blind_keys: Option<&'a [u8]>,
+        pub broker_death_count: usize,
+        pub encrypted_bcc: Option<&'a [u8]>,
         pub has_derived_id: bool,
+        pub is_edited: bool,
     }
 
     #[derive(Clone, Copy, Default)]
@@ -99,27 +100,27 @@ mod message {
     }
 
     impl Message<'_> {
-        pub fn parsed(&self) -> fields::Properties<'_> {
+        pub fn parsed_properties(&self) -> fields::Properties<'_> {
             fields::Properties::parse(&self.properties).expect("a codec has made bad properties")
         }
     }
 }
 
-struct Output(Vec<u8>);
+struct OutputBuffer(Vec<u8>);
 
-impl Output {
+impl OutputBuffer {
     fn tail(&mut self) -> &mut Vec<u8> {
         &mut self.0
     }
 
-    fn put_part(&mut self, part: &[u8], _: &Bytes) {
+    fn put_payload_slice(&mut self, part: &[u8], _: &Bytes) {
         self.0.extend(part);
     }
 }
 
-struct Input(Bytes);
+struct InputBuffer(Bytes);
 
-impl Input {
+impl InputBuffer {
     fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -141,42 +142,77 @@ fn check_091(data: &[u8]) {
 
     if let Ok(properties) = Properties::parse(data) {
         assert_eq!(properties.encode(), data);
-        headers::put_properties(&mut stomp::codec::Writer::new(&mut Output(Vec::new()), stomp::codec::Version::V12, "MESSAGE"), &properties);
-        let head = v1::message::encode_delivery_prefix(&message::Message { properties: data.into(), ..Default::default() }, 0, true);
-        assert!(head.len() > limits::SECTIONS_BYTES_MAX || v1::message::IncomingMessage::parse(&head).is_ok());
+        headers::put_properties(
+            &mut stomp::codec::Writer::new(
+                &mut OutputBuffer(Vec::new()),
+                stomp::codec::Version::V12,
+                "MESSAGE",
+            ),
+            &properties,
+        );
+        let head = v1::message::encode_delivery_prefix(
+            &message::Message { properties: data.into(), ..Default::default() },
+            0,
+            true,
+        );
+        assert!(
+            head.len() > limits::SECTIONS_BYTES_MAX
+                || v1::message::IncomingMessage::parse(&head).is_ok()
+        );
     }
 }
 
 fn check_1(data: &[u8]) {
-    let _ = (v1::frames::split_frame(data), v1::types::Value::read(&mut Reader(data)).map(|it| it.write(&mut Vec::new())));
+    let _ = (
+        v1::frames::split_frame(data),
+        v1::types::Value::read(&mut Reader(data)).map(|it| it.write(&mut Vec::new())),
+    );
     if let Ok(received) = v1::message::IncomingMessage::parse(data) {
         let message = received.to_message("e", "k", Some("origin"), 0);
-        let payload = [&v1::message::encode_delivery_prefix(&message, 1, false), message.body].concat();
-        let again = v1::message::IncomingMessage::parse(&payload).map(|it| it.to_message("e", "k", None, 0).body.to_vec());
+        let payload =
+            [&v1::message::encode_delivery_prefix(&message, 1, false), message.body].concat();
+        let again = v1::message::IncomingMessage::parse(&payload)
+            .map(|it| it.to_message("e", "k", None, 0).body.to_vec());
         assert!(payload.len() > limits::SECTIONS_BYTES_MAX || again.as_deref() == Ok(message.body));
     }
     // A Kafka producer can put any bytes into the header with the sections.
-    let _ = v1::message::encode_delivery_prefix(&message::Message { properties: vec![0, 0].into(), sections: Some(data), ..Default::default() }, 0, true);
+    let _ = v1::message::encode_delivery_prefix(
+        &message::Message {
+            properties: vec![0, 0].into(),
+            sections: Some(data),
+            ..Default::default()
+        },
+        0,
+        true,
+    );
 }
 
 fn check_stomp(data: &[u8]) {
     let whole = stomp::codec::FrameSplitter::default().frame_len(data, 1_000).ok().flatten();
     let mut cutter = stomp::codec::FrameSplitter::default();
-    let in_pieces = (0..=data.len()).find_map(|len| cutter.frame_len(&data[..len], 1_000).transpose());
+    let in_pieces =
+        (0..=data.len()).find_map(|len| cutter.frame_len(&data[..len], 1_000).transpose());
     assert_eq!(whole, in_pieces.and_then(Result::ok));
 
-    let Some(Ok(frame)) = whole.map(|len| stomp::codec::Frame::parse(&data[..len], stomp::codec::Version::V12)) else { return };
+    let Some(Ok(frame)) =
+        whole.map(|len| stomp::codec::Frame::parse(&data[..len], stomp::codec::Version::V12))
+    else {
+        return;
+    };
     let _ = headers::arguments_of(&frame);
     if let Ok(encoded) = headers::properties_of(&frame, None) {
         assert!(Properties::parse(&encoded).is_ok());
     }
 
-    let mut output = Output(Vec::new());
+    let mut output = OutputBuffer(Vec::new());
     let mut writer = stomp::codec::Writer::new(&mut output, stomp::codec::Version::V12, "MESSAGE");
     frame.headers.iter().for_each(|(name, value)| _ = writer.header(name, value));
     writer.end();
     let named = Vec::from_iter(frame.headers.into_iter().filter(|it| !it.0.is_empty()));
-    assert_eq!(stomp::codec::Frame::parse(&output.0, stomp::codec::Version::V12).unwrap().headers, named);
+    assert_eq!(
+        stomp::codec::Frame::parse(&output.0, stomp::codec::Version::V12).unwrap().headers,
+        named
+    );
 }
 
 fn check(data: &[u8]) {

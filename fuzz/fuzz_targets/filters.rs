@@ -10,11 +10,17 @@ mod filter {
     mod parse;
     mod tokens;
 
+    #[derive(Clone, Copy, PartialEq, Eq)]
+    enum Dialect {
+        Jms,
+        RocketMq,
+    }
+
     struct Message<'a>(&'a str);
 
     impl condition::Source for Message<'_> {
         fn value(&self, name: &str) -> Option<condition::Value<'_>> {
-            use condition::Value::{Float, Text, Integer};
+            use condition::Value::{Float, Integer, Text};
             match name {
                 "n" => self.0.parse::<i64>().ok().map(|it| Integer(it.into())),
                 "f" => self.0.parse().ok().map(Float),
@@ -24,8 +30,8 @@ mod filter {
     }
 
     pub fn check(text: &str, value: &str) {
-        for is_jms in [false, true] {
-            let _ = parse::sql(text, is_jms).map(|it| it.matches(&Message(value)));
+        for dialect in [Dialect::RocketMq, Dialect::Jms] {
+            let _ = parse::sql(text, dialect).map(|it| it.matches(&Message(value)));
         }
     }
 }
@@ -45,22 +51,24 @@ mod error {
     }
 
     impl Kind {
-        pub fn because(self, why: impl Display) -> Error {
+        pub fn error(self, why: impl Display) -> Error {
             why.to_string()
         }
 
-        pub fn unless(self, holds: bool, why: impl Display) -> Result<()> {
-            if holds { Ok(()) } else { Err(self.because(why)) }
+        pub fn ensure(self, holds: bool, why: impl Display) -> Result<()> {
+            if holds { Ok(()) } else { Err(self.error(why)) }
         }
     }
 }
 
 fn check(data: &[u8]) {
-    let Some((text, value)) = str::from_utf8(data).ok().and_then(|it| it.split_once('\n')) else { return };
+    let Some((text, value)) = str::from_utf8(data).ok().and_then(|it| it.split_once('\n')) else {
+        return;
+    };
     filter::check(text, value);
     if names::is_valid_filter(text) && names::is_valid_topic(value) {
         let mut trie = names::FilterTrie::<()>::default();
-let mut is_selected = false;
+        let mut is_selected = false;
         trie.update(text, |it| *it = Some(()));
         trie.for_each_match(value, &mut |()| is_selected = true);
         assert_eq!(is_selected, names::matches(text, value));

@@ -41,8 +41,8 @@ fn survives<M: Message + Default>(data: &[u8]) -> Option<M> {
 
 fn check(data: &[u8]) {
     let mut whole = data.to_vec();
-let mut pieces = data.to_vec();
-let mut scanner = Scanner::new();
+    let mut pieces = data.to_vec();
+    let mut scanner = Scanner::new();
     Scanner::new().scan(&mut whole);
     pieces.chunks_mut(1 + data.len() % 7).for_each(|piece| scanner.scan(piece));
     assert_eq!(whole, pieces);
@@ -54,16 +54,36 @@ let mut scanner = Scanner::new();
     macro_rules! all {
         ($($request:ty),*) => { $(survives::<$request>(data);)* };
     }
-    all!(RouteRequest, AssignmentRequest, ReceiveRequest, AckRequest, DeadLetterRequest, InvisibilityRequest);
-    all!(EndTransactionRequest, RecallRequest, PullRequest, GroupOffsetRequest, QueryOffsetRequest, LiteRequest, Command);
+    all!(
+        RouteRequest,
+        AssignmentRequest,
+        ReceiveRequest,
+        AckRequest,
+        DeadLetterRequest,
+        InvisibilityRequest
+    );
+    all!(
+        EndTransactionRequest,
+        RecallRequest,
+        PullRequest,
+        GroupOffsetRequest,
+        QueryOffsetRequest,
+        LiteRequest,
+        Command
+    );
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let mut message = rocketmq::proto::Message { body: Bytes::from_static(b"body"), ..Default::default() };
+    let mut message =
+        rocketmq::proto::Message { body: Bytes::from_static(b"body"), ..Default::default() };
     message.properties.insert("name".to_owned(), "value".to_owned());
     message.system.keys.push("key".to_owned());
     let headers = [&[0; 24][..], b"\0\0\x10\x01\x04\0\0\0\x01\x40\x0a:authority\x03a:1"].concat();
-    vec![SendRequest { messages: vec![message] }.encode_to_vec(), ReceiveRequest::default().encode_to_vec(), headers]
+    vec![
+        SendRequest { messages: vec![message] }.encode_to_vec(),
+        ReceiveRequest::default().encode_to_vec(),
+        headers,
+    ]
 }
 
 walser_fuzz::target!(check, seeds);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use env::disk::OpenMode;
 use env::sim::Sim;
-use log::{Unthrottled, LogConfig, LogDir, AppendOrigin, dump, names, reread};
+use log::{AppendOrigin, LogConfig, LogDir, Unthrottled, dump, names, reread};
 use records::crc::crc32c;
 use records::{BatchBuilder, Codec, LeaderEpoch, Timestamp};
 use uuid::Uuid;
@@ -56,13 +56,14 @@ fn seeds() -> Vec<Vec<u8>> {
         let config = LogConfig { key_index: Some(&[]), ..LogConfig::default() };
         let log = dir.open_log("t", 0, Uuid::from_u128(77), config).expect("a new log");
         let mut batch = BatchBuilder::new(Codec::None);
-let value = vec![0; 70_000 / count as usize];
+        let value = vec![0; 70_000 / count as usize];
         for number in 0..count {
             batch.push(Timestamp(1), Some(&number.to_be_bytes()), Some(&value), &[]);
         }
 
         let batch = batch.build().expect("a valid batch");
-        log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client).expect("the log takes it");
+        log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client)
+            .expect("the log takes it");
         log.index_keys(&Unthrottled).expect("the simulated disk works");
         let path = log.dir().join(names::keys_file(&(log.log_start()..log.log_end())));
         [vec![1], env.disk.read(&path, u64::MAX).expect("the run is there")].concat()

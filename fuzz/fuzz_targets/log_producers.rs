@@ -19,7 +19,9 @@ fn mended(data: &[u8]) -> Vec<u8> {
 fn check(data: &[u8]) {
     let bytes = mended(data);
     let limit = 32 * bytes.len() + 16_384;
-    let Ok(producers) = walser_fuzz::within(limit, || ProducerStates::decode(&bytes, 0)) else { return };
+    let Ok(producers) = walser_fuzz::within(limit, || ProducerStates::decode(&bytes, 0)) else {
+        return;
+    };
     let once = producers.encode();
     let again = ProducerStates::decode(&once, 0).expect("we wrote it");
     assert_eq!(again.encode(), once);

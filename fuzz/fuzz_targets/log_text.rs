@@ -3,7 +3,7 @@
 //! watermarks. Reading, writing and reading again gives the same content.
 #![no_main]
 
-use log::{LeaderEpochCache, HighWatermarks, names, reread};
+use log::{HighWatermarks, LeaderEpochCache, names, reread};
 
 /// `reread` returns its own output unchanged.
 fn stable(bytes: &[u8], reread: impl Fn(&[u8]) -> Option<String>) {

@@ -2,7 +2,7 @@
 #![no_main]
 
 pub use access;
-use access::{Acl, PolicyChange, Credential, Policy};
+use access::{Acl, Credential, Policy, PolicyChange};
 
 // The parsers alone, because their crates would bring the whole broker into the build.
 extern crate self as broker;
@@ -42,14 +42,19 @@ impl mqtt::mosquitto::Files for Same<'_> {
 }
 
 fn check(data: &[u8]) {
-    assert_ne!(header::parse(data), Some(header::Header::Lacks(0)));
+    assert_ne!(header::parse(data), Some(header::ParsedHeader::Incomplete(0)));
     let Ok(text) = std::str::from_utf8(data) else { return };
     drop(Credential::from_rabbitmq_hash(text, None));
     for config in [text, "password_file a", "acl_file a"] {
         let Ok(it) = mqtt::mosquitto::translate(config, &mut Same(text)) else { continue };
-        let is_short = |it: &Acl| it.name.len().max(it.principal.len()) < access::limits::NAME_BYTES_MAX;
+        let is_short =
+            |it: &Acl| it.name.len().max(it.principal.len()) < access::limits::NAME_BYTES_MAX;
         for rule in it.accounts.rules.into_iter().filter(is_short) {
-            assert_eq!(Policy::default().check(&PolicyChange::AddAcl(rule.clone())), Ok(()), "{rule}");
+            assert_eq!(
+                Policy::default().check(&PolicyChange::AddAcl(rule.clone())),
+                Ok(()),
+                "{rule}"
+            );
         }
     }
 }

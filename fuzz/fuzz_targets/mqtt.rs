@@ -2,8 +2,8 @@
 #![no_main]
 
 use bytes::Bytes;
-use mqtt::codec::encode::{self, Outgoing, Recipient};
 use mqtt::codec;
+use mqtt::codec::encode::{self, OutgoingPublish, Recipient};
 use mqtt::codec::packets::{Packet, Version};
 use mqtt::limits;
 
@@ -27,7 +27,9 @@ mod machine {
     pub use self::session::{Subscription, Will};
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct PartitionId;
 
 mod session {
@@ -63,7 +65,9 @@ fn check(data: &[u8]) {
 
     for version in [Version::V31, Version::V311, Version::V5] {
         match codec::packet(&frame, version) {
-            Ok(Packet::Publish(it)) if !it.message.name.is_empty() => survives(&it.message, version),
+            Ok(Packet::Publish(it)) if !it.message.name.is_empty() => {
+                survives(&it.message, version)
+            }
             Ok(Packet::Subscribe(_, requests)) => {
                 for filter in requests.iter().flatten().map(|it| &*it.subscription.filter) {
                     let mut trie = names::FilterTrie::<_>::default();
@@ -83,11 +87,25 @@ fn survives(message: &machine::Message, version: Version) {
     let qos = message.qos;
     let is_retained = message.is_retained;
     let mut out = Vec::new();
-    let outgoing = Outgoing { message, qos, id: 1, is_retained, is_repeated: false, subscription_ids: &[], now_ms: 0 };
-    assert!(encode::publish(&mut out, Recipient { version, bytes_max: usize::MAX }, &outgoing));
+    let outgoing = OutgoingPublish {
+        message,
+        qos,
+        packet_id: 1,
+        is_retained,
+        is_dup: false,
+        subscription_ids: &[],
+        now_ms: 0,
+    };
+    assert!(encode::publish(
+        &mut out,
+        Recipient { version, packet_bytes_max: usize::MAX },
+        &outgoing
+    ));
     out.extend_from_slice(&message.payload);
     assert_eq!(codec::frame_len(&out), Ok(Some(out.len())));
-    assert!(matches!(codec::packet(&out.into(), version), Ok(Packet::Publish(it)) if it.message == *message));
+    assert!(
+        matches!(codec::packet(&out.into(), version), Ok(Packet::Publish(it)) if it.message == *message)
+    );
 }
 
 fn seeds() -> Vec<Vec<u8>> {

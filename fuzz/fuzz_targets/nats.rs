@@ -8,7 +8,7 @@ const PAYLOAD_MAX: usize = 1 << 10;
 
 fn check(mut data: &[u8]) {
     let mut router = Router::default();
-let mut filters = Vec::new();
+    let mut filters = Vec::new();
     loop {
         let (op, len) = match codec::parse(data, PAYLOAD_MAX) {
             Ok(ParseOutcome::Complete(op, len)) => (op, len),
@@ -24,7 +24,10 @@ let mut filters = Vec::new();
             NatsOp::Publish(message) if subjects::is_valid_subject(message.subject) => {
                 let matching = filters.iter().filter(|it| subjects::matches(it, message.subject));
                 assert_eq!(router.select(message.subject).ungrouped().count(), matching.count());
-                survives(Message { headers: &headers::without_reserved(message.headers), ..message });
+                survives(Message {
+                    headers: &headers::without_reserved(message.headers),
+                    ..message
+                });
             }
             _ => {}
         }
@@ -35,7 +38,10 @@ fn survives(message: Message<'_>) {
     assert!(headers::entries(message.headers).all(|it| headers::is_allowed(it.0)));
     let mut out = Vec::new();
     codec::put_message(&mut out, Some(b"1"), &message);
-    assert_eq!(codec::parse(&out, usize::MAX), Ok(ParseOutcome::Complete(NatsOp::Deliver(b"1", message), out.len())));
+    assert_eq!(
+        codec::parse(&out, usize::MAX),
+        Ok(ParseOutcome::Complete(NatsOp::Deliver(b"1", message), out.len()))
+    );
 }
 
 fn seeds() -> Vec<Vec<u8>> {

@@ -2,7 +2,7 @@
 #![no_main]
 
 use registry::{Format, Import};
-use schemas::{WorkBudget, Schema};
+use schemas::{Schema, WorkBudget};
 use walser_fuzz::{number, part, put_part, within};
 
 const FORMATS: [Format; 3] = [Format::Avro, Format::Protobuf, Format::Json];

@@ -11,13 +11,21 @@ fn check(data: &[u8]) {
     let Some(definition) = parsed.and_then(|it| it.validate_and_normalize().ok()) else { return };
     assert_eq!(definition.clone().validate_and_normalize().as_ref(), Ok(&definition));
 
-    let data = definition.fields.iter().zip(lines).map(|(field, value)| (field.name.clone(), value.to_owned()));
+    let data = definition
+        .fields
+        .iter()
+        .zip(lines)
+        .map(|(field, value)| (field.name.clone(), value.to_owned()));
     let Ok(values) = definition.validate_values(data.collect()) else { return };
     let shown = definition.render(&values);
-    assert!(!shown.title.contains(char::is_control) && !shown.text.contains(|it: char| it.is_control() && it != '\n'));
+    assert!(
+        !shown.title.contains(char::is_control)
+            && !shown.text.contains(|it: char| it.is_control() && it != '\n')
+    );
 
     for (field, value) in definition.fields.iter().zip(&values) {
-        let is_long = matches!(field.kind, Some(templates::FieldType::Text | templates::FieldType::Enum));
+        let is_long =
+            matches!(field.kind, Some(templates::FieldType::Text | templates::FieldType::Enum));
         assert!(is_long || value.chars().count() <= 64, "{field:?}");
     }
 }
@@ -31,7 +39,12 @@ fn seeds() -> Vec<Vec<u8>> {
         ("number1", "1.5"),
         ("thing1", "{{thing1}}"),
     ];
-    let seed = |(name, value)| format!(r#"{{"title":"t","text":"a {{{{{name}}}}} b","fields":[{{"name":"{name}"}}]}}{}{value}"#, '\n');
+    let seed = |(name, value)| {
+        format!(
+            r#"{{"title":"t","text":"a {{{{{name}}}}} b","fields":[{{"name":"{name}"}}]}}{}{value}"#,
+            '\n'
+        )
+    };
     values.map(seed).map(String::into_bytes).into()
 }
 
