@@ -101,10 +101,11 @@ impl Gateway {
         self.register_admin_handler::<RecoverPartitions>();
 
         self.router.link().complete_handlers();
+        // The broker keeps the handler, so a strong reference would form a cycle.
         let gateway = Arc::downgrade(self);
         self.register_dead_letter_queue_lookup();
-        let inbox = self.broker.admin_dispatcher();
-        inbox.set_handler(move |caller, request| {
+        let dispatcher = self.broker.admin_dispatcher();
+        dispatcher.set_handler(move |caller, request| {
             Some(dispatch_request(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
                 let error = Kind::Unsupported
                     .error(format_args!("The node does not know this request: {error}"));
@@ -221,13 +222,13 @@ impl AdminRequest for Accounts {
     }
 }
 
-/// [`Agent::handle_backup_request`]. Its bytes follow a zero byte, because JSON would make them four times as large.
+/// [`Agent::handle_backup_request`]. A successful response is binary, marked by a leading zero byte, because JSON would make it four times as large.
 impl AdminRequest for BackupRequest {
     const NAME: &'static str = "backup";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         match agent.handle_backup_request(self, vec![0]).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(error) => encode_response::<()>(&Err(error)),
         }
     }

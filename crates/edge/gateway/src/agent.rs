@@ -111,7 +111,7 @@ impl Agent {
         self.require_not_denied(Action::Write, &self.dead_letter_topic_of(group))
     }
 
-    /// Whether [`Agent::require_dead_lettering`] would succeed. Writes nothing to the audit log.
+    /// Whether the caller may send a group's messages to its dead-letter topic. That needs no ACL that allows it, so only a denial prevents it. Writes nothing to the audit log.
     #[must_use]
     pub fn may_dead_letter(&self, group: &str) -> bool {
         let guard = self.gateway.guard();
@@ -225,6 +225,7 @@ impl Agent {
     ///
     /// Fails without sleeping if the throttle time is half of `timeout` or more.
     pub async fn wait_for_quota(&self, kind: QuotaKind, timeout: Duration) -> Result<Duration> {
+        // Charging nothing reads the present throttle time.
         let throttle_time = self.charge_quota(kind, 0);
         if !throttle_time.is_zero() {
             Kind::Busy
@@ -239,10 +240,11 @@ impl Agent {
     where
         O: AdminOperation<Error: Into<Error>>,
     {
-        let (caller, client) = (self.caller.clone(), self.client_id.clone());
-        let author = Requester { caller, client_id: client, throttling: QuotaEnforcement::Pause };
+        let (caller, client_id) = (self.caller.clone(), self.client_id.clone());
+        let requester = Requester { caller, client_id, throttling: QuotaEnforcement::Pause };
         let outcome =
-            self.gateway.broker.administration().execute(author, vec![operation], mode).await.pop();
+            self.gateway.broker.administration().execute(requester, vec![operation], mode).await.pop();
+        // The operation has charged the quota itself, so this only waits.
         self.charge_quota_and_wait(QuotaKind::Mutations, 0).await;
         outcome.ok_or_else(incomplete_response)?.map_err(|error| match error {
             AdminError::Denied { message, .. } => Kind::Denied.error(message),

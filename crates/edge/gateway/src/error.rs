@@ -100,6 +100,7 @@ impl From<Kind> for i32 {
 }
 
 impl From<link::CallError> for Error {
+    /// Classifies a failed call to another node. Only `Unavailable` is retried, so a timeout, a malformed message or an unsupported request gets another kind.
     fn from(error: link::CallError) -> Error {
         use link::{CallError, FailureCause, Rejection};
 
@@ -278,6 +279,7 @@ impl From<PartitionAppendError> for Error {
             ) => Kind::TooLarge,
             PartitionAppendError::Log(AppendError::InvalidRecord { .. }) => Kind::Invalid,
             PartitionAppendError::Log(AppendError::InvalidTimestamp { .. }) => Kind::BadTime,
+            // A mirror's topic is read-only for clients.
             PartitionAppendError::Mirrored => Kind::Denied,
             PartitionAppendError::Log(
                 AppendError::OutOfOrderSequence { .. } | AppendError::ProducerFenced { .. },
@@ -312,6 +314,7 @@ impl From<SettleError> for Error {
     fn from(error: SettleError) -> Error {
         match error {
             SettleError::Partition(_) => Kind::Unavailable,
+            // `NotHeld` tells the consumer that it no longer has the message's lease.
             SettleError::NotHeld(_) | SettleError::RenewalDisabled => Kind::NotHeld,
             SettleError::TimedOut => Kind::TimedOut,
         }
@@ -320,6 +323,7 @@ impl From<SettleError> for Error {
 }
 
 impl From<PendingMessageError> for Error {
+    /// Classifies the failure to store, commit or cancel a message that consumers cannot see yet: a delayed one, or a RocketMQ half (transactional) message.
     fn from(error: PendingMessageError) -> Error {
         match error {
             PendingMessageError::Append(error) => return error.into(),

@@ -93,6 +93,7 @@ impl Filter {
         let can_match = tags.clone().next().is_some() && !tags.clone().any(|tag| tag.contains('|'));
         Kind::BadFilter.ensure(can_match, "a tag filter is *, or tags with || between them")?;
         let tags = tags.map(|tag| Filter::Constant(Value::Text(tag.to_owned().into()))).collect();
+        // A list of tags is the same as the condition `TAGS IN (…)`.
         Ok(Filter::In(Box::new(Filter::Property("TAGS".to_owned())), tags))
     }
 }

@@ -89,8 +89,8 @@ pub struct FindRequest {
 pub(crate) struct SearchStep {
     /// The topic's name and id. The name alone could refer to a topic that was deleted and created again.
     pub topic: (Arc<str>, TopicId),
-    pub stretch: SearchRange,
-    pub sought: SearchQuery,
+    #[deprecated = "RN:pub:894682:stretch:range"] pub stretch: SearchRange,
+    #[deprecated = "RN:pub:8706314:sought:query"] pub sought: SearchQuery,
 }
 
 impl SearchQuery {
@@ -143,6 +143,7 @@ impl SearchTerm {
             .last()
         {
             Some(header_id) => header_id == id,
+            // Without an id header, the record has the id that is derived from its position. A copy also matches the id of its original.
             None => {
                 let id = without_checksum(id);
                 let original_ids = header_values(ORIGINAL_ID_HEADER)

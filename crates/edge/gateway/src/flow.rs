@@ -60,7 +60,7 @@ impl WriteFlow {
         WriteFlow(Arc::new(Inner { router, epoch, blocked_appends: 0.into(), parent: None }))
     }
 
-    /// Creates a child flow. While an append of the child is blocked, this flow counts as blocked too.
+    /// Creates a tracker for a part of this client's writes. While an append of the child waits for disk space, this one counts as blocked too.
     #[must_use]
     pub fn child(&self) -> WriteFlow {
         let router = self.0.router.clone();
@@ -88,6 +88,7 @@ impl WriteFlow {
         let mut work = pin!(work);
         let mut remaining = time_limit;
         while !remaining.is_zero() {
+            // Wait in short steps, to notice when an append becomes blocked.
             if let Some(outcome) = timeout(BLOCKED_AFTER.min(remaining), &mut work).await {
                 return Some(outcome);
             }
@@ -134,6 +135,7 @@ impl WriteFlow {
         self.require_not_fenced()?;
 
         let mut write = pin!(write(RequestDeadlines::UNLIMITED));
+        // Check the disks once per `BLOCKED_AFTER`, until `CALL_TIME_MAX` has passed.
         for _ in 0..CALL_TIME_MAX.as_millis() / BLOCKED_AFTER.as_millis() {
             if let Some(outcome) = timeout(BLOCKED_AFTER, &mut write).await {
                 return outcome;

@@ -105,6 +105,7 @@ impl InternalClient {
         last_seen_epoch: i32,
     ) -> Result<EpochBoundary> {
         let (topic, epoch) = (partition.topic_id(), LeaderEpoch(last_seen_epoch));
+        // Validating the largest offset of an epoch moves it back to the epoch's end.
         let end_of_epoch =
             LogPosition { topic, partition: partition.number, epoch, offset: Offset::MAX };
         let LogPosition { offset, epoch, .. } =
@@ -158,6 +159,7 @@ impl InternalClient {
                 require_not_truncated,
             )
             .await;
+        // Check again after the read: a truncation during the wait makes its result invalid, even an error.
         match self.latest_valid_epoch(partition, last_seen_epoch) {
             Some(epoch) => Ok(ReadOutcome::Records(response?, epoch)),
             None => Box::pin(self.end_offset_for_epoch(partition, last_seen_epoch))
@@ -166,7 +168,9 @@ impl InternalClient {
         }
     }
 
-    /// Runs [`InternalClient::read_at_position`] on behalf of all subscribers of this node, and reserves memory for the messages.
+    /// Reads a partition once for all subscribers of this node, and reserves memory for the messages. It waits up to `max_wait` for the first record, or reports that the log may have been truncated.
+    ///
+    /// `position` holds the next offset, and the last leader epoch that the reader has seen.
     #[env::boxed]
     pub async fn read_for_subscribers(
         &self,

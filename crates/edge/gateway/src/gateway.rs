@@ -40,13 +40,13 @@ impl Gateway {
         let node = broker.local_node();
         let replicas = broker.replicas().clone();
         let drivers = broker.drivers().clone();
-        let local = Arc::new(RequestHandler::new(node.clone(), replicas, drivers));
-        local.register_handlers();
+        let request_handler = Arc::new(RequestHandler::new(node.clone(), replicas, drivers));
+        request_handler.register_handlers();
         node.link().serve(&broker, |broker, monitor::GetReport, _| {
             monitor::NodeReport::collect_encoded(broker)
         });
 
-        let router = Arc::new(Router { local });
+        let router = Arc::new(Router { local: request_handler });
         let internal_client = Arc::new(InternalClient::new(router.clone(), broker.guard().clone()));
 
         let kafka_clients = Arc::new(KafkaClientPool::new(node.clone(), pipes));

@@ -18,13 +18,13 @@ use crate::stored::TopicAndPartition;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct IdempotencyKey {
     key: Secret,
-    content: u32,
+    #[deprecated = "RN:own:9905952:content:request_checksum"] content: u32,
     /// How many times partitions had been added to the topic when the records were assigned to partitions.
-    growths: i16,
+    #[deprecated = "RN:own:3873909:growths:expansion_count"] growths: i16,
 }
 
 impl IdempotencyKey {
-    /// Scopes a client's key to a principal, so that others can use the same key. `checksum` is a checksum of the request.
+    /// Builds the key that deduplicates a client's retries. It is hashed with the principal, so that other users can use the same key. `checksum` is a checksum of the request's content.
     pub(crate) fn new(principal: &str, key: &[u8], checksum: u32) -> IdempotencyKey {
         IdempotencyKey {
             key: ScramHash::Sha256.sign(&Secret::new(principal), key),
@@ -45,12 +45,13 @@ impl IdempotencyKey {
         IdempotencyKey { growths: expansion_count.try_into().unwrap_or(i16::MAX), ..self.clone() }
     }
 
-    /// Derives the producer id, epoch and first sequence number of the request's `batch_index`th batch in a partition.
+    /// Derives the producer id, epoch and first sequence number of the request's `batch_index`th batch in a partition. A retry derives the same ones, so the partition detects it as a duplicate.
     pub(crate) fn derive_producer(&self, batch_index: usize) -> (ProducerId, ProducerEpoch, i32) {
         let digest = ScramHash::Sha256.sign(&self.key, &batch_index.to_be_bytes());
         let id = ProducerId::for_idempotency_key(
             digest.expose().first_chunk().copied().unwrap_or_default(),
         );
+        // The sequence is the request's checksum, cut to 30 bits. So a key that is reused with other content fails as out of sequence.
         (id, ProducerEpoch(self.growths), (self.content >> 2).cast_signed())
     }
 

@@ -122,6 +122,7 @@ impl RequestHandler {
                 let read = || self.dispatch(None, request.clone());
                 Box::pin(self.response_pools.read(sender, Response::messages, read)).await
             }
+            // A lease changes state, so unlike a read it cannot be dropped and repeated when memory is short.
             Request::Lease { .. } => {
                 // The async block defers the start of the lease's duration until memory is available.
                 let acquire = async { self.dispatch(None, request).await };
@@ -144,7 +145,7 @@ impl RequestHandler {
         Ok(self.replicas.topic(TopicRef::Name(topic))?.leader_partition(*partition_index)?)
     }
 
-    /// Dispatches a request to its handler. With an `owner`, an `End` or a `Recall` touches only that owner's message.
+    /// Dispatches a request to its handler. With an `owner`, a request that ends a half message or cancels a delayed one touches only that owner's message.
     fn dispatch(&self, owner: Option<String>, request: Request) -> BoxFuture<'_, Result<Response>> {
         match request {
             Request::Owned { owner, task: inner_request } => {

@@ -144,7 +144,7 @@ impl KafkaClientPool {
         timestamp: i64,
         isolation: Isolation,
     ) -> Result<Offsets> {
-        // Look up the end first, so that a record which arrives between the two look-ups is not skipped.
+        // For a real timestamp, first look up the end, which `min` selects. It is the result where no record is that late. In the other order, a record that arrives between the two look-ups would be skipped.
         let mut offsets = retry_while_unavailable(|| {
             self.list_offsets_once(topic, partitions, timestamp.min(LATEST_TIMESTAMP), isolation)
         })

@@ -171,7 +171,9 @@ impl Producer {
         self.send_or_enqueue(topic, partition, batch, is_delayed, deadlines, Rejections::Definite)
     }
 
-    /// Sends a batch directly if it cannot be merged with others and its partition is idle. Otherwise queues it, and waits for the outcome.
+    /// Appends a batch through the partition's writer, and waits for the outcome. `rejections` says whether a rejection has to guarantee that the batch is not stored.
+    ///
+    /// Small messages are queued, so that they can be merged into one batch. Any other batch is sent directly if a producer slot (a producer id for one batch in flight) is free and the partition is idle.
     async fn send_or_enqueue(
         &self,
         topic: &TopicImage,
@@ -242,7 +244,7 @@ impl Producer {
 }
 
 impl PartitionWriter {
-    /// Queues an append. While the partition is unavailable, also drops abandoned appends from time to time.
+    /// Queues an append, and starts a sender for it if needed. While the partition is unavailable, it also drops from time to time the appends whose callers have stopped waiting, so that the queue stays bounded.
     fn enqueue(self: &Arc<Self>, append: PendingAppend) {
         let mut state = self.state.lock();
         if self.is_unavailable.load(Relaxed) && self.router.now() >= state.next_purge_at {
@@ -303,6 +305,7 @@ impl PartitionWriter {
                 }
             }
             outcome => {
+                // Only batches of one message are merged, so each caller's offset follows the one before.
                 for (offset_delta, append) in (0..).zip(appends) {
                     let append_outcome = match &outcome {
                         Ok(response) => Ok(Response {
@@ -342,7 +345,7 @@ impl PartitionWriter {
         appends
     }
 
-    /// Merges `appends` into one batch, and sends it with the latest deadlines among them.
+    /// Merges the queued `appends` into one batch, and sends it with the latest deadlines among them. `slot` has the producer id and the sequence number to use.
     async fn send_merged(
         &self,
         slot: &mut ProducerSlot,
@@ -411,7 +414,7 @@ impl PartitionWriter {
                     let next_sequence = sequence::add(next_sequence, record_count);
                     *slot = Some(ProducerState { id, epoch, next_sequence });
                 }
-                // The partition has lost earlier batches, as in an unclean election. So it lacks this one too.
+                // The partition has lost earlier batches of this producer, as in an unclean election, and has not stored this one. Send it again under a new producer id, unless that was new already.
                 Err(error) if error.is(Kind::OutOfSequence) => {
                     *slot = None;
                     if !is_new_producer {

@@ -17,7 +17,7 @@ pub struct RecoveryCheck {
 }
 
 impl RecoveryCheck {
-    /// Records the epoch of the partition's last forced recovery. Call this when an append has just ended.
+    /// Records the leader epoch of the partition's last unclean recovery. Call this when an append has just ended. A later epoch then shows that a recovery may have discarded the append.
     #[must_use]
     pub fn capture(node: &Node, topic: TopicId, partition: i32) -> RecoveryCheck {
         let image = node.image();

@@ -150,7 +150,7 @@ impl InternalClient {
         self.spawn(coordinator.clone().run_timer_loop());
     }
 
-    /// Calls `evict` whenever the cluster has fenced this node. The node's existing connections can store nothing after that.
+    /// Calls `evict` whenever the cluster has fenced this node, which ends the node's epoch. The node's existing connections can store nothing after that.
     pub fn on_fenced(&self, evict: impl Fn() + Send + 'static) {
         let local = self.router.local.clone();
         self.spawn(async move {
@@ -159,6 +159,7 @@ impl InternalClient {
             while metadata_updates.changed().await.is_ok() {
                 let previous_epoch = current_epoch;
                 current_epoch = local.node.link().epoch();
+                // A change from an epoch that had already ended is the node's return, and evicts nobody.
                 if previous_epoch != current_epoch && !previous_epoch.has_ended() {
                     evict();
                 }

@@ -32,27 +32,27 @@ pub struct LeaseSource {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    Prepare {
-        place: TopicAndPartition,
+    #[deprecated = "RN:own:258178:Prepare:PrepareHalfMessage"] Prepare {
+        #[deprecated = "RN:own:1556676:place:topic_partition"] place: TopicAndPartition,
         batch: Bytes,
         check_after_ms: i64,
     },
-    End {
-        place: TopicAndPartition,
+    #[deprecated = "RN:own:3230476:End:EndHalfMessage"] End {
+        #[deprecated = "RN:own:2819854:place:topic_partition"] place: TopicAndPartition,
         offset: i64,
         message_id: String,
         commits: bool,
     },
-    Recall {
-        place: TopicAndPartition,
+    #[deprecated = "RN:own:5187095:Recall:CancelDelayedMessage"] Recall {
+        #[deprecated = "RN:own:3802515:place:topic_partition"] place: TopicAndPartition,
         offset: i64,
         message_id: String,
-        due: i64,
+        #[deprecated = "RN:own:7961500:due:deliver_at_ms"] due: i64,
     },
     Lease {
         source: LeaseSource,
         token: i64,
-        time: Duration,
+        #[deprecated = "RN:own:1536523:time:lease_duration"] time: Duration,
         is_sequential: bool,
         /// No ACL denies the consumer writing to the group's dead-letter topic.
         may_dead_letter: bool,
@@ -60,69 +60,69 @@ pub(crate) enum Request {
         filter: Expression,
     },
     /// Reads the messages of an earlier lease again.
-    Repeat {
+    #[deprecated = "RN:own:9136833:Repeat:RereadLeased"] Repeat {
         source: LeaseSource,
         token: i64,
     },
     /// Ends when a lease may find messages.
-    Wait {
+    #[deprecated = "RN:own:4366076:Wait:WaitForMessages"] Wait {
         source: LeaseSource,
     },
     Settle {
-        place: TopicAndPartition,
+        #[deprecated = "RN:own:1700566:place:topic_partition"] place: TopicAndPartition,
         group: Arc<str>,
         offset: i64,
         token: i64,
         disposition: Disposition,
     },
     Pull {
-        place: TopicAndPartition,
+        #[deprecated = "RN:own:2835731:place:topic_partition"] place: TopicAndPartition,
         offset: i64,
         count: usize,
         filter: Expression,
         wait: Duration,
     },
-    Locate {
-        place: TopicAndPartition,
-        at: Position,
+    #[deprecated = "RN:own:8458171:Locate:ResolveOffset"] Locate {
+        #[deprecated = "RN:own:5167437:place:topic_partition"] place: TopicAndPartition,
+        #[deprecated = "RN:own:4675327:at:position"] at: Position,
     },
     /// Makes a group's queues known to the tools that show lag.
-    Register {
+    #[deprecated = "RN:own:8612046:Register:RegisterShareTopic"] Register {
         group: Arc<str>,
         topic: Arc<str>,
     },
     CommitOffset {
         group: Arc<str>,
-        place: TopicAndPartition,
+        #[deprecated = "RN:own:3352413:place:topic_partition"] place: TopicAndPartition,
         offset: i64,
     },
     FetchOffset {
         group: Arc<str>,
-        place: TopicAndPartition,
+        #[deprecated = "RN:own:8407031:place:topic_partition"] place: TopicAndPartition,
     },
     /// Sets where a group reads a lite topic.
     Seek {
-        place: TopicAndPartition,
+        #[deprecated = "RN:own:3559827:place:topic_partition"] place: TopicAndPartition,
         group: Arc<str>,
         key: Arc<str>,
         start: KeySeekTarget,
     },
-    /// An `End` or a `Recall` that touches only a message of this owner.
-    Owned {
+    /// An `EndHalfMessage` or a `CancelDelayedMessage` that touches only a message of this owner.
+    #[deprecated = "RN:own:4685648:Owned:AsOwner"] Owned {
         owner: String,
         task: Box<Request>,
     },
     /// A batch with a producer id.
     Store {
-        place: TopicAndPartition,
+        #[deprecated = "RN:own:3909970:place:topic_partition"] place: TopicAndPartition,
         /// The name alone could refer to a topic that was deleted and created again.
         topic: TopicId,
         batch: Bytes,
         is_delayed: bool,
     },
-    /// The retry of a `Prepare`, which an earlier leader may have stored already.
-    PrepareAgain {
-        place: TopicAndPartition,
+    /// The retry of a `PrepareHalfMessage`, which an earlier leader may have stored already.
+    #[deprecated = "RN:own:4315032:PrepareAgain:RetryHalfMessage"] PrepareAgain {
+        #[deprecated = "RN:own:5787322:place:topic_partition"] place: TopicAndPartition,
         batch: Bytes,
         check_after_ms: i64,
     },
@@ -132,6 +132,7 @@ impl link::Request for Request {
     const NAME: &'static str = "gateway";
     type Response = Result<Response>;
 
+    /// What the request does to its receiver. That decides whether it may be retried, and whether a fenced node may still send it.
     fn effect(&self) -> Effect {
         match self {
             Request::Pull { .. }
@@ -167,7 +168,7 @@ link::request!(Read, "gateway.read", Read, Data => Result<Response>);
 
 /// Appends a batch of one record, unless a record with `key` lies at or after `from`. The reply is the last such record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AppendUnless {
+#[deprecated = "RN:pub:895314:AppendUnless:ConditionalAppend"] pub struct AppendUnless {
     /// Where the batch belongs.
     pub partition: PartitionId,
     /// The batch.
@@ -209,9 +210,9 @@ pub(crate) enum TransactionStep {
     /// Ends once the partition takes writes.
     Probe(TopicAndPartition),
     /// Tells the coordinator all partitions of the transaction.
-    Begin { producer: i64, epoch: i16, timeout: Duration, places: Vec<TopicAndPartition> },
+    Begin { producer: i64, epoch: i16, timeout: Duration, #[deprecated = "RN:own:9450160:places:partitions"] places: Vec<TopicAndPartition> },
     /// A [`Request::Store`] of a transactional batch.
-    Store { place: TopicAndPartition, topic: TopicId, batch: Bytes, is_delayed: bool },
+    Store { #[deprecated = "RN:own:4324601:place:topic_partition"] place: TopicAndPartition, topic: TopicId, batch: Bytes, is_delayed: bool },
     /// Asks the coordinator to commit or abort. The response says which has happened.
     End { producer: i64, epoch: i16, commits: bool },
     /// Ends once the coordinator has written all markers of this producer.
@@ -222,6 +223,7 @@ impl link::Request for TransactionStep {
     const NAME: &'static str = "gateway.transaction";
     type Response = Result<StepOutcome>;
 
+    /// What the step does to its receiver. That decides whether it may be retried, and whether a fenced node may still send it.
     fn effect(&self) -> Effect {
         match self {
             TransactionStep::Probe(_) | TransactionStep::AwaitMarkers(_) => Effect::Read,
@@ -261,6 +263,7 @@ pub enum Disposition {
 }
 
 impl From<Disposition> for LeaseUpdate {
+    /// Converts a consumer's decision about a leased message into the queue's update. `Postpone` and `Suspend` continue the lease under a new token, and `Suspend` does not count the delivery.
     fn from(disposition: Disposition) -> LeaseUpdate {
         match disposition {
             Disposition::Accept => LeaseUpdate::Settle(AcknowledgeType::Accept),
@@ -291,7 +294,7 @@ pub enum Position {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pull {
     /// The partition.
-    pub place: TopicAndPartition,
+    #[deprecated = "RN:pub:9140259:place:topic_partition"] pub place: TopicAndPartition,
     /// The first offset. One below the start of the log stands for the start.
     pub offset: i64,
     /// The most messages.

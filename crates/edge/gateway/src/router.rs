@@ -102,6 +102,7 @@ impl Router {
         let server = Arc::downgrade(server);
         let node = Arc::downgrade(&self.local.node);
         self.link().receive_signals(name, move |sender| {
+            // Ignore a sender that is not a registered broker.
             node.upgrade()?.image().broker(sender)?;
             Some(new_reader(server.upgrade()?, sender))
         });
@@ -158,7 +159,9 @@ impl Router {
         .await
     }
 
-    /// Like [`Router::call_leader`], for a request that has arrived from its client in the node epoch `epoch`. Calls `precondition` before each attempt, and stops at its error.
+    /// Sends a request to the leader of a partition, and retries through a failover. It calls `precondition` before each attempt, and stops at its error.
+    ///
+    /// `epoch` is this node's epoch when the client's request arrived. A write fails if the node has been fenced since.
     pub async fn call_leader_with_precondition<R: Rpc>(
         &self,
         topic_partition: &TopicAndPartition,
@@ -197,7 +200,7 @@ impl Router {
         let mut backoff = BACKOFF_MIN;
         loop {
             let effect = request.effect();
-            // Check for a network partition before the epoch: a node regains contact only after it has learned that it was fenced.
+            // Check for lost contact to the quorum before checking the epoch. A node regains contact only after it has learned that it was fenced, so in this order no write of a fenced node passes both checks.
             let is_write_without_quorum =
                 effect.needs_epoch() && self.local.node.is_cut_off_from_quorum();
             if effect.needs_epoch() {
@@ -255,7 +258,7 @@ impl Router {
         deadlines: RequestDeadlines,
         epoch: NodeEpoch,
     ) -> Result<R::Reply> {
-        // Each attempt of an endless request has a deadline too. That request is then retried.
+        // A request without a deadline still limits each attempt. Its timeout counts as `Unavailable`, so that the caller retries.
         let is_endless = deadlines.is_unlimited();
         let now = self.now();
         let deadline = if is_endless { now + CALL_TIME_MAX } else { deadlines.attempt_deadline };
@@ -263,6 +266,7 @@ impl Router {
         let timeout_error =
             || timeout_kind.error("the replicas of the partition did not answer in time");
 
+        // The leader drops the request if it arrives after the deadline, or after this node's epoch has ended.
         let validity = self.link().validity_in(epoch, deadline.saturating_sub(now));
         let mut response = pin!(self.link().send(leader, request, validity));
         let mut leader_check_interval = BACKOFF_MAX.min(deadline.saturating_sub(now));

@@ -120,6 +120,7 @@ impl StatsCollector {
         let cached = self.latest.borrow().clone();
         let age = now.saturating_sub(cached.taken_at);
         let age_max = age_max(&cached);
+        // Stats that are somewhat old are still usable: the caller then waits only briefly for new ones. Invalidated or very old ones are worth waiting for a whole collection.
         let is_usable = cached.taken_at > invalidated_at && age < 3 * age_max.max(HISTORY_INTERVAL);
         if is_usable && age < age_max {
             return cached;
@@ -238,9 +239,9 @@ async fn refresh_stats(
     let _ = recording.await;
 }
 
-/// Updates the tally of settled (redriven or discarded) dead letters from the new records of the ledger topic, which lists them.
+/// Updates the cached tally of settled (redriven or discarded) dead letters. It reads the new records of the ledger, a topic with one partition that lists them. `ledger` has the tally, with the id of the topic that it was read from.
 ///
-/// After a failure, they count as unsettled for now.
+/// Returns `None` if there is nothing to read, or the read fails. Dead letters that the tally lacks count as unsettled for now.
 async fn update_settled_tally(
     collector: &StatsCollector,
     stats: &Survey,

@@ -75,7 +75,7 @@ impl Transactor {
             .map(drop)
     }
 
-    /// Begins a transaction over `partitions`. Fails with [`Kind::Ended`] if the coordinator has aborted or expired its producer id.
+    /// Begins a transaction over `partitions`, by registering them all at the coordinator. `flow` tracks the client's writes, which wait while a disk is full. Fails with [`Kind::Ended`] if the coordinator has aborted or expired the producer id.
     pub async fn begin<'a>(
         &'a self,
         flow: &'a WriteFlow,
@@ -85,6 +85,7 @@ impl Transactor {
         let producer = self.take_producer(timeout);
         let coordinator = self.coordinator_of(producer.id).await?;
         let (state_topic, state_partition) = &coordinator;
+        // Wait for disk space at the coordinator first, so that the transaction's timeout does not run meanwhile.
         if flow.has_full_or_failed_disk((state_topic, *state_partition)) {
             self.await_writable(flow, &coordinator).await?;
         }
@@ -135,7 +136,7 @@ impl Transactor {
         }
     }
 
-    /// Runs a step at the leader of a partition as a write of `flow`, with retries until the flow's epoch ends.
+    /// Sends a step of a transaction to the leader of a partition, with retries. It runs as a write of the client's `flow`: it waits while a disk is full, and fails if this node has been fenced since the client connected.
     async fn write_step(
         &self,
         flow: &WriteFlow,
@@ -218,7 +219,7 @@ impl Transaction<'_> {
         let are_markers_written =
             self.call_coordinator(TransactionStep::AwaitMarkers(self.producer.id.0)).await.is_ok();
         let next_producer = self.producer.with_next_epoch();
-        // The end of the next transaction raises the epoch again.
+        // Only producers with the default timeout are reused, because an id keeps its first timeout. It also needs a spare epoch, because the end of its next transaction raises the epoch again.
         if are_markers_written
             && self.timeout == COMMIT_TIMEOUT
             && !next_producer.with_next_epoch().is_exhausted()

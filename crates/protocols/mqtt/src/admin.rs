@@ -87,7 +87,7 @@ impl MqttAgent {
         self.audit("DisconnectMqttClient", client_id, Ok(()))
     }
 
-    /// Ends the connection and the session of a client.
+    /// Deletes the session of a client. If the client is connected, this first disconnects it, and then tries again.
     pub async fn delete_session(&self, client_id: &str) -> Result<()> {
         self.require_cluster_permission(Action::Alter)?;
         for evictions in 0..EVICTIONS_MAX {
@@ -115,7 +115,7 @@ impl MqttAgent {
         self.authorize(Action::Read, filter, &config.mqtt.rule_for(filter).topic)?;
         self.require_node_available()?;
 
-        // The barrier makes the page include what the caller has published before.
+        // The shards first catch up to the present end offsets, so that the page includes what the caller has published before.
         let partitions = crate::driver::mapping::mapped_partitions(shard_client.node(), |prefix| {
             names::overlaps_prefix(filter, prefix)
         });
@@ -135,15 +135,17 @@ impl MqttAgent {
         Ok(page)
     }
 
-    /// Lists the topic levels directly below `prefix` that have retained messages. Also returns whether the list is truncated.
+    /// Lists the topic levels directly below `prefix` that have retained messages, from all shards. Also returns whether the list is truncated.
+    ///
+    /// A branch is either a longer prefix, or an MQTT topic with its retained message (`kept`). Messages that the caller may not read are left out.
     pub async fn branches(&self, prefix: &str) -> Result<(Vec<Branch>, bool)> {
         self.require_cluster_permission(Action::Describe)?;
-        // The caller sees what it has published before: each shard waits for the barrier.
+        // Each shard first catches up to the present end offsets, so that the caller sees what it has published before.
         let shard_client = &self.fanout.shard_client;
-        let barrier = shard_client
+        let end_offsets = shard_client
             .end_offsets(&crate::driver::mapping::mapped_partitions(shard_client.node(), |_| true))
             .await?;
-        shard_client.call_all_shards(Request::wait_for_scan(barrier)).await?;
+        shard_client.call_all_shards(Request::wait_for_scan(end_offsets)).await?;
         let mut branches = Vec::new();
         let mut has_more = false;
         for reply in

@@ -61,10 +61,10 @@ pub(crate) struct Connection {
     negotiated: Negotiated,
     session: Session,
     logout: LogoutWatcher,
-    backlog: SlowConsumerMonitor,
+    #[deprecated = "RN:own:7794108:backlog:slow_consumer_monitor"] backlog: SlowConsumerMonitor,
     request_queue: RequestQueue,
     send_window: SendWindow,
-    saves: SessionSaves,
+    #[deprecated = "RN:own:5143182:saves:session_saves"] saves: SessionSaves,
     deadlines: Deadlines,
     phase: Phase,
     /// A write has failed, so all output is discarded. What the client has sent before may still be readable.
@@ -122,6 +122,7 @@ impl From<Fault> for CloseReason {
 }
 
 impl From<gateway::Error> for CloseReason {
+    /// Maps an internal error to the reason in the client's DISCONNECT. `NotHeld` means that the connection no longer owns its session.
     fn from(error: gateway::Error) -> CloseReason {
         tracing::debug!(error = error.message, "an MQTT connection cannot go on");
         CloseReason::Fault(match error.kind {
@@ -170,7 +171,9 @@ impl Phase {
 }
 
 impl Connection {
-    /// Creates the connection for an accepted client. A resumed session brings its unacknowledged messages in both directions.
+    /// Creates the connection for an accepted client.
+    ///
+    /// A resumed session brings the messages that the client has not acknowledged (`sent`), the incoming QoS 2 packet ids that await a PUBREL (`unreleased`), and the number of QoS 2 batches that it has saved so far (`outbox_count`). It is stale if its last connection ended without a final save.
     pub(crate) fn new(
         stream: Stream,
         input: InputBuffer,
@@ -201,24 +204,24 @@ impl Connection {
 
     /// Serves the connection until it ends, and then releases its session.
     pub(crate) async fn run(mut self: Box<Connection>) {
-        let end = loop {
+        let close_reason = loop {
             let request = poll_fn(|context| match self.poll(context) {
                 Ok(None) => Poll::Pending,
                 Ok(Some(request)) => Poll::Ready(Ok(request)),
-                Err(end) => Poll::Ready(Err(end)),
+                Err(close_reason) => Poll::Ready(Err(close_reason)),
             })
             .await;
 
             let outcome = match request {
                 Ok(request) => Box::pin(self.run_blocking(request)).await,
-                Err(end) => Err(end),
+                Err(close_reason) => Err(close_reason),
             };
-            if let Err(end) = outcome {
+            if let Err(close_reason) = outcome {
                 // A reason that was decided earlier, such as a DISCONNECT, takes precedence.
-                break self.phase.close_reason().unwrap_or(end);
+                break self.phase.close_reason().unwrap_or(close_reason);
             }
         };
-        Box::pin(self.close(end)).await;
+        Box::pin(self.close(close_reason)).await;
     }
 
     /// Awaits a request during which the connection does nothing else. The keep-alive timer restarts afterwards, because nothing was read meanwhile.
@@ -248,7 +251,7 @@ impl Connection {
         let was_reading_paused = !self.may_read();
         let blocking_request = self.poll_requests(context)?;
 
-        // The last requests may wait for a disk for a long time, so other members take the shared messages over.
+        // A closing connection may wait long for disk space to store its last messages. So it leaves its shared subscriptions now, and other members get their messages.
         if self.phase.is_ending() && self.session.is_waiting_for_disk() {
             self.session.leave_shared_subscriptions();
             self.send_window.return_leases();
@@ -281,7 +284,9 @@ impl Connection {
         Ok(blocking_request)
     }
 
-    /// Leaves [`Phase::Open`] once the session is evicted, and starts the time limits for that.
+    /// Reacts when the broker evicts the session: starts the deadline for closing the connection.
+    ///
+    /// After a takeover by another connection, this one still reads for a short time, because the client may have sent messages before it reconnected. Any other eviction ends the reading at once.
     fn poll_eviction(&mut self, context: &Context<'_>) {
         let Poll::Ready(eviction) = self.session.poll_eviction(context) else { return };
         if matches!(self.phase, Phase::Open) {
@@ -294,7 +299,9 @@ impl Connection {
         self.deadlines.takeover_read.get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
     }
 
-    /// Reads packets if the phase allows it. Moves to [`Phase::Ending`] after the last one.
+    /// Reads and handles packets, unless the connection is ending. An error or a DISCONNECT starts the ending.
+    ///
+    /// A connection whose session was taken over reads only until its socket is empty or its time is up.
     fn read_packets(&mut self, context: &mut Context<'_>) {
         if self.phase.is_ending() {
             return;
@@ -313,7 +320,9 @@ impl Connection {
         }
     }
 
-    /// Writes the output to the socket. Ends the connection if its unsent bytes hold memory that other connections wait for.
+    /// Writes the output to the socket, except packets that wait for an unfinished save of the session.
+    ///
+    /// It ends the connection of a slow consumer whose unsent bytes hold memory that other connections wait for.
     fn flush_output(&mut self, context: &mut Context<'_>) {
         let mut is_socket_full = false;
         if !self.is_write_closed {
@@ -337,7 +346,7 @@ impl Connection {
 
         if is_evicted_for_memory {
             self.session.stall();
-            // A DISCONNECT of the client still decides about the will. A fault can no longer be sent.
+            // If the client has sent DISCONNECT, keep that reason, because it decides whether the will is published. Any other reason could no longer be sent.
             if !matches!(self.phase, Phase::Ending(CloseReason::Disconnected { .. })) {
                 self.phase = Phase::Ending(CloseReason::Closed);
             }
@@ -411,6 +420,7 @@ impl Connection {
             }
         }
 
+        // After `READS_MAX` reads, yield to other connections.
         self.needs_another_poll = true;
         Ok(ReadStop::Paused)
     }
@@ -454,9 +464,11 @@ impl Connection {
     }
 
     /// Releases the session, sends the last packets, and closes the socket.
-    async fn close(self: Box<Connection>, end: CloseReason) {
-        tracing::debug!(client = &**self.session.agent().client_id(), ?end, "MQTT connection ends");
-        if let CloseReason::Fault(error) = end {
+    ///
+    /// The will is published unless the client has disconnected normally or its credentials are revoked.
+    async fn close(self: Box<Connection>, close_reason: CloseReason) {
+        tracing::debug!(client = &**self.session.agent().client_id(), end = ?close_reason, "MQTT connection ends");
+        if let CloseReason::Fault(error) = close_reason {
             record_limit_error(error.reason, error.text);
         }
 
@@ -466,22 +478,23 @@ impl Connection {
             mut output,
             negotiated,
             session,
-            saves: saving,
+            saves: session_saves,
             send_window: window,
-            request_queue: intake,
+            request_queue,
             ..
         } = *self;
         let is_revoked = session.agent().gateway().guard().is_revoked(session.agent().caller());
         let keeps_will =
-            !is_revoked && !matches!(end, CloseReason::Disconnected { keeps_will: false });
+            !is_revoked && !matches!(close_reason, CloseReason::Disconnected { keeps_will: false });
         session
             .release(progress, Release { keeps_will, expiry_seconds: negotiated.expiry_seconds });
 
-        output.drop_unsaved(saving.last_completed);
-        intake.abandon();
-        drop((window, saving));
+        // Packets that wait for an unfinished save of the session must not be sent.
+        output.drop_unsaved(session_saves.last_completed);
+        request_queue.abandon();
+        drop((window, session_saves));
 
-        if let CloseReason::Fault(error) = end {
+        if let CloseReason::Fault(error) = close_reason {
             encode::disconnect(output.tail(), negotiated.recipient(), error);
         }
         linger(stream, output).await;

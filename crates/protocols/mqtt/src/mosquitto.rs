@@ -271,7 +271,7 @@ impl Translation {
         options.listeners.push((address, false));
     }
 
-    /// Adds the users of a password file, and notes each line that is left out. Returns the names of the users.
+    /// Adds the users of a Mosquitto password file, and adds a note for the operator about each line that is left out. Returns the names of the users.
     fn read_passwords(&mut self, path: &str, text: &str) -> Vec<String> {
         let mut names = BTreeSet::new();
         for (number, line) in lines(text) {

@@ -65,6 +65,7 @@ pub(crate) fn push(
     let properties = message.properties.as_deref().unwrap_or(&no_properties);
     let broker_headers = [
         (CLIENT, Some(publisher.as_bytes())),
+        // A missing QoS header means 1.
         (QOS, (message.qos != 1).then(|| digit(message.qos))),
         (RETAIN, message.is_retained.then(|| digit(1))),
         (EXPIRES, expires.as_ref().map(String::as_bytes)),
@@ -184,7 +185,7 @@ mod tests {
     #[test]
     fn a_user_property_cannot_pose_as_a_header_of_the_broker() {
         let user = [RETAIN, QOS, CLIENT, "mqtt.user.a", "walser-deliver-at", REPLY_TO, "a", "a"];
-        let user = user.map(|it| (it.to_owned(), "1".to_owned())).into();
+        let user = user.map(|name| (name.to_owned(), "1".to_owned())).into();
         let properties = Properties {
             user,
             is_text: Some(false),

@@ -64,7 +64,7 @@ pub struct ResumedProgress {
 /// The session of the agent's client id. Dropping it releases it.
 pub struct Session {
     pub(crate) agent: MqttAgent,
-    pub(crate) flow: WriteFlow,
+    #[deprecated = "RN:own:7570060:flow:write_flow"] pub(crate) flow: WriteFlow,
     pub(crate) inbox: Arc<Inbox>,
     /// Identifies this connection as the holder of the session.
     pub(crate) token: u64,
@@ -87,7 +87,7 @@ pub struct Session {
     /// The offsets at which logs were truncated, until the connection has called [`Session::invalidate_truncated`].
     pub(crate) truncations: PartitionOffsets,
     /// Empty unless a subscription has begun while a transaction was open.
-    pub(crate) held_back: Vec<HeldBack>,
+    #[deprecated = "RN:own:924739:held_back:pre_subscription_records"] pub(crate) held_back: Vec<HeldBack>,
     /// `None` while the session only takes what the fetchers bring.
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Runs while the client's quota is used up.
@@ -109,7 +109,7 @@ pub(crate) struct KeyedSubscription {
 /// Records that are older than a subscription, and that an open transaction held back when it began.
 ///
 /// The shards had not seen them either, so those with the retain flag complete its retained messages.
-pub(crate) struct HeldBack {
+#[deprecated = "RN:own:3706115:HeldBack:PreSubscriptionRecords"] pub(crate) struct HeldBack {
     pub subscription_key: u64,
     pub partition: PartitionId,
     /// They end before this offset.
@@ -154,7 +154,7 @@ pub(crate) struct CurrentChunk {
     /// The matches that are still to be sent, in reverse order.
     pub hits: Vec<Hit>,
     /// Below this offset, the client was offline.
-    pub online_from: i64,
+    #[deprecated = "RN:pub:7485003:online_from:reconnect_offset"] pub online_from: i64,
 }
 
 /// A message of a chunk that a subscription matches. Hits sort by their messages.
@@ -184,7 +184,7 @@ pub(crate) struct PartitionBacklog {
     /// Where the shard has found matching messages.
     pub indexed: Backlog,
     /// The end of the partition when the client came back.
-    pub online_from: i64,
+    #[deprecated = "RN:pub:6772730:online_from:reconnect_offset"] pub online_from: i64,
 }
 
 /// A running read of a partition in which the session is behind.
@@ -199,7 +199,7 @@ pub(crate) struct RetainedCursor {
     pub subscription_key: u64,
     pub pending: PendingRetained,
     /// From these offsets on, the subscription gets messages from the partitions instead.
-    pub barrier: PartitionOffsets,
+    #[deprecated = "RN:pub:1157319:barrier:live_start_offsets"] pub barrier: PartitionOffsets,
 }
 
 /// Retained messages that are read and not sent yet.
@@ -373,7 +373,8 @@ impl MqttAgent {
 }
 
 impl Session {
-    fn new(agent: MqttAgent, token: u64, window: u16, release: Release) -> Session {
+    /// Creates an empty session, and registers its inbox for fetched messages. `token` identifies the connection. `release` says what happens to the will and the expiry if the session is dropped.
+    fn new(agent: MqttAgent, token: u64, in_flight_max: u16, release: Release) -> Session {
         Session {
             inbox: agent.fanout.shard_client.inboxes.add(token),
             flow: agent.new_write_flow(),
@@ -381,7 +382,7 @@ impl Session {
             token,
             first_holder_token: token,
             recovery_epoch: 0,
-            in_flight_max: window,
+            in_flight_max,
             save_count: 0,
             subscriptions: Vec::new(),
             subscription_index: None,
@@ -500,7 +501,7 @@ impl Session {
         }
     }
 
-    /// Invalidates the offset of a sent message if a log truncation has removed it.
+    /// Sets the log offset of a sent message to -1 if a log truncation has removed its record. A retransmission then skips it, instead of reading the new record at that offset.
     fn invalidate_if_truncated(&self, sent: &mut SentMessage) {
         if let Source::Record(partition, offset) | Source::Retained(_, partition, offset) =
             &mut sent.source
@@ -525,6 +526,7 @@ impl Session {
     /// Builds the next save request. It has the subscriptions only if they have changed, and the progress only if the session is persistent.
     fn snapshot(&mut self, progress: Option<Progress>) -> Box<Save> {
         let progress = progress.map(|progress| self.add_cursors(progress));
+        // The subscriptions are about to be written, so first drop the start offsets that they no longer need.
         if self.has_unsaved_subscriptions
             && let Some(progress) = &progress
         {
@@ -538,7 +540,9 @@ impl Session {
         Box::new(Save { token: self.token, number: self.save_count, subscriptions, progress })
     }
 
-    /// A subscription as the next connection needs it: it begins after the older records that an open transaction has held back.
+    /// A subscription as it is stored for the next connection.
+    ///
+    /// An open transaction can delay records that are older than the subscription, so that they arrive after it began. The stored start offsets (`since`) are moved past those records, so that the next connection does not deliver them.
     fn to_stored(
         &self,
         KeyedSubscription { subscription_key, subscription }: &KeyedSubscription,
@@ -556,29 +560,31 @@ impl Session {
         stored
     }
 
-    /// The retained messages that the next connection still has to send. That connection skips the records that an open transaction has held back, so it fetches all retained messages of those subscriptions again.
+    /// The retained messages that the next connection still has to send, as a filter and the last MQTT topic sent.
+    ///
+    /// Some retained messages may be in records from before a subscription that an open transaction still delays. The next connection skips those records. So such a subscription gets all its retained messages again.
     fn pending_retained(&self) -> Vec<PendingRetained> {
-        let mut pending_by_slot = BTreeMap::new();
+        let mut pending_by_key = BTreeMap::new();
         for RetainedCursor { subscription_key, pending, .. } in
             self.catch_up.iter().flat_map(|catch_up| &catch_up.pending_retained)
         {
-            pending_by_slot.entry(*subscription_key).or_insert_with(|| pending.clone());
+            pending_by_key.entry(*subscription_key).or_insert_with(|| pending.clone());
         }
         for held_back in self.held_back.iter().filter(|held_back| held_back.sends_retained) {
             if let Some(subscription) = self.subscription(held_back.subscription_key) {
                 let filter = subscription.filter.clone();
-                pending_by_slot.insert(
+                pending_by_key.insert(
                     held_back.subscription_key,
                     PendingRetained { filter, after: String::new() },
                 );
             }
         }
-        pending_by_slot.into_values().collect()
+        pending_by_key.into_values().collect()
     }
 
     /// Completes the connection's progress with the session's next offset in each partition, their leader epochs, and the retained messages that are not sent yet.
     fn add_cursors(&mut self, mut progress: Progress) -> Progress {
-        let epochs = self.epochs();
+        let leader_epochs = self.epochs();
         let mut cursors = self.agent.fanout.positions(|prefix| self.can_match_prefix(prefix));
 
         self.apply_truncations();
@@ -588,11 +594,12 @@ impl Session {
 
         self.inbox.apply_cursors(&mut cursors);
         cursors.extend(self.current_chunk.as_ref().and_then(CurrentChunk::cursor));
+        // Forget the records from before a subscription that the cursor has passed.
         self.held_back.retain(|held_back| {
             cursors.get(&held_back.partition).is_none_or(|cursor| *cursor < held_back.end)
         });
-        let owed = self.pending_retained();
-        Progress { cursors: cursors.into_iter().collect(), owed, epochs, ..progress }
+        let pending_retained = self.pending_retained();
+        Progress { cursors: cursors.into_iter().collect(), owed: pending_retained, epochs: leader_epochs, ..progress }
     }
 
     /// Drops the start offsets of subscriptions that the cursors have reached, because they exclude nothing any more.
@@ -603,13 +610,13 @@ impl Session {
                 .retain(|(partition, start)| partition_value(cursors, *partition) < Some(*start));
             subscription.since.shrink_to_fit();
         }
-        if let Some(directory) = &mut self.subscription_index {
-            directory.recount_bytes(&self.subscriptions);
+        if let Some(index) = &mut self.subscription_index {
+            index.recount_bytes(&self.subscriptions);
         }
     }
 }
 
-/// About the bytes of a save without its outbox, which counts when it is appended.
+/// Estimates the bytes of a session's save request, for the produce quota. Its QoS 2 batches are left out, because they are charged when they are appended.
 fn size_of(Save { subscriptions, progress, .. }: &Save) -> usize {
     let filters = subscriptions
         .iter()

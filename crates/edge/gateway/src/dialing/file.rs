@@ -56,6 +56,7 @@ impl ClientFile {
     ) -> Result<ClientFile, ClientSettingsError> {
         let to_settings_error =
             |error: broker::config::ConfigError| ClientSettingsError::File(error.to_string());
+        // librdkafka's files have no escapes, so they are parsed without Java's rules.
         let librdkafka_properties = read_plain_properties(&display_path, bytes)
             .ok()
             .filter(|properties| keys::is_librdkafka_file(properties.keys()));
@@ -65,7 +66,7 @@ impl ClientFile {
         let mut file = ClientFile { display_path, entries: BTreeMap::new() };
 
         for (key, value) in &raw_properties {
-            // A stray backslash makes the next line a part of the value.
+            // A stray backslash makes the next line a part of the value. Error messages quote these values, so that could reveal a secret.
             if QUOTED_KEYS.iter().any(|suffix| key.ends_with(suffix)) && has_secret_key(value) {
                 return Err(file.error(format_args!("the line of {key} ends with a backslash")));
             }

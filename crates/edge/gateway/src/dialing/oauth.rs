@@ -55,6 +55,7 @@ pub(super) fn oauth_credentials(
         return Ok(login);
     };
 
+    // A `file:` URL names a file that holds the token, so it needs no client credentials.
     let client =
         if url.starts_with("file:") { OauthClient::default() } else { read_oauth_client(file)? };
     if login.user.is_empty() {
@@ -91,9 +92,11 @@ fn read_oauth_client(file: &ClientFile) -> Result<OauthClient, ClientSettingsErr
         ))
     })?;
 
+    // Strimzi's handler has its TLS settings among the JAAS options, with the prefix `oauth.`.
     let mut tls = TlsSettings::read(|key| {
         file.jaas_option(key).or_else(|| file.jaas_option(&format!("oauth.{key}")))
     });
+    // `probe` is librdkafka's word for the certificate authorities of the operating system.
     if let Some(path) = file.get("https.ca.location").filter(|path| *path != "probe") {
         tls.truststore = Some(KeyStoreSource::File(path.into(), Secret::default()));
     }

@@ -171,6 +171,7 @@ impl Value<'_> {
     /// Tests two values for equality. `None` is unknown. Properties are strings, and are coerced to the type of the other value.
     fn equals(&self, other: &Value<'_>) -> Option<bool> {
         match (self, other) {
+            // A null on the left equals another null, and is unknown against anything else. Mixed types follow Apache's `rocketmq-filter`, not SQL.
             (Value::Null, other) => (*other == Value::Null).then_some(true),
             (Value::Text(text), Value::Boolean(boolean))
             | (Value::Boolean(boolean), Value::Text(text)) => {

@@ -25,6 +25,7 @@ const SUBSTRING_OPERATORS: [(&str, TextPosition); 3] = [
 /// Parses an SQL condition. Fails if any text follows it.
 pub(super) fn sql(text: &str, dialect: Dialect) -> Result<Filter> {
     let mut parser = Parser { tokens: tokens::tokenize(text, dialect)?, dialect };
+    // Reversed, so that the parser can pop the next token.
     parser.tokens.reverse();
     let filter = parser.parse_disjunction(0)?;
     if parser.tokens.is_empty() {
@@ -134,6 +135,7 @@ impl Parser<'_> {
                 Filter::Constant(Value::Null) => {
                     Filter::IsNull(Box::new(left)).negated_if(is_negated)
                 }
+                // Equality is an `IN` with one candidate.
                 right => Filter::In(Box::new(left), vec![right]).negated_if(is_negated),
             };
         }
@@ -168,6 +170,7 @@ impl Parser<'_> {
                 let below = build_comparison(&left, Less, self.parse_sum(depth)?)?;
                 self.expect_token("AND")?;
                 let above = build_comparison(&left, Greater, self.parse_sum(depth)?)?;
+                // `BETWEEN` is the negation of "below or above".
                 let outside_range = Filter::Or(vec![below, above]);
                 outside_range.negated_if(!is_negated)
             } else if let Some((_, ordering, is_opposite)) =

@@ -30,6 +30,7 @@ impl<'a> Properties<'a> {
 
         last_header(name).or_else(|| match name {
             "KEYS" => {
+                // A record without RocketMQ's id header comes from another protocol, and its record key counts as one of its keys.
                 let kafka_key = record
                     .key
                     .filter(|_| last_header(ID_HEADER).is_none())
@@ -44,6 +45,7 @@ impl<'a> Properties<'a> {
                 self.entry.offset.0,
                 self.entry.timestamp.0,
             )),
+            // The sharding key is RocketMQ's message group. A message of a lite topic reports none.
             "__SHARDINGKEY" if last_header(LITE_HEADER).is_some() => None,
             "__SHARDINGKEY" => message_group(&record).map(String::from_utf8_lossy),
             "__BORNHOST" => last_header(HOST_HEADER),

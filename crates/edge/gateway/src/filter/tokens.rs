@@ -130,6 +130,7 @@ fn read_word(text: &str) -> (Token<'_>, &str) {
         |character: char| character.is_alphanumeric() || "_$".contains(character);
     let (identifier, after) =
         text.split_at(text.len() - text.trim_start_matches(is_identifier_char).len());
+    // A keyword that goes on as in `in.stock` is the start of a name.
     let name_continues = after
         .strip_prefix(['.', '-', '+'])
         .is_some_and(|tail| tail.starts_with(char::is_alphabetic));
@@ -169,6 +170,7 @@ fn read_number(text: &str) -> Option<(Token<'_>, &str)> {
     Some(match number.parse() {
         Ok(integer) => (
             Token::Constant(Value::Integer(integer)),
+            // An integer may have Java's suffix for `long`.
             rest.strip_prefix(['l', 'L']).unwrap_or(rest),
         ),
         Err(_) => (Token::Constant(Value::Float(number.parse().ok()?)), rest),

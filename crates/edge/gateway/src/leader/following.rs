@@ -39,6 +39,7 @@ impl RequestHandler {
             let fetched =
                 match self.replicas.read_entries(&partition, from, Isolation::Committed).await {
                     Ok(fetched) => fetched,
+                    // This node is still the leader after the wait, so the log was truncated.
                     Err(PartitionReadError::OutOfRange { end, .. })
                         if has_waited_for_metadata && !self.node.may_have_lost_leadership() =>
                     {

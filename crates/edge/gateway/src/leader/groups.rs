@@ -23,6 +23,7 @@ impl RequestHandler {
         let groups = &self.drivers.groups;
         let topic_id = topic.id.0.into_bytes();
         let partition_count = topic.partitions.len().try_into().unwrap_or(i32::MAX);
+        // A request without a change only reads the group's topics.
         let share_group = groups.share_topics(&group, ShareChange::None).await;
         let is_registered = share_group
             .is_ok_and(|share_group| share_group.topics.iter().any(|topic| topic.id == topic_id));
@@ -55,6 +56,7 @@ impl RequestHandler {
             group_id: group.to_string(),
             member_id: String::new(),
             instance_id: None,
+            // With no member id and generation -1, Kafka's coordinator takes the commit of a client that is not a member.
             generation: -1,
             retention_ms: None,
             knows_member_epochs: true,

@@ -24,7 +24,9 @@ const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
 const RESCAN_BACKOFF: Duration = Duration::from_millis(5);
 
 impl RequestHandler {
-    /// Lists the per-key queues that may have unconsumed messages for a consumer of RocketMQ lite topics. Each lite topic is one key.
+    /// Lists the queues that may have unconsumed messages for a consumer of RocketMQ lite topics.
+    ///
+    /// A lite topic is one record key within a topic. The consumer's group has a separate queue for each key and partition, which is named like a group.
     pub(super) async fn queues_with_backlog(
         &self,
         source: &LeaseSource,
@@ -61,6 +63,7 @@ impl RequestHandler {
         max_count: usize,
         selector: &dyn RecordSelector,
     ) -> Result<Response> {
+        // After a timeout, there are no queues, and the response is empty.
         let sources =
             timeout(LEASE_TIME_MAX, self.queues_with_backlog(source)).await.transpose()?;
         let deadline = self.now() + LEASE_TIME_MAX;
@@ -124,6 +127,7 @@ impl RequestHandler {
                 .map(|queue| self.wait_for_messages(queue))
                 .collect();
             let appended = async {
+                // The sleep limits how often the queues are listed under steady appends.
                 tokio::join!(wait_for_records(&high_watermarks), env::clock::sleep(RESCAN_BACKOFF))
             };
             tokio::select! {
@@ -133,7 +137,7 @@ impl RequestHandler {
         }
     }
 
-    /// Moves a group's position for one key (a RocketMQ lite topic) to `start`. The response has the new offset.
+    /// Moves a group's position for one record key (a RocketMQ lite topic) to `start`: a position in the log, an offset, or a number of messages before the end. The response has the new offset.
     pub(super) async fn seek_key(
         &self,
         topic_partition: TopicAndPartition,

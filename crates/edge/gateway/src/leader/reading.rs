@@ -85,7 +85,7 @@ impl RequestHandler {
         Ok(Response { is_early: leased.is_none(), ..Response::from(leased.unwrap_or_default()) })
     }
 
-    /// Reads the messages that are still leased under `lease_token` again.
+    /// Reads the messages that a consumer still holds under `lease_token` again, without a new lease. A consumer of RocketMQ lite topics has one queue for each, so all of those are searched.
     pub(super) async fn reread_leased(
         &self,
         source: LeaseSource,
@@ -123,6 +123,7 @@ impl RequestHandler {
                     let high_watermark = partition.high_watermark();
                     let visible_end =
                         if is_committed { partition.last_stable_offset() } else { high_watermark };
+                    // Keep waiting only if the offset is at the end, or among records that an open transaction hides.
                     if !(visible_end.0..=high_watermark.0).contains(&offset) {
                         return;
                     }
@@ -232,7 +233,7 @@ impl RequestHandler {
         }
     }
 
-    /// Serves a [`Pull`], and fails if its offset is beyond the end of the log.
+    /// Reads committed messages that match the request's filter, and waits for the first. The response's `offset` is the next to read. Fails if the requested offset is beyond the end of the log.
     pub(super) async fn pull(&self, request: Pull) -> Result<Response> {
         let requested_offset = request.offset;
         let PullResult { messages, next: next_offset, .. } = self.read_filtered(request).await?;
@@ -244,13 +245,15 @@ impl RequestHandler {
     }
 
     /// Resolves a position (start, end or timestamp) to an offset. A timestamp after the last record gives the end.
+    ///
+    /// `AfterWritten` and `WrittenSince` also count the records of open transactions.
     pub(super) async fn resolve_offset(
         &self,
         topic_partition: TopicAndPartition,
-        at: Position,
+        position: Position,
     ) -> Result<Response> {
         let partition = self.leader_partition(&topic_partition)?;
-        let (at, isolation) = match at {
+        let (position, isolation) = match position {
             Position::Start => (OffsetSpec::Earliest, Isolation::Committed),
             Position::End => (OffsetSpec::Latest, Isolation::Committed),
             Position::Time(timestamp_ms) => {
@@ -262,13 +265,13 @@ impl RequestHandler {
             }
         };
         // Only a search by time falls back to `end_offset`.
-        let end_offset = match (at, isolation) {
+        let end_offset = match (position, isolation) {
             (OffsetSpec::Time(_), Isolation::Committed) => {
                 self.replicas.last_stable_offset(&partition).await.map_err(unavailable)?
             }
             _ => isolation.readable_end(&partition),
         };
-        let lookup = self.replicas.find_offset(&partition, at, isolation).await;
+        let lookup = self.replicas.find_offset(&partition, position, isolation).await;
         Ok(lookup.map_err(unavailable)?.offset.unwrap_or(end_offset).into())
     }
 }

@@ -14,7 +14,7 @@ fn producer_of(producer: i64, epoch: i16) -> Producer {
     Producer { id: ProducerId(producer), epoch: ProducerEpoch(epoch) }
 }
 
-/// Maps an error of the transaction coordinator to the gateway's.
+/// Maps an error of the transaction coordinator to the gateway's. Any other permanent error means that the transaction is over (`Ended`).
 fn to_gateway_error(error: TransactionError) -> Error {
     match error {
         _ if error.is_retriable() => unavailable(error),

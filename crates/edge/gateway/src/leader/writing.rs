@@ -101,7 +101,9 @@ impl RequestHandler {
         has_same_sequences.then_some((stored, epoch))
     }
 
-    /// The record count of each batch that earlier attempts with the request's idempotency key have stored in a partition.
+    /// The record count of each batch that earlier attempts with the request's idempotency key have stored in a partition. A retry uses them to form the same batches.
+    ///
+    /// Each batch has a producer id that is derived from the key and the batch's index. The search stops at the first one that is missing.
     pub(super) fn find_batches(&self, request: &FindBatches) -> Result<Vec<usize>> {
         let partition = self.leader_partition(&request.partition)?;
         Kind::Unavailable.ensure(partition.is_leader(), "the partition has another leader")?;
@@ -164,7 +166,7 @@ impl RequestHandler {
 
     /// Stores a RocketMQ half message, which stays invisible until its transaction commits.
     ///
-    /// A retry first looks for a copy that an earlier attempt has stored.
+    /// `check_after_ms` is the time until the broker asks the producer for the outcome. A retry first looks for a copy that an earlier attempt has stored.
     pub(super) async fn prepare_half_message(
         &self,
         topic_partition: TopicAndPartition,
@@ -200,7 +202,7 @@ impl RequestHandler {
         Ok(Response::default())
     }
 
-    /// Cancels the delayed message at `offset`.
+    /// Cancels the delayed message at `offset`, which is due at `deliver_at_ms`, so that it is never delivered. RocketMQ calls that a recall. The record must have the id and the owner in `expected`.
     pub(super) async fn recall_delayed_message(
         &self,
         topic_partition: TopicAndPartition,
@@ -233,7 +235,7 @@ fn is_same_message(left: &Record<'_>, right: &Record<'_>) -> bool {
             .all(|name| header_text(left, name) == header_text(right, name))
 }
 
-/// Admits a transactional batch to a partition.
+/// Builds the proof that lets a partition accept the first batch of a transaction. It is `None` if the partition needs none.
 ///
 /// The leader does not ask the coordinator, because the sending gateway has done that for all its partitions at once.
 fn transaction_verification(

@@ -50,7 +50,9 @@ pub struct ImportedAccounts {
 }
 
 impl ImportedAccounts {
-    /// The warnings to show to the operator, one line each.
+    /// The warnings about an import of users and ACLs, one line each for the operator.
+    ///
+    /// `kept` lists the users that were skipped because their names are taken. `is_idle` says that the broker has no authentication, so that the import has no effect yet.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let skipped = self.kept.iter().map(|user| {
             format!("the user {user} is left out with its permissions, because that name is taken here; to give it those permissions, import them without the user")

@@ -9,6 +9,8 @@ use crate::error::Result;
 
 impl Agent {
     /// Describes the replica assignment, with its running and planned reassignments. Lists only topics that the caller may describe.
+    ///
+    /// With `assume_rebalance_requested`, the plan is that which a request to rebalance would give.
     #[env::boxed]
     pub async fn balancer_overview(
         &self,

@@ -147,7 +147,7 @@ impl Agent {
             .collect())
     }
 
-    /// Fetches one partition from an offset below its end, with retries. The result has batches, or its `next` has skipped a gap.
+    /// Fetches one partition from an offset below its end, with retries. The result has batches, or its `next_offset` has skipped a range without any.
     #[env::boxed]
     pub async fn fetch_partition(
         &self,
@@ -163,6 +163,7 @@ impl Agent {
                 self.fetch(source, leader, &[(partition, offset)], max_bytes, 0).await?;
             let mut fetched = results.pop().ok_or_else(incomplete_response)??;
             if fetched.bytes.is_empty() && fetched.next_offset == offset {
+                // The caller knows that the offset is below the end. So a leader that reports an earlier end is new, and its high watermark is behind.
                 if fetched.end_offset <= offset {
                     return Err(unavailable(format_args!(
                         "The new leader of partition {partition} is not ready."

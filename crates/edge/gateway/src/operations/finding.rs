@@ -144,6 +144,7 @@ impl Agent {
 
         is_complete &=
             pending_ranges.is_empty() && running_steps.is_empty() && last_error.is_none();
+        // The result is also incomplete if `RESPONSE_RECORDS_MAX` has lowered the requested count, and was reached.
         is_complete &= query.count == max_count || messages.len() < max_count;
         match last_error {
             Some(error) if messages.is_empty() => Err(error),
@@ -151,7 +152,9 @@ impl Agent {
         }
     }
 
-    /// Runs one search step in each range, or in as many as fill a response. Each step returns at most `query.count` records.
+    /// Searches `ranges` of a topic's partitions by key or id, and returns one page of matches with the ranges that remain.
+    ///
+    /// Each range gets one step: a read of limited size at the partition's leader, which returns at most `query.count` records. It stops early once the page is full.
     #[env::boxed]
     pub async fn search_page(
         &self,
@@ -192,7 +195,7 @@ impl Agent {
         self.require(Action::Read, Resource::topic(&topic.name))
     }
 
-    /// Runs one search step at the leader of a partition, and charges the fetch quota. Returns the matches and the remaining range.
+    /// Searches a part of `range` by key or id at the partition's leader, which reads a limited number of bytes. Charges the fetch quota, and returns the matches and the remaining range.
     async fn run_search_step(
         &self,
         topic: &TopicImage,
@@ -212,7 +215,7 @@ impl Agent {
         };
         let deadlines = router.deadlines_after(deadline.saturating_sub(router.now()));
         let response = router.call_leader(&topic_partition, &request, deadlines).await?;
-        // A step that has stopped early has scanned its full byte limit.
+        // `is_early` says that the leader has stopped at its byte limit. Those bytes are charged even if few matched.
         let scanned_bytes = if response.is_early { SEARCH_STEP_BYTES_MAX } else { 0 };
         self.charge_quota(
             QuotaKind::Fetch,
@@ -228,7 +231,7 @@ impl Agent {
         Ok(SearchPage { messages: response.messages, rest })
     }
 
-    /// Serves a [`FindRequest`] of the command line with one page. `None` if the topic has no key index.
+    /// Serves the command line's search by key or id with one page. `sought` is the query, and `stretches` are the offset ranges to search. `None` if the topic has no key index.
     pub(crate) async fn handle_find_request(
         &self,
         request: FindRequest,

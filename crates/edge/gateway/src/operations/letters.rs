@@ -52,6 +52,7 @@ impl Agent {
         let cluster = self.gateway.kafka_clients.connect_to_cluster().await?;
         let mut reader =
             Box::pin(DeadLetterReader::open(&cluster, &topic.name, None, select_range)).await?;
+        // A queue's consumer may have handled some of these dead letters already.
         reader.mark_consumed(self.consumed_dead_letters(&topic.name).await?);
         let originals = OriginalFinder::new(&cluster);
         Ok(DeadLetterCursor {
@@ -69,19 +70,20 @@ impl Agent {
     /// for them, unless it may read all.
     pub fn require_dead_letter_read(&self, topic: &str) -> Result<Option<DeadLetterFilter>> {
         let filter = self.gateway.guard().dead_letter_filter(self.caller(), topic);
+        // A filter exists only for a caller with partial access. Any other needs the permission to read the topic.
         if filter.is_none() {
             self.require(Action::Read, Resource::topic(topic))?;
         }
         Ok(filter)
     }
 
-    /// Whether a redrive to the source needs the broker's stamp on a dead letter.
+    /// Whether a redrive to the source topic needs the broker's stamp on a dead letter: a header which shows that no client has forged it.
     #[must_use]
     pub fn stamp_policy(&self) -> StampPolicy {
         if self.gateway.guard().is_open() { StampPolicy::Optional } else { StampPolicy::Required }
     }
 
-    /// The dead letters in a topic that a queue's consumer has already settled.
+    /// The dead letters in a topic that a queue's consumer has already settled. A protocol whose queues consume dead letters supplies the look-up. Without one, there are none.
     #[env::boxed]
     pub async fn consumed_dead_letters(&self, topic: &str) -> Result<ConsumedDeadLetters> {
         self.require_dead_letter_read(topic)?;
@@ -103,7 +105,7 @@ impl Agent {
 }
 
 impl Gateway {
-    /// Gives the stats collector a callback that lists the topics of dead-letter queues, each with the offsets that its consumers have settled.
+    /// Gives the stats collector a callback that lists the topics of dead-letter queues, each with the offsets that its consumers have settled. It leaves out queues that are only a stage of a delay or a retry.
     ///
     /// The offsets are `None` if the look-up fails or times out.
     pub(crate) fn register_dead_letter_queue_lookup(self: &Arc<Gateway>) {
@@ -204,6 +206,8 @@ impl<'a> DeadLetterCursor<'a> {
     }
 
     /// Checks the caller's permissions, and redrives or discards one dead letter. [`DeadLetterCursor::save_settlement`] then records it as settled.
+    ///
+    /// A dead letter holds a copy of its original record, or else only refers to it. In that case, a redrive reads the source topic.
     #[env::boxed]
     pub async fn settle(&mut self, dead_letter: DeadLetter) -> Result<()> {
         let (settlement, action, _) = self.settlement.as_mut().ok_or_else(no_settlement_error)?;
@@ -218,7 +222,7 @@ impl<'a> DeadLetterCursor<'a> {
         }
         let (agent, is_stamped) = (self.agent, dead_letter.is_stamped());
         let prepare = |record: &mut client::NewRecord| {
-            // A client can forge a dead letter that names any record. Without the broker's stamp, treat its headers as the caller's own.
+            // The broker stamps its own dead letters with a header. Any other may be forged and name any record, so treat that record's headers as the caller's own.
             if !is_stamped {
                 agent.remove_forged_headers(&mut record.headers);
             }
@@ -244,8 +248,9 @@ impl<'a> DeadLetterCursor<'a> {
             .collect()
     }
 
-    /// Records the dead letters passed to [`DeadLetterCursor::settle`] as settled, also after a `failure`.
-    /// Returns their counts, and the first failure.
+    /// Ends a redrive or discard: records in the ledger topic which dead letters it has settled, and writes the audit log.
+    ///
+    /// `failure` is the error that has interrupted it, if any. The dead letters before that are still recorded. Returns their counts, and the first error.
     #[env::boxed]
     pub async fn save_settlement(
         &mut self,

@@ -143,7 +143,7 @@ impl Agent {
         Ok(Response { is_early: true, ..Response::default() })
     }
 
-    /// Reads the messages of an earlier lease again.
+    /// Reads the messages that the caller still holds under `lease_token` again, from the partitions that `node` leads. They count against the memory for deliveries and the fetch quota.
     #[env::boxed]
     pub async fn reread_leased(
         &self,
@@ -175,7 +175,9 @@ impl Agent {
             .map(drop)
     }
 
-    /// Ends or extends the lease of a message, given its offset and token.
+    /// Ends or extends the lease of a message, given its offset and lease token. `queue` is the group, or one of its per-key queues.
+    ///
+    /// A lease that stays long is registered, so that it is released if the caller is logged out. Any other outcome cancels that registration.
     #[env::boxed]
     pub async fn settle_lease(
         &self,
@@ -225,7 +227,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Registers a long lease with the access guard, which releases the message if an operator logs the caller out.
+    /// Arranges for a leased message to return to its queue if an operator logs the caller out within `duration`. `token` identifies the lease.
     fn release_lease_on_logout(
         &self,
         queue: &Arc<str>,
@@ -244,6 +246,7 @@ impl Agent {
                 let topic_partition = topic_partition.clone();
                 async move {
                     let Some(router) = router.upgrade() else { return };
+                    // A suspension of zero releases the message without counting its delivery.
                     let disposition = Disposition::Suspend(Duration::ZERO);
                     let request = Request::Settle {
                         place: topic_partition.clone(),
@@ -252,6 +255,7 @@ impl Agent {
                         token,
                         disposition,
                     };
+                    // After a failure, the lease just runs out.
                     let _ = Box::pin(router.call_leader(
                         &topic_partition,
                         &request,
@@ -363,7 +367,7 @@ impl Agent {
         Ok(self.gateway.broker.queues().count_queues(group, queues).await)
     }
 
-    /// Commits or rolls back one of the caller's RocketMQ half (transactional) messages, or recalls one of its delayed messages.
+    /// Decides about one of the caller's messages that consumers cannot see yet. It commits or rolls back a RocketMQ half (transactional) message, or cancels a delayed message, which RocketMQ calls a recall.
     #[env::boxed]
     pub async fn resolve_pending_message(
         &self,
@@ -389,6 +393,7 @@ impl Agent {
             }
         };
 
+        // With authentication, the leader checks that the message is the caller's own.
         let request = match self.authenticated_caller() {
             Some(caller) => Request::Owned { owner: owner_hash(caller), task: Box::new(request) },
             _ => request,

@@ -91,6 +91,7 @@ impl Agent {
         work: impl Future<Output = T>,
     ) -> Result<T> {
         self.require_dead_letter_read(&topic.name)?;
+        // The ledger topic records which dead letters are settled.
         self.require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
         self.charge_quota_and_wait(QuotaKind::Produce, 0).await;
         let node = self.gateway.internal_client().node();
@@ -102,6 +103,7 @@ impl Agent {
             let requested_at = node.env.clock.monotonic();
             if node.update_lease(&lease_name, holder, Some(LEASE_TIME)).await? {
                 let elapsed = node.env.clock.monotonic().saturating_sub(requested_at);
+                // The work must end a margin before the lease, so that its last writes arrive before the next holder reads.
                 break LEASE_TIME.saturating_sub(LEASE_MARGIN + elapsed);
             }
             Kind::Conflict.ensure(
@@ -115,6 +117,7 @@ impl Agent {
         let outcome = timeout(work_timeout, work).await.ok_or_else(|| {
             unavailable("A topic of these dead letters takes no records. Try again later.")
         })?;
+        // `None` releases the lease. If that fails, it expires.
         let _ = node.update_lease(&lease_name, holder, None).await;
         Ok(outcome)
     }

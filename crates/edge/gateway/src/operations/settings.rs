@@ -67,7 +67,7 @@ impl Agent {
         Ok(self.gateway.broker.settings().describe_group_config(name))
     }
 
-    /// The settings of a node, each with the values that it overrides.
+    /// Asks a node for its settings. Each comes with the values that it overrides (Kafka's synonyms).
     #[env::boxed]
     pub async fn node_settings(&self, node: NodeId) -> Result<DescribeConfigsResult> {
         self.require_describe_configs(SettingsTarget::Node(node))?;

@@ -15,20 +15,20 @@ use crate::agent::Agent;
 use crate::error::{Kind, Result};
 
 impl Agent {
-    /// Removes the identity headers that do not match the caller from an uncompressed batch.
+    /// Removes forged identity headers from an uncompressed batch. Those are headers that name a sender other than the caller.
     ///
     /// `owner` is the caller's `rocketmq.owner`, if the protocol has added that header.
     pub fn without_forged_headers(&self, bytes: Bytes, owner: Option<&str>) -> Result<Bytes> {
-        let Some(claimant) = self.as_sender().claimant else { return Ok(bytes) };
+        let Some(identity) = self.as_sender().claimant else { return Ok(bytes) };
         let batch = parse_uncompressed(&bytes)?;
         let records = batch.records(batch.record_section());
-        match remove_forged_stamps(records, ProducerIdentity { owner_hash: owner, ..claimant }) {
+        match remove_forged_stamps(records, ProducerIdentity { owner_hash: owner, ..identity }) {
             Some(record_section) => rebuild_batch(&batch, &record_section),
             None => Ok(bytes),
         }
     }
 
-    /// Adds a header that names the caller as the author to each delayed record in an uncompressed batch.
+    /// Adds a header that names the caller as the author to each delayed record in an uncompressed batch. It does nothing without authentication, or for another node.
     ///
     /// The batch must go to a topic with `delivery.delay`, whose leader hides that header.
     pub fn with_author_headers(&self, bytes: Bytes) -> Result<Bytes> {
@@ -49,11 +49,11 @@ impl Agent {
         rebuild_batch(&batch, &record_section)
     }
 
-    /// Removes or corrects the identity headers of one record that do not match the caller.
+    /// Removes or corrects those headers of a record that name a sender other than the caller. It does nothing without authentication, or for a caller that is trusted to set such headers.
     pub(super) fn remove_forged_headers(&self, headers: &mut Vec<RecordHeader>) {
-        let Some(claimant) = self.as_sender().claimant else { return };
+        let Some(identity) = self.as_sender().claimant else { return };
         headers.retain_mut(|header| {
-            match claimant.check_header((header.name.as_bytes(), header.value.as_deref())) {
+            match identity.check_header((header.name.as_bytes(), header.value.as_deref())) {
                 HeaderAction::Keep => {}
                 HeaderAction::Remove => return false,
                 HeaderAction::Replace(value) => header.value = Some(value.into()),

@@ -96,6 +96,7 @@ impl Agent {
                     outcome = Err(error);
                     break;
                 }
+                // A conflict means that a delayed message blocks this partition. Go on with the others, and keep the first error.
                 conflict => outcome = outcome.and(conflict),
             }
         }

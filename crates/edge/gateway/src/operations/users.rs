@@ -54,6 +54,7 @@ impl Agent {
 
         let deletion = self.user_deletion_change(name);
         policy_before.check(&deletion).map_err(|error| deletion_error(name, error))?;
+        // Where administrators are tracked, the deletion also has to pass their check of the resulting policy.
         let Some(administrators) = self.gateway.guard().administrators() else { return Ok(()) };
 
         let mut policy_after = Policy::clone(&policy_before);
@@ -63,7 +64,7 @@ impl Agent {
         checked.map_err(|error| deletion_error(name, error))
     }
 
-    /// The salts of a user's SCRAM credentials. SCRAM shows them to every client.
+    /// The salts of a user's SCRAM credentials. They are no secret, because SCRAM shows them to every client. A hash imported from another broker is not SCRAM, and is left out.
     pub fn password_salt(&self, name: &str) -> Result<Vec<PasswordSalt>> {
         self.require_cluster_permission(Action::Alter)?;
         let policy = self.gateway.guard().policy();
@@ -99,8 +100,7 @@ impl Agent {
         PolicyChange::DeleteUser { user: name.to_owned(), at_ms: env.clock.wall_ms(), successor }
     }
 
-    /// Fails if there can be no user with this name. Where a certificate or a bearer token is a
-    /// login, any name may have one.
+    /// Fails if no user with this name can exist. A user exists if the policy mentions it, or the node's settings list it. If the broker trusts certificates or bearer tokens of an issuer, any name may be a user.
     fn require_user_exists(&self, policy: &Policy, name: &str) -> Result<()> {
         let may_log_in = self.gateway.guard().administrators().is_some_and(|settings| {
             settings.trusts_issuers || settings.listed_users.iter().any(|user| user == name)

@@ -170,7 +170,7 @@ impl Agent {
 
     /// Removes forged identity headers from a batch and appends it, without checking a permission.
     ///
-    /// An idempotency key comes with the batch's index in its request.
+    /// With an idempotency key, which comes with the batch's index in its request, a client's retry is stored only once. Without one, the node's own producer deduplicates only the node's retries.
     pub(crate) async fn append_one(
         &self,
         topic: &TopicImage,
@@ -179,6 +179,7 @@ impl Agent {
         key: Option<(&IdempotencyKey, usize)>,
     ) -> Result<Response> {
         let mut batch = self.without_forged_headers(batch, None)?;
+        // The leader hides the author header only in a topic with delayed delivery.
         if self.gateway.topic_config(topic.id).is_some_and(|config| config.delivery_delay) {
             batch = self.with_author_headers(batch)?;
         }
@@ -237,6 +238,7 @@ impl Agent {
         router.call_leader(&topic_partition, &request, deadlines).await.map_err(|error| match error
             .kind
         {
+            // The key gives the producer id, and the request's checksum the sequence. So a wrong sequence means other content under the same key.
             Kind::OutOfSequence => {
                 Kind::Conflict.error("The idempotency key was used for another request.")
             }
@@ -264,6 +266,7 @@ impl Agent {
 
         self.execute(request, broker::admin::ExecutionMode::Apply).await.map_err(
             |error| match error.kind {
+                // Keep this kind, because it tells the client to retry.
                 Kind::Unavailable => error,
                 _ => Kind::Conflict.error(error_message(&error.message)),
             },

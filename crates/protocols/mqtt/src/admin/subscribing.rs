@@ -33,7 +33,7 @@ impl MqttAgent {
         )?;
 
         let gateway = self.gateway();
-        let window = 1;
+        let in_flight_max = 1;
         let client = format!("{}-{}", self.client_id(), random_text(gateway.env()));
         let agent =
             MqttAgent::new(Agent::new(gateway.clone(), self.caller().clone(), client.into()));
@@ -42,7 +42,7 @@ impl MqttAgent {
             is_clean: true,
             expiry_seconds: 0,
             will: None,
-            in_flight_max: window,
+            in_flight_max,
         };
         let (mut session, _) = agent.attach(attach).await?;
         let subscription =
@@ -54,13 +54,14 @@ impl MqttAgent {
         };
         session.subscribe(vec![request]).await?.into_iter().collect::<Result<()>>()?;
 
-        // Operators see only what is saved.
+        // Save the session at once, because the admin views list only saved subscriptions.
         session.save(Progress::default()).await?;
         Ok(CliSubscriber(session))
     }
 }
 
 impl Subscriber for CliSubscriber {
+    /// Waits for messages, and returns those that are ready, up to about `RECEIVED_BYTES_MAX`. Expired ones are skipped. Fails once the session is evicted.
     fn next_messages(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         let CliSubscriber(session) = self;
         Box::pin(poll_fn(|context| {

@@ -34,6 +34,7 @@ pub fn connect(frame: &Bytes) -> Result<Connect, (Option<Version>, Fault)> {
         ("MQTT" | "MQIsdp", _) => {
             let error =
                 Reason::UNSUPPORTED_PROTOCOL_VERSION.error("the versions are 3.1, 3.1.1 and 5");
+            // The client's version is unknown, so the rejection is encoded as in 3.1.1.
             return Err((Some(Version::V311), error));
         }
         _ => return Err((None, MALFORMED.error("the protocol is not MQTT"))),
@@ -96,6 +97,7 @@ fn decode_connect_fields(
     let password = has_password.then(|| reader.binary()).transpose()?;
     reader.ensure_end()?;
 
+    // Before version 5, a session without the clean flag never expires. In version 5, the default expiry is 0.
     let default_expiry = if is_clean || version == Version::V5 { 0 } else { u32::MAX };
     Ok(Connect {
         version,

@@ -200,6 +200,7 @@ pub(crate) fn publish(
     let id_len = if qos > 0 { 2 } else { 0 };
     let properties_len =
         if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
+    // The topic name has a two-byte length prefix.
     let remaining_length = 2 + message.name.len() + id_len + properties_len + message.payload.len();
     if remaining_length > REMAINING_LENGTH_MAX
         || 1 + varint_len(remaining_length) + remaining_length > recipient.packet_bytes_max

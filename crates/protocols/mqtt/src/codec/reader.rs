@@ -41,7 +41,7 @@ impl PacketProperties {
     }
 }
 
-/// A variable byte integer and its length. `None` if its end is missing.
+/// Decodes MQTT's Variable Byte Integer. Returns its value and its length in bytes, or `None` if its last byte has not arrived.
 pub(super) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Fault> {
     let mut value = 0;
     for (position, byte) in bytes.iter().take(4).enumerate() {

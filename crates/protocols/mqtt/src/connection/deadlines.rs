@@ -17,13 +17,16 @@ fn clear_if_expired(deadline: &mut Option<Deadline>) -> bool {
 }
 
 impl Connection {
-    /// Starts the deadlines that apply now, and acts on those that have passed.
+    /// Starts the connection's deadlines that apply now, and acts on those that have passed.
+    ///
+    /// `is_delivery_blocked` says that the client takes no more messages, because its Receive Maximum or the output buffer is exhausted.
     pub(super) fn poll_deadlines(
         &mut self,
         context: &mut Context<'_>,
         is_delivery_blocked: bool,
     ) -> Result<(), CloseReason> {
         self.start_delivery_deadline(is_delivery_blocked);
+        // Only a large incomplete packet has a time limit, because it counts against the node's memory.
         if self.input.bytes().len() > UNCOUNTED_INPUT_BYTES {
             self.deadlines.packet.get_or_insert_with(|| Deadline::after(PACKET_TIME));
         }
@@ -52,6 +55,7 @@ impl Connection {
         if clear_if_expired(&mut self.deadlines.save) {
             self.saves.request();
         }
+        // Deliveries have stood still for too long, so free the buffered messages. They are read from the log again later.
         if clear_if_expired(&mut self.deadlines.stall) {
             self.deadlines.is_stalled = is_delivery_blocked;
             if is_delivery_blocked { self.session.stall() } else { self.session.release_buffers() }
@@ -60,7 +64,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Limits how long the session keeps messages in memory while the client or the session itself holds deliveries up.
+    /// Starts the stall deadline if deliveries stand still, because the client takes no messages or the session is paused. When it passes, the session frees its buffered messages.
+    ///
+    /// A client that is already marked as stalled needs no new deadline.
     fn start_delivery_deadline(&mut self, is_delivery_blocked: bool) {
         let is_delayed = if is_delivery_blocked {
             !self.deadlines.is_stalled

@@ -34,7 +34,7 @@ impl Connection {
     /// Whether the client's Receive Maximum and the output buffer allow the next packet.
     pub(super) fn may_deliver(&self) -> bool {
         let has_credit = self.send_window.sent_count() < self.negotiated.in_flight_max.into();
-        // A PUBREL does not count against the Receive Maximum.
+        // `Source::Arrived` means that the client has the message, so the next packet is a PUBREL. That does not count against the Receive Maximum.
         let next = self.send_window.in_flight.get(self.send_window.sent_count());
         self.output.len() < DELIVERY_BYTES_MAX
             && (has_credit
@@ -60,6 +60,7 @@ impl Connection {
             }
             self.deadlines.is_stalled = false;
 
+            // Retransmissions and waiting copies go before new messages.
             if self.send_window.unsent_count > 0 {
                 match self.poll_retransmit(context)? {
                     Poll::Ready(()) => continue,
@@ -81,6 +82,7 @@ impl Connection {
                 skipped_count += 1;
             }
 
+            // Yield to other connections after many expired or oversized messages.
             if skipped_count == SKIPPED_MAX {
                 self.needs_another_poll = true;
                 break false;
@@ -102,13 +104,14 @@ impl Connection {
         self.session.agent().gateway().env().clock.wall_ms()
     }
 
-    /// Sends a new message. Returns false if it has expired or is too large for the client; it then counts as delivered.
+    /// Sends a new message to the client. Returns false if it has expired or is too large for the client. Such a message is not tried again.
     ///
     /// As with Mosquitto, a client of MQTT 5 gets a copy for each matching subscription. Node-RED depends on that.
     fn deliver(&mut self, delivery: Delivery, now_ms: i64) -> bool {
         let Delivery { message, copies, origin } = delivery;
         let (source, mut lease) = match origin {
             Origin::Unshared(source) => (source, None),
+            // The session never retransmits a message of a shared subscription, so it needs no log position for it. The lease holds the message for this member until it is acknowledged.
             Origin::Shared(lease) => (Source::Arrived, Some(lease)),
         };
 
@@ -124,7 +127,7 @@ impl Connection {
             is_sent |= self.send_copy(&message, merged, source, &mut lease, now_ms);
         }
 
-        // No acknowledgement will come for a lease that is still here.
+        // The lease is still here if no packet awaits an acknowledgement, as with QoS 0. So settle it now.
         if let Some(lease) = lease {
             lease.accept();
         }
@@ -136,9 +139,11 @@ impl Connection {
         if self.negotiated.version == Version::V5 { COPIES_MAX } else { 1 }
     }
 
-    /// Sends one PUBLISH for these subscriptions, with their highest QoS and all their identifiers. Takes the shared subscription's lease if the client has to acknowledge the packet. Returns false if it is too large for the client.
+    /// Sends one PUBLISH for these subscriptions, with their highest QoS and all their identifiers. Returns false if it is too large for the client.
     ///
-    /// If the send window is full, the packet waits there as unsent. So the session saves all copies of a message together.
+    /// With QoS 1 or 2, the packet joins the send window (the unacknowledged messages). It takes `lease` along, which is the hold on a shared subscription's message.
+    ///
+    /// If the send window is full, the packet is queued there and sent later.
     fn send_copy(
         &mut self,
         message: &Arc<Message>,
@@ -158,6 +163,7 @@ impl Connection {
                 .collect(),
             source,
         };
+        // Store the packet id before the PUBLISH leaves. Otherwise the client could get the message twice after a failover.
         if qos == 2 && self.saves.is_persistent {
             self.hold_output_until_saved();
         }
@@ -223,7 +229,9 @@ impl Connection {
             return Poll::Ready(Ok(()));
         }
 
+        // `Source::Arrived` means that the client has sent PUBREC. Any other message has to be read from the log again.
         let is_received = sent.source == Source::Arrived;
+        // Cancel a running read that is no longer needed.
         self.send_window.rereading.take_if(|reread| reread.packet_id != sent.id || is_received);
 
         if !is_received {
@@ -242,7 +250,7 @@ impl Connection {
             }
         }
 
-        // If the message is gone, the client may still hold its id.
+        // The client has the message, or it cannot be sent again. With QoS 2, the client may still hold the packet id, so a PUBREL frees it.
         if sent.qos == 2 {
             self.send_window.unsent_count -= 1;
             self.send_pubrel(index);
@@ -265,7 +273,7 @@ impl Connection {
             (Ack::PubRec, None) if !reason.is_failure() => {
                 self.write_pubrel(packet_id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
             }
-            // A PUBCOMP counts only after a PUBREC.
+            // Ignore a PUBCOMP that comes before the PUBREC. The PUBREC sets the source to `Arrived`.
             (Ack::PubComp, Some(index))
                 if self.send_window.in_flight[index].sent.source != Source::Arrived => {}
             (_, Some(index)) => {
@@ -280,7 +288,9 @@ impl Connection {
         }
     }
 
-    /// Marks the QoS 2 message at an index of the send window as received by the client, and sends its PUBREL once that is stored.
+    /// Marks the QoS 2 message at `index` of the send window as received by the client (`Source::Arrived`), and sends its PUBREL.
+    ///
+    /// A persistent session is saved first, so that the message is not sent again after a failover.
     fn send_pubrel(&mut self, index: usize) {
         let sent = &mut self.send_window.in_flight[index].sent;
         let packet_id = sent.id;

@@ -148,6 +148,7 @@ async fn read_connect_frame(
         let origins = config.http().allowed_origins;
         let options = websocket::HandshakeOptions {
             subprotocols: &["mqtt", "mqttv3.1"],
+            // Without authentication, only the origin check keeps foreign web pages out.
             origins: guard.is_open().then_some(&origins),
             message_bytes_max: config.mqtt.packet_bytes_max as usize + SOCKET_READ_BYTES_MAX,
             is_text: false,
@@ -181,6 +182,7 @@ impl NewConnection {
     /// Completes only if the client closes its socket while it waits for its CONNACK. In a reconnect storm, a client may time out before the broker gets to it.
     async fn closed_by_client(&mut self) {
         sleep(ABANDONED_AFTER).await;
+        // Any further bytes from the client show that it is still there.
         if !self.input.bytes().is_empty() || self.fill().await.is_ok() {
             pending::<()>().await;
         }

@@ -72,6 +72,9 @@ pub(super) enum Outcome {
 }
 
 impl RequestQueue {
+    /// Creates an empty queue from a session's stored state.
+    ///
+    /// `unreleased` has the packet id and the checksum of each incoming QoS 2 message that awaits its PUBREL. `outbox_count` is the number of QoS 2 batches that the session has saved. `is_recovered` says that an unclean recovery may have lost newer state, so that those packet ids may be outdated.
     pub(super) fn new(
         unreleased: Vec<(u16, u32)>,
         outbox_count: u64,
@@ -96,8 +99,9 @@ impl RequestQueue {
         self.waiting.push_back(QueuedRequest { request, bytes });
     }
 
-    /// Takes out the next SUBSCRIBE or UNSUBSCRIBE, if it is first in the queue. While a request batch is under way, it may be anywhere in the
-    /// queue.
+    /// Takes the next SUBSCRIBE or UNSUBSCRIBE out of the queue. Normally it has to be first in the queue.
+    ///
+    /// The caller comes here during an append only if that waits for disk space. A subscription change may then overtake the queued messages.
     pub(super) fn take_subscription_change(&mut self) -> Option<Request> {
         let search_limit = if self.active_batch.is_some() { usize::MAX } else { 1 };
         let index = self.waiting.iter().take(search_limit).position(|queued| {
@@ -117,7 +121,7 @@ impl RequestQueue {
         self.waiting.is_empty() && self.active_batch.is_none()
     }
 
-    /// Copies the state of incoming QoS 2 messages into the session's `progress`.
+    /// Copies the state of incoming QoS 2 messages into `progress`: the packet ids that await a PUBREL, and the record batches that are being appended (the outbox). The cluster appends those again if this node dies.
     pub(super) fn save_to(&self, progress: &mut Progress) {
         progress.received = self.unreleased.iter().map(|(id, checksum)| (*id, *checksum)).collect();
         progress.outbox = self
@@ -128,7 +132,7 @@ impl RequestQueue {
         progress.outboxes = self.outbox_count;
     }
 
-    /// Counts the unfinished messages with QoS 0 as dropped. The client sends all others again.
+    /// Discards the queue of a closed connection, and counts its unstored QoS 0 messages as dropped. Only those have no kind of acknowledgement. The client sends all others again.
     pub(super) fn abandon(self) {
         let waiting = self.waiting.iter().filter(
             |queued| matches!(&queued.request, Request::Publish(_, message) if message.qos == 0),

@@ -40,7 +40,7 @@ struct RequestBatchBuilder<'a> {
     unreleased: &'a mut BTreeMap<u16, u32>,
     /// See [`super::intake::RequestQueue::has_retained_space`].
     has_retained_space: &'a mut Option<bool>,
-    packer: Packer<'a>,
+    #[deprecated = "RN:own:4706263:packer:record_batcher"] packer: Packer<'a>,
     request_batch: Box<RequestBatch>,
     has_qos_2: bool,
 }
@@ -140,11 +140,14 @@ impl RequestBatchBuilder<'_> {
         }
     }
 
-    /// Whether a message is within the size limit for retained messages. It is deferred if the shard has to reserve space first.
+    /// Whether the limit on the total size of retained messages has space for `message`. A message that retains nothing always passes.
+    ///
+    /// The node first uses its allowance: bytes that the MQTT topic's shard has granted in advance. If that is too small, the message is deferred until the shard has reserved space. That reservation can run only before the first request of a batch.
     fn may_retain(&mut self, message: &Message) -> Result<bool, Deferred> {
         if !message.is_retained || message.payload.is_empty() {
             return Ok(true);
         }
+        // This is the result of the reservation for which this message was deferred.
         if let Some(has_space) = self.has_retained_space.take() {
             return Ok(has_space);
         }
@@ -175,7 +178,7 @@ impl Connection {
     /// Queues a PUBLISH of `bytes` bytes for the next request batch.
     pub(super) fn queue_publish(&mut self, publish: Publish, bytes: usize) -> Result<(), Fault> {
         let Publish { mut message, packet_id, is_dup, alias, message_expiry_seconds } = publish;
-        // A recovery may have lost the PUBREL for this id. The same content again is then a new message.
+        // An unclean recovery of the session may have lost the PUBREL that freed this packet id. So its first use without the DUP flag is a new message, even with the same content.
         if message.qos == 2 && self.request_queue.recovered_ids.remove(&packet_id) && !is_dup {
             self.request_queue.unreleased.remove(&packet_id);
         }
@@ -187,6 +190,7 @@ impl Connection {
         message.expires_ms =
             message_expiry_seconds.map(|seconds| clock.latest_ms() + 1_000 * i64::from(seconds));
 
+        // The decoded topic name and user properties take memory besides the packet.
         let user_property_bytes =
             message.properties.as_ref().map_or(0, |properties| size_of_val(&*properties.user));
         let bytes = bytes + message.name.len() + user_property_bytes;
@@ -201,6 +205,7 @@ impl Connection {
     ) -> Result<Option<BlockingRequest>, CloseReason> {
         loop {
             if let Some(request_batch) = &mut self.request_queue.active_batch {
+                // With QoS 2, the session has to be saved before the append begins.
                 if self.saves.last_completed < request_batch.required_save {
                     return Ok(None);
                 }
@@ -275,6 +280,7 @@ impl Connection {
         }
 
         let RequestBatchBuilder { packer, mut request_batch, has_qos_2, .. } = builder;
+        // A persistent session first saves its QoS 2 batches as its outbox, so that the cluster can append them again if this node dies.
         let is_persistent = self.saves.is_persistent;
         let is_outbox = has_qos_2 && is_persistent;
         let packed_batches =
@@ -284,6 +290,7 @@ impl Connection {
             self.request_queue.outbox_count += 1;
         }
 
+        // A freed packet id also has to be stored before its PUBCOMP is sent.
         if is_outbox
             || (is_persistent && request_batch.acks.iter().any(PendingAck::releases_packet_id))
         {
@@ -351,7 +358,9 @@ impl Connection {
         Ok(Reason::NOT_AUTHORIZED.ensure(can_acknowledge_all, "a message is refused")?)
     }
 
-    /// Counts a message that its topic has rejected. With QoS 2, this frees its packet id before the PUBREC is sent.
+    /// Counts a message that its topic has rejected.
+    ///
+    /// With QoS 2 (a PUBREC), the client may reuse the packet id after the rejection. So this frees the id, and a persistent session stores that before the PUBREC is sent.
     fn handle_rejected_publish(&mut self, kind: Option<Ack>, packet_id: u16) {
         Dropped::Refused.count();
         if kind != Some(Ack::PubRec) {

@@ -24,7 +24,7 @@ impl Connection {
         }
     }
 
-    /// Returns once all changes so far are stored.
+    /// Requests a save of the session, and returns once all its changes so far are stored. Saves are numbered, and one runs at a time.
     pub(super) async fn save_now(&mut self) -> Result<(), CloseReason> {
         let save_number = self.saves.request();
         std::future::poll_fn(|context| {
@@ -39,7 +39,7 @@ impl Connection {
         .await
     }
 
-    /// Starts a save if one is requested and none is running.
+    /// Starts to store the session at its coordinator, if a save is requested and none is running.
     pub(super) fn begin_save(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         if self.saves.running.is_none() && self.saves.last_requested > self.saves.last_completed {
             let progress = self.progress();
@@ -47,12 +47,13 @@ impl Connection {
             self.deadlines.save = None;
 
             self.poll_save(context)?;
+            // If the save has finished at once, poll again, so that the packets that waited for it are sent.
             self.needs_another_poll |= self.saves.running.is_none();
         }
         Ok(())
     }
 
-    /// Drives the running save, if there is one.
+    /// Polls the running save of the session, if there is one, and counts it as completed when it succeeds.
     pub(super) fn poll_save(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         if let Some(save) = &mut self.saves.running
             && let Poll::Ready(outcome) = save.poll_unpin(context)

@@ -66,11 +66,11 @@ impl Server {
         });
     }
 
-    /// Stores all sessions, and ends all connections. The node still has to lead its partitions.
+    /// Stores all sessions, and ends all connections. Call it while the node still leads its partitions, because the sessions are written to them.
     pub async fn stop(self) {
         self.is_stopping.store(true, Ordering::Release);
         let storing = disconnect_all_gracefully(&self.gateway);
-        // Without its cluster, the node can only send DISCONNECT.
+        // A node that has lost its cluster cannot store sessions. It waits only long enough to send DISCONNECT.
         let is_unavailable = self.gateway.unavailable_reason().is_some();
         let wait = if is_unavailable { STOP_TIME / 20 } else { STOP_TIME };
         timeout(wait, storing).await;

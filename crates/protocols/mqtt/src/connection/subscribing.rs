@@ -54,6 +54,7 @@ impl Connection {
             .map(|request| request.as_ref().map(RequestedSubscription::of))
             .collect();
         let mut requests: Vec<_> = requests.into_iter().flatten().collect();
+        // A Mosquitto bridge must not get its own messages back, and needs their retain flags. A shared subscription cannot have No Local.
         if self.negotiated.is_bridge {
             for SubscriptionRequest { subscription, group, .. } in &mut requests {
                 subscription.skips_own = group.is_none();
@@ -66,6 +67,7 @@ impl Connection {
         let mut full_shares = Vec::new();
         let has_shared =
             requested.iter().flatten().any(|subscription| subscription.share.is_some());
+        // Save a membership before joining, so that the cluster can end it if this node dies.
         if has_shared && self.session.has_unsaved_subscriptions() {
             self.save_now().await?;
             full_shares = self.session.join_shares().await?;
@@ -92,7 +94,7 @@ impl Connection {
         if !self.session.has_unsaved_subscriptions() {
             return;
         }
-        // Each save writes all subscriptions. Those of a session that ends with its connection are saved only for operators.
+        // Each save writes all subscriptions, which is costly for a large session. A session that is not persistent is saved only so that operators can see it, so its save can wait.
         if !self.saves.is_persistent
             && self.session.subscriptions.len() > SMALL_SESSION_SUBSCRIPTIONS_MAX
         {

@@ -40,8 +40,9 @@ pub(super) struct InFlight {
 }
 
 impl SendWindow {
+    /// Creates the window of unacknowledged messages from a session's stored state. All of `sent` has to be retransmitted, and new packet ids follow `last_id`.
     pub(super) fn new(sent: Vec<SentMessage>, last_id: u16, is_stale: bool) -> SendWindow {
-        // The client may still hold ids that were used after the last save, so a stale session skips half of the id space.
+        // A stale session has lost the changes after its last save. The client may still hold ids from that time, so skip half of the id space. The counter starts one full cycle ahead, so that `next_packet_id` checks for collisions with the stored messages.
         let issued =
             PACKET_ID_COUNT + u64::from(last_id) + if is_stale { PACKET_ID_COUNT / 2 } else { 0 };
         let in_flight: VecDeque<_> = sent
@@ -71,6 +72,7 @@ impl SendWindow {
     pub(super) fn next_packet_id(&mut self) -> u16 {
         loop {
             self.issued_ids += 1;
+            // An id can be in use only if the counter has gone through all ids since the oldest message in flight got its own.
             let may_collide = self
                 .in_flight
                 .front()

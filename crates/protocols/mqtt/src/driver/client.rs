@@ -144,7 +144,9 @@ impl ShardClient {
             .await
     }
 
-    /// Sends a request to the leader of shard `shard_index`, with leader epochs if all nodes can read them, and unwraps the reply.
+    /// Sends a request to the leader of shard `shard_index`, which is a partition of the sessions topic.
+    ///
+    /// The serialized requests and replies omit some fields, such as leader epochs. So these travel in an envelope, which this adds and removes.
     async fn call_shard_until(
         &self,
         shard_index: i32,
@@ -172,7 +174,7 @@ impl ShardClient {
 
     /// Fetches the next page of retained messages that match `filter`, from all shards that can have some, and merges them by MQTT topic.
     ///
-    /// The page reflects all records below the offsets in `barrier`.
+    /// Each shard first catches up to the log offsets in `barrier`. The page begins after the MQTT topic `after`.
     pub(crate) async fn fetch_retained(
         &self,
         filter: &str,
@@ -181,6 +183,7 @@ impl ShardClient {
     ) -> Result<Page> {
         let request = Request::Retained { filter: filter.into(), after: after.to_owned(), barrier };
         let replies = match self.shard_of(filter) {
+            // A filter without wildcards names one MQTT topic, which only one shard can have.
             Ok(shard_index) if names::is_valid_topic(filter) => {
                 vec![self.call_shard(shard_index, request).await?]
             }
@@ -194,7 +197,7 @@ impl ShardClient {
             merged.resume = merged.resume.into_iter().chain(page.resume).min();
         }
 
-        // Beyond the earliest resume point, some shard's messages are still missing.
+        // Each shard's page ends at its own `resume` topic. Cut the result at the earliest of those, because that shard's later messages are still missing.
         merged.found.retain(|retained| {
             merged.resume.as_ref().is_none_or(|last| retained.message.name <= *last)
         });

@@ -17,7 +17,9 @@ pub(crate) struct ExchangeTopic<'a> {
 }
 
 impl ExchangeTopic<'_> {
-    /// The AMQP queues that get a copy of a publisher's message under this routing key. It omits those that an ACL or a topic permission denies.
+    /// The AMQP queues to which the exchange `amq.topic` routes a copy of an MQTT message with this routing key. `publisher` is a principal and its address.
+    ///
+    /// With authentication, it omits the queues that an ACL or a topic permission denies.
     pub(crate) fn queues<'a>(
         &self,
         topology: &'a Topology,

@@ -131,7 +131,7 @@ impl Fanout {
         end_offsets: &PartitionOffsets,
     ) -> PartitionOffsets {
         let mut state = self.state.write();
-        // Older subscriptions must get a new partition from its start.
+        // Refresh before adding the new subscriptions. Otherwise the fetcher of a new partition would start at its end, and older subscriptions would miss its first records.
         if state.filters.is_empty()
             || partitions.iter().any(|partition| !state.fetchers.contains_key(&partition.id))
         {
@@ -174,14 +174,16 @@ impl Fanout {
         }
     }
 
-    /// Lets the fetcher of a partition fill a session's inbox again, from `cursor` on. Returns false, and changes nothing, if the fetcher is
-    /// past the cursor or has no position.
+    /// Switches a session that has caught up in a partition back to the node's shared fetcher, which then fills its inbox from the offset `cursor` on.
+    ///
+    /// Returns false, and changes nothing, if the fetcher is past the cursor or has no position.
     pub(crate) fn rejoin(&self, inbox: &Inbox, partition: PartitionId, cursor: i64) -> bool {
         let can_join =
             |state: &State| state.position(partition).is_some_and(|position| position <= cursor);
         if !can_join(&self.state.read()) {
             return false;
         }
+        // Check again under the write lock, which keeps the fetcher from advancing.
         let state = self.state.write();
         if !can_join(&state) {
             return false;
@@ -191,7 +193,7 @@ impl Fanout {
         true
     }
 
-    /// The next offset of each fetcher whose mapping has a prefix that `accepts_prefix` accepts.
+    /// The next offset of each partition that this node fetches for subscribers. `accepts_prefix` selects the partitions by the MQTT topic prefix that is mapped to their topic.
     pub(crate) fn positions(
         &self,
         accepts_prefix: impl Fn(&str) -> bool,
@@ -204,8 +206,8 @@ impl Fanout {
         selected.filter_map(|(id, _)| Some((*id, state.position(*id)?))).collect()
     }
 
-    /// The leader epoch of each fetcher whose mapping has a prefix that `accepts_prefix` accepts.
-    pub(crate) fn epochs(
+    /// The leader epoch of the fetch position in each partition that this node fetches for subscribers. `accepts_prefix` selects the partitions by the MQTT topic prefix that is mapped to their topic.
+    #[deprecated = "RN:own:1777811:epochs:leader_epochs"] pub(crate) fn epochs(
         &self,
         accepts_prefix: impl Fn(&str) -> bool,
     ) -> BTreeMap<PartitionId, i32> {
@@ -229,7 +231,7 @@ impl Fanout {
             .is_some_and(|epoch| self.shard_client.latest_valid_epoch(partition, epoch).is_none())
     }
 
-    /// Starts a fetcher for each mapped partition that a filter can match, and stops those that were not needed for `MAPPING_GRACE_MS`.
+    /// Starts a fetcher for each partition that a subscription on this node can match, and stops those that were not needed for `MAPPING_GRACE_MS`. A mapping assigns a prefix of MQTT topics to a Kafka topic.
     fn refresh_fetchers(self: &Arc<Fanout>, state: &mut State) {
         let now_ms = self.shard_client.now_ms();
         let topics = self
@@ -247,8 +249,7 @@ impl Fanout {
             .retain(|partition| state.filters.overlaps_prefix(&partition.mapping.prefix));
 
         for mapped in subscribed_partitions {
-            // A partition that is newer than its mapping is read from offset 0. Producers choose timestamps, so a search by time is only
-            // the last resort.
+            // A partition that was created after its mapping is read from offset 0. For any other, the fetcher looks up its start by time, which is less exact because producers choose timestamps.
             let is_newer_than_mapping = state.topics.contains(&mapped.mapping.topic)
                 && !state.partitions.contains(&mapped.id);
             match state.fetchers.get_mut(&mapped.id) {
@@ -270,7 +271,9 @@ impl Fanout {
         state.partitions = partitions;
     }
 
-    /// Spawns the fetcher of a partition at `position`. With an unknown position, it begins shortly before the last check of the topic mappings.
+    /// Spawns the task that fetches a partition for this node's subscribers, from the offset `position` on.
+    ///
+    /// With `UNKNOWN_OFFSET`, it looks up its start by time: shortly before the topic mappings were last checked, because a new mapping reaches the nodes at different times.
     fn start_fetcher(
         self: &Arc<Fanout>,
         state: &mut State,
@@ -366,6 +369,8 @@ impl Fanout {
 }
 
 /// Matches the fetched records against all topic filters, and pushes one entry to each session inbox that has a match.
+///
+/// A hit is a subscription's key with the indexes of its matching messages in the chunk of decoded records.
 fn dispatch_to_inboxes(
     state: &State,
     mapped: &MappedPartition,

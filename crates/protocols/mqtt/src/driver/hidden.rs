@@ -77,7 +77,9 @@ impl SuspendedMessages {
         }
     }
 
-    /// Releases the suspended messages if `change_count` has changed, which means a new member or ACL. It does so at most once per `SHARED_WAIT`, so that a stream of new members causes no busy loop.
+    /// Returns the messages that this node has suspended to the shared subscription's queue, if they may have a consumer now. A new `change_count` means a new member or ACL.
+    ///
+    /// It does so at most once per `SHARED_WAIT`, so that a stream of new members causes no busy loop.
     pub(crate) fn release_if_changed(&mut self, change_count: u64) {
         if change_count != self.change_count && self.next_release.has_passed() {
             self.change_count = change_count;
@@ -86,7 +88,7 @@ impl SuspendedMessages {
         }
     }
 
-    /// Returns the suspended messages to the queue if an offline member has left the shared subscription. It checks that once per `MEMBERS_PERIOD`.
+    /// Returns the suspended messages to the queue if an offline member, for which they wait, has left the shared subscription. It asks the shard for the members at most once per `MEMBERS_PERIOD`.
     pub(crate) async fn release_if_member_left(&mut self, shard_client: &ShardClient) {
         if self.messages.is_empty()
             || self.offline_members.is_empty()
@@ -123,6 +125,7 @@ impl SuspendedMessages {
         lease_token: i64,
         undeliverable: Vec<(i64, String)>,
     ) -> usize {
+        // The pause applies if a node does not respond. It grows with the number of messages, which avoids a busy loop.
         let pause = PAUSE_PER_MESSAGE * u32::try_from(undeliverable.len().min(256)).unwrap_or(1);
         let names = BTreeSet::from_iter(undeliverable.iter().map(|(_, name)| &**name));
         let readers = self.reader_states(shard_client, topic, names).await;
@@ -155,6 +158,7 @@ impl SuspendedMessages {
             self.leases.close(key, disposition);
         }
 
+        // Pause, or this node would lease the returned messages again before the other node can.
         if for_other_nodes > 0 {
             sleep(RETRY_BACKOFF.min(YIELD_PER_MESSAGE * for_other_nodes)).await;
         }

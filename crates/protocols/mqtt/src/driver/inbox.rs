@@ -154,6 +154,8 @@ impl Chunk {
 
 impl InboxEntry {
     /// The offset from which the session has to read the log if this entry is discarded: that of its first matching message.
+    ///
+    /// The hits of each subscription list the indexes of its matching messages in the chunk of fetched records.
     fn resume_offset(&self) -> i64 {
         let first = self
             .other_hits
@@ -170,7 +172,7 @@ impl InboxEntry {
 }
 
 impl State {
-    /// The cursor of a partition. A missing one is added as live, at offset 0.
+    /// The session's cursor in a partition. A missing one is added at offset 0, as one that the node's fetcher feeds (not behind).
     fn cursor_mut(&mut self, partition: PartitionId) -> &mut PartitionCursor {
         let index = self
             .cursors
@@ -201,8 +203,8 @@ impl State {
     fn resume(&mut self) {
         self.is_stalled = false;
         if self.leased_bytes < WAITING_DELIVERY_BYTES_MAX {
-            for sharer in &std::mem::take(&mut self.capacity_waiters) {
-                sharer.notify_waiters();
+            for waiter in &std::mem::take(&mut self.capacity_waiters) {
+                waiter.notify_waiters();
             }
         }
     }
@@ -217,7 +219,7 @@ impl State {
 }
 
 impl Inbox {
-    /// Queues a session's part of a fetched chunk and wakes the session, unless the session reads that partition by itself or is past the chunk.
+    /// Queues a session's part of a chunk of fetched records, and wakes the session. It does nothing if the session is behind and reads that partition from the log by itself, or is already past the chunk.
     ///
     /// A full or stalled inbox discards all its entries, and the session reads them from the log instead.
     pub(crate) fn push(&self, mut entry: InboxEntry, is_memory_low: bool) {
@@ -232,6 +234,7 @@ impl Inbox {
         state.entries.push_back(entry);
         let count = state.entries.len();
         let bytes_max = if is_memory_low { WAITING_DELIVERY_BYTES_MAX } else { INBOX_BYTES_MAX };
+        // A single entry is always allowed, however large it is.
         let is_full = (count > 1 && state.bytes > bytes_max) || count > INBOX_CHUNKS_MAX;
         if state.is_stalled || is_full {
             state.discard_entries();
@@ -251,7 +254,7 @@ impl Inbox {
         }
     }
 
-    /// Whether the inbox has capacity for more messages of shared subscriptions. If not, `capacity_freed` is notified once it has.
+    /// Whether the inbox has capacity for more messages of shared subscriptions. If not, `capacity_freed` is notified once it has. A stalled inbox, whose client takes no messages, has none.
     pub(crate) fn has_lease_capacity(&self, capacity_freed: &Arc<Notify>) -> bool {
         let mut state = self.0.lock();
         let has_capacity = !state.is_stalled && state.leased_bytes < WAITING_DELIVERY_BYTES_MAX;
@@ -303,9 +306,9 @@ impl Inbox {
         Some(leased)
     }
 
-    /// Discards all entries and leases, and keeps no new ones until the session takes messages again.
+    /// Frees the buffered messages of a client that has stopped taking any. The inbox buffers no new ones until it resumes. Leased messages of shared subscriptions return to their queues.
     ///
-    /// `unsent` is the partition and offset of the rest of an entry that the session has taken. It will read that from the log.
+    /// `unsent` is the partition and the offset at which the session has stopped in the records that it was delivering. It will read the log from there.
     pub(crate) fn stall(&self, unsent: Option<(PartitionId, i64)>) {
         let mut state = self.0.lock();
         state.discard_entries();
@@ -339,11 +342,12 @@ impl Inbox {
         std::mem::take(&mut self.0.lock().truncations)
     }
 
-    /// Moves the cursor of a truncated partition back to `end`. Returns whether the cursor was beyond `end`.
+    /// Moves the session's cursor back to `end`, the offset at which the partition's log was truncated. Returns whether the cursor was beyond `end`.
     ///
-    /// `unsent` is the first unsent offset of the chunk that the session is delivering, and counts as the cursor then.
+    /// `unsent` is set if the session was in the middle of delivering records of this partition, and has dropped the rest. It is the offset of the first dropped one, and replaces the cursor.
     pub(crate) fn rewind(&self, partition: PartitionId, end: i64, unsent: Option<i64>) -> bool {
         let mut state = self.0.lock();
+        // The buffered records may be among those that the log has lost.
         if state.entries.iter().any(|entry| entry.chunk.partition == partition) {
             state.discard_entries();
         }
@@ -356,6 +360,7 @@ impl Inbox {
         let next_offset = unsent.unwrap_or(cursor.next_offset);
         if next_offset > end || unsent.is_some() {
             cursor.next_offset = next_offset.min(end);
+            // The session reads the log by itself until it has caught up with the node's fetcher.
             cursor.is_behind = true;
         }
         next_offset > end
@@ -380,18 +385,21 @@ impl Inbox {
         behind.nth(rotation % behind.clone().count().max(1))
     }
 
-    /// Updates `offsets` to the first offset of each partition that the session has not consumed. The caller has filled it with the positions of the fetchers before.
+    /// Turns `offsets` into the first offset of each partition that the session has not consumed. On entry, it has the positions of the node's fetchers.
     pub(crate) fn apply_cursors(&self, offsets: &mut BTreeMap<PartitionId, i64>) {
         let state = self.0.lock();
         for cursor in &state.cursors {
             match offsets.get_mut(&cursor.partition) {
+                // A session that is not behind has had all its messages up to the fetcher's position.
                 Some(position) if !cursor.is_behind => {
                     *position = cursor.next_offset.max(*position);
                 }
+                // This cursor is only a placeholder, and has never moved.
                 None if !cursor.is_behind && cursor.next_offset == 0 => {}
                 _ => drop(offsets.insert(cursor.partition, cursor.next_offset)),
             }
         }
+        // Buffered messages are not consumed yet.
         for entry in &state.entries {
             let start = entry.resume_offset();
             offsets

@@ -112,17 +112,17 @@ impl Inspect for SessionInspector {
             let mut shares = Vec::new();
             self.0.drivers.for_each_machine(|shard: &SessionShard| {
                 let matching_statuses = shard.sessions().filter_map(|view| {
-                    let standing = delivery_status(view, &name, location)?;
+                    let status = delivery_status(view, &name, location)?;
                     if self.0.guard.permits_mqtt_topic(
                         view.owner(),
                         Action::Read,
                         (&name, &location.topic),
                     ) {
-                        return Some(standing);
+                        return Some(status);
                     }
 
                     Some(DeliveryStatus::new(
-                        standing.reader,
+                        status.reader,
                         DeliveryState::Skipped,
                         "its user may not read this name",
                     ))
@@ -281,9 +281,9 @@ impl Inspect for SessionInspector {
 }
 
 impl SessionInspector {
-    /// Describes the queue of a shared subscription in each partition that its filter can match.
+    /// Describes where the undelivered messages of the shared subscription `name` are, for the backlog views. It has one queue in each partition that its filter can match. `generation` identifies those queues.
     fn pending_for_share(&self, name: &str, generation: &Generation) -> Vec<ReaderProgress> {
-        let reached = mapping::mapped_partitions(self.0.node(), |prefix| {
+        let matching_partitions = mapping::mapped_partitions(self.0.node(), |prefix| {
             names::overlaps_prefix(filter_of(name), prefix)
         });
         let pending = |mapped: mapping::MappedPartition| ReaderProgress {
@@ -292,11 +292,11 @@ impl SessionInspector {
             progress: Progress::Queue(share_queue_name(generation, mapped.id).to_string()),
             filter_terms: vec![filter_of(name).to_owned()],
         };
-        reached.into_iter().map(pending).collect()
+        matching_partitions.into_iter().map(pending).collect()
     }
 }
 
-/// Counts the backlog of a shared subscription, until `deadline` at the latest. It has no index, so this reads the log.
+/// Fills in the backlog of a shared subscription: its waiting and in-flight messages, and the oldest timestamp. It counts by reading the log, until `deadline` at the latest.
 async fn count_share_backlog(
     inspector: &Inspector,
     pending: ReaderProgress,
@@ -371,8 +371,9 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
         unsent.chain(view.sent().map(|(partition, offset)| (partition, offset, None)))
     {
         let Some(topic) = image.topic_by_id(partition.topic_id()) else { continue };
-        let ReaderBacklog { backlog, first_unsettled_offsets: heads, .. } =
+        let ReaderBacklog { backlog, first_unsettled_offsets: first_offsets, .. } =
             readers.entry(partition).or_insert_with(|| session_reader(view, &topic.name));
+        // A second subscription in the partition may match the same messages, so the sum is only an estimate.
         backlog.estimated |=
             waiting.is_some_and(|waiting| waiting.is_estimate || backlog.waiting > Some(0));
         match waiting {
@@ -383,15 +384,15 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
             }
             None => backlog.in_flight = backlog.in_flight.map(|sum| sum + 1),
         }
-        *heads = vec![(
+        *first_offsets = vec![(
             partition,
-            heads.first().map_or(first_offset, |&(_, head)| head.min(first_offset)),
+            first_offsets.first().map_or(first_offset, |&(_, head)| head.min(first_offset)),
         )];
     }
     readers.into_values()
 }
 
-/// The delivery state of one message for a session, with the reason. `None` if no unshared subscription matches `name`.
+/// Explains to an operator whether a session has received the message with the MQTT topic `name`. `None` if no unshared subscription matches it. A location without an offset stands for a message that is not published yet.
 fn delivery_status(
     view: SessionView<'_>,
     name: &str,

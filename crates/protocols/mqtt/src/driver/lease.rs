@@ -130,9 +130,11 @@ impl Drop for Lease {
         self.leases.close(self.key, self.disposition);
         let was_idle = self.credit.record_activity().has_passed();
         if was_idle {
+            // The flag makes all nodes offer the messages again that they have suspended while this member was idle.
             self.credit.has_returning_member.store(true, Ordering::Release);
         }
         let previous_count = self.credit.leased_count.fetch_sub(1, Ordering::AcqRel);
+        // The member had no credit left, so wake the tasks that wait for some.
         if previous_count >= self.credit.window {
             self.credit.freed.notify_waiters();
         }

@@ -16,7 +16,7 @@ pub(crate) struct MappedPartition {
     pub mapping: MqttMappingRule,
 }
 
-/// The partitions of all mappings whose prefix `accepts_prefix` accepts, sorted.
+/// The partitions of the topics that store MQTT messages, sorted. A mapping assigns a prefix of MQTT topics to such a topic, and `accepts_prefix` selects the mappings.
 pub(crate) fn mapped_partitions(
     node: &Node,
     accepts_prefix: impl Fn(&str) -> bool,

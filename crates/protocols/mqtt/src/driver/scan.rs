@@ -38,7 +38,7 @@ enum ScanAction {
     Nothing,
 }
 
-/// Scans a partition for the shards of this node, until it is no longer mapped.
+/// Reads a partition, and passes its records to the session shards that this node leads, which store retained messages and index the matches of filters. Ends when no MQTT topic prefix is mapped to the partition any more.
 pub(crate) async fn run(shard_client: Arc<ShardClient>, partition: PartitionId) {
     let mut scan_requests = shard_client.scan_requested.subscribe();
     while let Some(mapped) = mapping::find(shard_client.node(), partition) {
@@ -56,13 +56,16 @@ pub(crate) async fn run(shard_client: Arc<ShardClient>, partition: PartitionId) 
     }
 }
 
-/// Decides what the scan of a partition has to do next for this node's shards: handle a truncation, find a start offset, or read. It also updates the leader epochs of their offsets.
+/// Decides what to do next to feed a partition's records to this node's session shards. Each shard needs a check for a log truncation, a start offset, or a read. The most urgent need wins, and among reads the lowest offset.
+///
+/// It also moves each shard to the latest leader epoch in which its offsets are still valid.
 fn next_action(
     shard_client: &ShardClient,
     MappedPartition { id, mapping }: &MappedPartition,
 ) -> ScanAction {
     let mut need = ScanAction::Nothing;
     shard_client.local_shards.update_all(|shard, _, _| {
+        // An earlier release stored offsets without their leader epoch.
         if shard.epoch(*id).is_none()
             && shard.next_scan_offset(*id).is_some()
             && let Some(epoch) = mapping::legacy_offset_epoch(shard_client.node(), *id)
@@ -164,6 +167,7 @@ fn apply_to_shards(
     let topic = &*mapped.mapping.topic;
     let id = mapped.id;
     let mut not_retained_count = 0;
+    // `is_early` says that retention has deleted the records at `from`.
     if response.is_early && from > 0 {
         Dropped::Overtaken.count();
         tracing::warn!(
@@ -185,6 +189,7 @@ fn apply_to_shards(
         {
             return;
         }
+        // The log now ends before `from`, so move the shard's scan back.
         if response.offset < from && shard.next_scan_offset(id).is_some() {
             shard.start_scan(id, response.offset, changes);
         }
@@ -212,7 +217,7 @@ fn apply_to_shards(
     }
 }
 
-/// Converts a stored record for the shards: its MQTT topic name, and its message if it has the retain flag.
+/// Converts a stored record for the session shards: its offset and its MQTT topic. A record with the retain flag also gets its message, and the index of the shard that retains it.
 fn scanned_record<'a>(
     shard_client: &ShardClient,
     MappedPartition { id, mapping }: &'a MappedPartition,
@@ -224,7 +229,7 @@ fn scanned_record<'a>(
     let shard = record::is_retained(&record).then(|| shard_client.shard_of(&name).ok()).flatten();
     let retained = shard.map(|shard| {
         let message = record::message_of(&name, &record, &stored.record);
-        // If a mapping with a longer prefix now sends this name to another topic, this old record must not replace the messages there.
+        // The MQTT topic may be mapped to another Kafka topic by now. Timestamp 0 keeps this old record from replacing a retained message from there.
         let is_current_mapping =
             shard_client.node().config().mqtt.rule_for(&name).topic == mapping.topic;
         let timestamp = if is_current_mapping { timestamp } else { 0 };

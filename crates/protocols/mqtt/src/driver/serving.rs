@@ -70,7 +70,7 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<SharedSubscriptions>
 }
 
 impl ShardClient {
-    /// Whether a shard has offsets of a leader epoch that a log truncation may have cut short, so that it is about to rewind them.
+    /// Whether a session shard has offsets in a partition whose log may have been truncated. That is so if the partition has a newer leader epoch, and the shard's epoch is not known to be still valid. The shard is then about to move those offsets back.
     fn is_rewinding(&self, shard_index: i32) -> bool {
         let image = self.node().image();
         let mut is_rewinding = false;
@@ -98,6 +98,7 @@ impl ShardClient {
             Kind::Unavailable.ensure(is_alive, "the cluster has not admitted the client's node")?;
         }
 
+        // The replies to these requests depend on log offsets, which are wrong until the shard has handled a truncation.
         let needs_offsets = matches!(
             request.without_epochs(),
             Request::Claim(..) | Request::Join(..) | Request::Starts(_) | Request::Retained { .. }
@@ -110,7 +111,7 @@ impl ShardClient {
 
         match reply {
             Reply::Later => {
-                // A new shard waits for its first look at the partitions.
+                // Wake the scan of the partitions, because a new shard is not ready before that has run.
                 self.scan_requested.send_replace(());
                 Err(unavailable("the coordinator of the session is not ready"))
             }
@@ -118,7 +119,7 @@ impl ShardClient {
         }
     }
 
-    /// Retries a request for retained messages until the shard has scanned up to the offsets in the request's `barrier`.
+    /// Retries a request for retained messages until the shard has read each partition up to the offset in the request's `barrier`. Until then, the shard replies `Behind`.
     async fn call_after_barrier(&self, shard_index: i32, mut request: Request) -> Reply {
         let started_at = self.router.now();
         let mut scan_advanced = self.scan_advanced.subscribe();
@@ -128,7 +129,7 @@ impl ShardClient {
                 reply => return reply,
             }
             timeout(METADATA_PROPAGATION_TIME / 10, scan_advanced.changed()).await;
-            // This node will never scan a partition that its topic mappings do not map.
+            // Stop waiting for partitions that are still not mapped to MQTT topics on this node. The shard will never read them.
             if let Request::Retained { barrier, .. } = &mut request
                 && self.router.now() > started_at + METADATA_PROPAGATION_TIME
             {
@@ -165,6 +166,7 @@ impl ShardClient {
                 Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),
                 _ if time_left.is_zero() => return Ok(Response::default()),
                 Some(_) => drop(timeout(time_left, subscription.wait(&partitions)).await),
+                // The queue is still being opened.
                 None => sleep(QUEUE_OPEN_PAUSE).await,
             }
             tokio::task::coop::consume_budget().await;

@@ -21,7 +21,7 @@ use crate::limits::{CONCURRENT_JOBS_MAX, MAINTENANCE_PERIOD};
 use crate::machine::{Request, SessionTask, Work};
 use crate::metrics::Dropped;
 
-/// Runs the periodic maintenance and the jobs of this node's shards, until the broker stops.
+/// Drives the session shards that this node leads, until the broker stops. It runs their periodic maintenance, and concurrently their jobs: work outside the shard, such as publishing a will.
 pub(crate) async fn run(shard_client: Arc<ShardClient>) {
     let sessions = &shard_client.local_shards;
     let maintaining = async {
@@ -105,7 +105,7 @@ async fn maintain_shards(shard_client: &Arc<ShardClient>) {
     }
 }
 
-/// Runs a shard's job once the record that caused it is committed, retries it after transient errors, and reports its completion to the shard.
+/// Runs work that a session shard has requested, such as publishing a will, once the record that caused it is committed. It retries after transient errors, and then reports the outcome to the shard.
 async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
     let sessions = &shard_client.local_shards;
     let has_failed = loop {

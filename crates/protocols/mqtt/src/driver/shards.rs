@@ -111,10 +111,10 @@ impl LocalShards {
         self.jobs.lock().await.recv().await.map(|due| Job { due })
     }
 
-    /// Waits until the record that caused a job is committed. Returns false if this node has lost the shard's leadership meanwhile.
+    /// Waits until the shard's record that caused `job` (work such as publishing a will) is committed. Returns false if this node has lost the shard's leadership meanwhile.
     pub async fn wait_until_committed(&self, job: &Job) -> bool {
         let Some(shard) = self.shard_of(job) else { return false };
-        // The records stay in the log while too few replicas have them.
+        // Keep waiting after a failure. The record stays in the log while too few replicas have it, and may still be committed.
         while wait_for_acks(shard.partition(), job.due.after_offset, job.due.epoch).await.is_err()
             || self.node.is_cut_off_from_quorum()
         {
@@ -158,7 +158,7 @@ impl LocalShards {
         change: impl FnOnce(&mut SessionShard, ShardContext, &mut Changes),
     ) -> bool {
         let mut has_changed = false;
-        // After a refused append, the whole shard would have to be replayed.
+        // Change nothing if the append would be rejected. The state in memory would be ahead of the log, and the whole shard would have to be replayed.
         if !shard.partition().is_under_min_isr() && !self.node.is_cut_off_from_quorum() {
             self.coordinator.update_machine(shard, |machine, _, now| {
                 let shard_index = shard.partition().id().index;
@@ -171,6 +171,7 @@ impl LocalShards {
         has_changed
     }
 
+    /// One shard's equal part of the cluster's limits on sessions and retained bytes.
     fn limits(&self) -> Limits {
         let config = self.node.config();
         let image = self.node.image();
@@ -246,12 +247,13 @@ impl Machine for SessionShard {
         token: RequestToken,
         (request, limits): Self::Request,
     ) -> Step<Self> {
-        // Retained messages follow from committed records of other partitions, so a subscriber need not wait for their copies to be
-        // committed. `Request::wait_for_scan` has no filter, and has to wait: retention deletes those records once it has the reply.
-        let barrier = !matches!(&request, Request::Retained { filter, .. } if !filter.is_empty());
+        // A read of retained messages need not wait for the commit, because they are copies of records that are committed in other partitions.
+        //
+        // The exception is an empty filter, which `Request::wait_for_scan` sends. Retention deletes the original records after that reply, so the copies must be committed.
+        let must_await_commit = !matches!(&request, Request::Retained { filter, .. } if !filter.is_empty());
         let mut changes = Changes::default();
         let reply = self.handle(request, now.0, limits, &mut changes);
-        Step { awaits_earlier_appends: barrier, ..to_step(changes, vec![(token, reply)]) }
+        Step { awaits_earlier_appends: must_await_commit, ..to_step(changes, vec![(token, reply)]) }
     }
 
     fn deadline(&self) -> Option<Duration> {

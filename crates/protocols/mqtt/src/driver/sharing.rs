@@ -96,7 +96,9 @@ impl SharedSubscriptions {
         SharedSubscriptions { shard_client, by_generation: Mutex::default() }
     }
 
-    /// Adds a member to the shared subscription `name`. The first member on this node starts the leasing.
+    /// Adds a member to the shared subscription `name`. The first member on this node starts the task that leases messages from the subscription's queues.
+    ///
+    /// `generation` identifies the present incarnation of the subscription, which lasts from its first member to its last.
     pub(crate) fn join(
         &self,
         name: &Arc<str>,
@@ -168,7 +170,7 @@ impl SharedSubscriptions {
         };
 
         let Members { list: members, .. } = &*share.members.lock();
-        // A member that has just lost its permission counts as offline, because it may get the permission back.
+        // Leave out a member that has just lost its permission. The caller then treats it as offline and keeps its messages, because an operator may only be replacing an ACL.
         let has_stable_permission = |member: &&Member| {
             member.check_permission(&self.shard_client, &share.filter, topic)
                 || member
@@ -199,7 +201,9 @@ impl SharedSubscriptions {
 }
 
 impl Member {
-    /// Whether an ACL allows the member's subscription in `topic`. It also starts or ends the grace period for that topic.
+    /// Whether an ACL allows the member's subscription in the Kafka topic `topic`.
+    ///
+    /// Losing the permission starts a grace period, during which messages are kept for the member so that an operator can replace the ACL. Regaining it ends that period.
     fn check_permission(&self, shard_client: &ShardClient, filter: &str, topic: &str) -> bool {
         let is_authorized = self.may_read(shard_client, filter, topic);
         let mut graces = self.grace_periods.lock();
@@ -307,9 +311,11 @@ impl SharedSubscription {
         }
     }
 
-    /// Makes all nodes release their suspended messages if a member has joined or returned. New ACLs count only here, because each node
-    /// notices them itself.
+    /// Signals that suspended messages, which no member could receive, may have a consumer now. Raising `change_count` makes this node offer them again.
+    ///
+    /// A member that has joined or resumed is announced to all nodes. New ACLs are not, because each node notices them itself.
     fn announce_changes(&self, shard_client: &Arc<ShardClient>, has_new_acls: bool) {
+        // Without authentication, no ACL hides a message from a member, so there is nothing to announce.
         let has_returning_member = self.has_returning_member.swap(false, Ordering::AcqRel)
             && !shard_client.guard.is_open();
         let has_changed = has_returning_member || has_new_acls;
@@ -337,6 +343,7 @@ impl SharedSubscription {
             while let Some(credit) = self.wait_for_credit(&shard_client, queue.partition).await {
                 suspended.release_if_changed(self.change_count.load(Ordering::Acquire));
                 suspended.release_if_member_left(&shard_client).await;
+                // While leased messages are undeliverable, double the lease size to get past them quickly.
                 let count = credit.max(UNDELIVERED_LEASE_MAX.min(2 * undelivered_count));
                 match self
                     .lease_and_dispatch(
@@ -386,7 +393,7 @@ impl SharedSubscription {
         tokio::join!(leasing, settling);
     }
 
-    /// Waits until a member of the shared subscription has credit and permission. Returns the total credit of all such members, or `None` once there is no member.
+    /// Waits until a member of the shared subscription may read `partition` and has credit, which is capacity for more unacknowledged messages. Returns the total credit of all such members, or `None` once there is no member.
     async fn wait_for_credit(
         &self,
         shard_client: &ShardClient,

@@ -32,7 +32,7 @@ pub(super) struct DueWill<'a> {
 }
 
 impl ShardClient {
-    /// Publishes a will, if its user may still write the will's MQTT topic.
+    /// Publishes a will, if its user may still write the will's MQTT topic. `job` is the session shard's request for this, which identifies the shard's leader epoch.
     pub(super) async fn publish_will(&self, job: &Job, due_will: DueWill<'_>) -> Result<()> {
         let DueWill { client_id, will, peer, .. } = due_will;
         let config = self.node().config();
@@ -49,18 +49,20 @@ impl ShardClient {
             .lifetime_seconds
             .map(|seconds| self.message_timestamp_ms() + 1_000 * i64::from(seconds));
         let message = Message { expires_ms, ..will.message.clone() };
-        let packed_batches =
+        let record_batches =
             self.pack(&message, client_id, (&peer.principal, peer.address)).await?;
 
-        // The first batch is for MQTT's topic, and the others have copies for AMQP's queues.
-        for (index, packed) in packed_batches.iter().enumerate() {
+        // The first batch is for MQTT's topic, and the others have copies for AMQP's queues. Copies and delayed wills are appended unconditionally.
+        for (index, packed) in record_batches.iter().enumerate() {
             if index > 0 || record::has_first_header(&packed.batch, DELIVER_AT) {
                 self.ignore_if_queue_deleted(packed, self.append_packed(packed).await)?;
-            } else if !self
-                .append_will(job, &due_will, packed, record::key_of(mapping, mqtt_topic))
-                .await?
-            {
-                break;
+            } else {
+                let key = record::key_of(mapping, mqtt_topic);
+                let is_appended = self.append_will(job, &due_will, packed, key).await?;
+                if !is_appended {
+                    // A later connection has superseded the will, so its copies are dropped too.
+                    break;
+                }
             }
         }
         Ok(())

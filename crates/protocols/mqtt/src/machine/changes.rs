@@ -69,7 +69,7 @@ pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     postcard::from_bytes(value.strip_prefix(&[VERSION])?).ok()
 }
 
-/// Decodes a value and its trailer, which holds the fields that later releases have added. Release 4a70d7a writes no trailer, and ignores one.
+/// Decodes a stored value `T`, and the trailer `U` that follows it. The trailer holds the fields that later releases have added, and is the default if it is missing.
 pub(super) fn decode_with_trailer<T: DeserializeOwned, U: DeserializeOwned + Default>(
     value: &[u8],
 ) -> Option<(T, U)> {

@@ -53,7 +53,9 @@ impl RetainedDeletions {
         }
     }
 
-    /// Whether a later deletion in another partition supersedes the retained message `incoming`. If not, and `incoming` is a deletion itself, it is recorded.
+    /// Returns true if `incoming` is outdated, because the retained message of its MQTT topic was deleted later through another partition. Partitions are read independently, so an older message can arrive after that deletion.
+    ///
+    /// Otherwise, if `incoming` is a deletion (an empty payload), this remembers and stores it. Only the latest `DELETIONS_MAX` are kept.
     pub(super) fn supersedes_or_record(
         &mut self,
         incoming: &RetainedMessage,

@@ -1,6 +1,6 @@
 //! Indexes where the topic filters of persistent sessions have matched, so that a client that was offline for a day reads little.
 //!
-//! Invariant: a filter's spans may cover too much, but they leave out no match in `from..scanned`. A checkpoint stores
+//! Invariant: a filter's spans may cover too much, but they leave out no match from `from` to the end of the scan. A checkpoint stores
 //! all changed filters before the scanned offsets, and a new leader scans again from those.
 
 use std::cell::RefCell;
@@ -51,10 +51,10 @@ pub struct Backlog {
     pub partition: PartitionId,
     /// No cursor is below it.
     pub first: i64,
-    /// Below `scanned`, only these offsets can have a message with QoS 1 or 2. They are sorted by their start.
+    /// Below `indexed_end`, only these offsets can have a message with QoS 1 or 2. They are sorted by their start.
     pub spans: Vec<Range<i64>>,
     /// Nothing is known from here on.
-    pub scanned: i64,
+    #[deprecated = "RN:pub:682420:scanned:indexed_end"] pub scanned: i64,
 }
 
 /// What waits for one subscription in one partition.
@@ -72,7 +72,7 @@ pub struct PendingMessages {
 
 #[derive(Debug, Default)]
 pub(super) struct FilterIndex {
-    scanned: ScanState,
+    #[deprecated = "RN:own:9140480:scanned:scan_state"] scanned: ScanState,
     /// Matching changes a filter's spans, and never the shape of the trie.
     filters: FilterTrie<RefCell<IndexedFilter>>,
     changed: BTreeSet<Arc<str>>,
@@ -146,6 +146,7 @@ impl IndexedFilter {
 impl Matches {
     /// Records that a filter has matched at `offset`, by extending the last offset range (span) or starting a new one. Beyond `SPANS_MAX`, it merges the oldest two spans.
     fn add(&mut self, offset: i64) {
+        // A record that is scanned again must not be counted twice.
         let is_new = self.spans.last().is_none_or(|span| offset >= span.end);
         match self.spans.last_mut() {
             Some(last) if offset >= last.end + GAP_MIN => self.spans.push(offset..offset + 1),
@@ -172,8 +173,9 @@ impl FilterIndex {
         self.record_checkpointed_ends();
     }
 
-    /// Replaces the index entry of a filter by its record in the log, or removes it for a tombstone. A span without a stored count gets
-    /// the count 1.
+    /// Applies a record of the state log to the index of the offset ranges (spans) in which each topic filter has matched. It replaces the filter's entry, or removes it for a tombstone.
+    ///
+    /// The number of matches in each span is stored after the spans. Older records lack it, and count one match per span.
     pub(super) fn replay_filter(&mut self, filter: &str, value: Option<&[u8]>) {
         type Stored = (Vec<(PartitionId, Matches)>, Vec<Vec<u64>>);
         let tracked = value.and_then(decode_with_trailer).map(|(mut matches, counts): Stored| {
@@ -190,6 +192,7 @@ impl FilterIndex {
             })
         });
 
+        // List the filter in `changed`, so that `finish_replay` checks whether a session still uses it.
         match &tracked {
             Some(indexed) => self.changed.insert(indexed.borrow().filter.clone()),
             None => self.changed.remove(filter),
@@ -197,7 +200,9 @@ impl FilterIndex {
         self.filters.update(filter, |value| *value = tracked);
     }
 
-    /// Ends the replay, once all sessions are tracked. Filters without a session remain to be deleted.
+    /// Ends the replay of the state log, once the subscriptions of all sessions are counted. It removes the filters that no session uses.
+    ///
+    /// `changed` keeps the filters that the next checkpoint has to write: the removed ones, and those that differ from their stored record.
     pub(super) fn finish_replay(&mut self) {
         self.changed.retain(|filter| {
             self.filters.update(filter, |value| {
@@ -207,7 +212,7 @@ impl FilterIndex {
         });
     }
 
-    /// Counts one more subscription with this filter. A new filter is indexed from the present end of each scan.
+    /// Counts one more subscription with this topic filter. The index records the offsets at which each filter matches. For a new filter, it does so from the offset up to which each partition has been read.
     pub(super) fn track(&mut self, filter: &str) {
         self.filters.update(filter, |value| {
             let tracked = value.get_or_insert_with(|| {
@@ -243,7 +248,7 @@ impl FilterIndex {
         });
     }
 
-    /// Removes the offset ranges of a filter that lie before `cursors`, if only one subscription uses the filter.
+    /// Forgets the offset ranges (spans) in which a topic filter has matched before a session's `cursors`. It does nothing if the filter has other subscriptions, which may still need them.
     pub(super) fn prune(&mut self, filter: &str, cursors: &PartitionOffsets) {
         self.filters.update(filter, |value| {
             let Some(indexed) = value
@@ -258,6 +263,7 @@ impl FilterIndex {
                 let consumed_spans =
                     matches.spans.iter().take_while(|span| span.end <= cursor).count();
                 matches.counts.drain(..consumed_spans);
+                // The index knows nothing about matches below `from`.
                 matches.from = matches
                     .spans
                     .drain(..consumed_spans)
@@ -267,7 +273,7 @@ impl FilterIndex {
         });
     }
 
-    /// For each scanned partition, the offset ranges after `cursors` in which these subscriptions can have messages.
+    /// For each partition that the shard has read, the offset ranges (spans) after a session's `cursors` in which these subscriptions can have messages. A returning client reads only those.
     pub(super) fn backlog<'a>(
         &self,
         subscriptions: impl Iterator<Item = &'a Subscription>,
@@ -285,7 +291,7 @@ impl FilterIndex {
         self.scanned.offsets.iter().map(of_partition).collect()
     }
 
-    /// The offset ranges of a partition after `cursors` in which a subscription can have messages.
+    /// The offset ranges of a partition in which a subscription can have undelivered messages. They begin no earlier than the session's cursor, the subscription's start (`since`), and the first offset that the shard has read.
     pub(super) fn spans(
         &self,
         subscription: &Subscription,
@@ -301,13 +307,16 @@ impl FilterIndex {
 
         let tracked = tracked.borrow();
         let matches = tracked.matches.iter().filter(|(id, _)| *id == partition);
+        // The index has no data for this filter below `from`, so any offset there can be a match.
         let spans = matches.flat_map(|(_, matches)| {
             std::iter::once(0..matches.from).chain(matches.spans.iter().cloned())
         });
         spans.map(|span| span.start.max(start)..span.end).filter(|span| !span.is_empty()).collect()
     }
 
-    /// Counts the messages that match a subscription at or after its cursors, for each partition that has some.
+    /// Counts the undelivered messages of a subscription, for each partition that has some. It uses the offset ranges (spans) in which the filter has matched, each with its number of matches.
+    ///
+    /// The count is an estimate if the session's cursor is inside a span that also has other records.
     pub(super) fn pending_messages(
         &self,
         subscription: &Subscription,
@@ -343,7 +352,7 @@ impl FilterIndex {
         self.scanned.prefixes.get(&partition).map(|prefix| &**prefix)
     }
 
-    /// Whether a partition was scanned under another prefix than `prefix`. `None` means that it is no longer mapped.
+    /// Whether the MQTT topic prefix that is mapped to a partition has changed since the shard read it. `prefix` is the present one, or `None` if the partition is no longer mapped.
     pub(super) fn has_prefix_changed(
         &self,
         partition: PartitionId,
@@ -382,7 +391,7 @@ impl FilterIndex {
     }
 
     /// For each partition, where its scan began and where it goes on.
-    pub(super) fn scanned(&self) -> &BTreeMap<PartitionId, Range<i64>> {
+    #[deprecated = "RN:own:1407099:scanned:scanned_ranges"] pub(super) fn scanned(&self) -> &BTreeMap<PartitionId, Range<i64>> {
         &self.scanned.offsets
     }
 
@@ -398,8 +407,7 @@ impl FilterIndex {
         }
     }
 
-    /// Sets the prefix of a partition. A new prefix changes the MQTT topics of its records, so nothing that was scanned before is
-    /// delivered.
+    /// Sets the MQTT topic prefix that is mapped to a partition. A record's MQTT topic is that prefix and its key, so a new prefix renames all earlier records. They are then no longer delivered: the indexed range restarts at its end.
     pub(super) fn set_prefix(&mut self, partition: PartitionId, prefix: &Arc<str>) {
         let ScanState { offsets, prefixes, .. } = &mut self.scanned;
         let Some(offsets) = offsets.get_mut(&partition) else { return };
@@ -410,8 +418,9 @@ impl FilterIndex {
         }
     }
 
-    /// Forgets the partitions that are not in `mapped`, and updates the prefixes of the others. Once all of those are being scanned, it
-    /// records the mappings and the time.
+    /// Updates the index to the present topic mappings. `mapped` has the MQTT topic prefix of each mapped partition, and `prefixes` that of each Kafka topic. Other partitions are forgotten.
+    ///
+    /// Once every mapped partition has a scan position, this records the mappings and the time. They decide where the scan of a later partition begins.
     pub(super) fn update_mappings(
         &mut self,
         mapped: &BTreeMap<PartitionId, Arc<str>>,
@@ -445,7 +454,7 @@ impl FilterIndex {
         self.is_scan_dirty = true;
     }
 
-    /// Adds the matches of `records` to the filters' spans, and advances the scan of the partition to `end`.
+    /// Records in the index at which offsets each topic filter matches `records`. Then it moves the partition's scan position to the offset `end`.
     pub(super) fn index_records(
         &mut self,
         partition: PartitionId,
@@ -466,7 +475,7 @@ impl FilterIndex {
         self.is_scan_dirty = true;
     }
 
-    /// Stores the filters that have changed, and then the scanned offsets.
+    /// Writes the index to the state log: first the match ranges of each topic filter that has changed, then the offsets up to which the partitions were read. In that order, a new leader that resumes from those offsets misses no match.
     pub(super) fn checkpoint(&mut self, changes: &mut Changes) {
         for filter in std::mem::take(&mut self.changed) {
             self.filters.update(&filter, |value| match value.as_mut().map(RefCell::get_mut) {

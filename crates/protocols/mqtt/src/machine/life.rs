@@ -40,7 +40,7 @@ pub(super) struct SessionTable {
     /// What [`excess_subscription_bytes`] counts, by user.
     subscription_bytes: UsageByOwner,
     /// Connections whose sessions have ended with their user, until the next tick.
-    orphans: Vec<SessionHolder>,
+    #[deprecated = "RN:own:8994614:orphans:connections_to_evict"] orphans: Vec<SessionHolder>,
     /// How far the clock may be behind the true time. It extends the expiry of sessions that disconnect meanwhile.
     pub clock_uncertainty_seconds: u32,
     /// After a restore from a backup, replayed sessions expire as if their clients had disconnected at this time.
@@ -64,13 +64,14 @@ impl SessionTable {
         !self.with_running_task.is_empty()
     }
 
-    /// Replaces a session by its record in the log, or removes it for a tombstone.
+    /// Applies a record of the state log: replaces the session of `client_id`, or removes it for a tombstone. The leader epochs of its offsets are stored after the session, in a trailer.
     pub(super) fn replay(&mut self, client_id: &str, value: Option<&[u8]>) {
         self.take(client_id);
         if let Some((mut session, epochs)) = value.and_then(decode_with_trailer::<Box<Session>, _>)
         {
             session.progress.epochs = epochs;
             let client_id = Arc::<str>::from(client_id);
+            // After a restore from a backup, the session's expiry counts from the restore, because its client could not reconnect before.
             if let Some(now_ms) = self.restored_ms
                 && session.expires_at_ms().is_some()
             {
@@ -81,14 +82,15 @@ impl SessionTable {
         }
     }
 
-    /// Applies a record that has only the progress of a session.
+    /// Applies a record of the state log that has only a session's delivery progress, with the number of its save and the leader epochs of its offsets.
     pub(super) fn replay_progress(&mut self, client_id: &str, value: Option<&[u8]>) {
         if let Some(session) = self.sessions.get_mut(client_id) {
             session.has_progress_record = value.is_some();
-            if let Some(((saves, progress), epochs)) = value.and_then(decode_with_trailer) {
+            if let Some(((save_number, progress), epochs)) = value.and_then(decode_with_trailer) {
                 let progress = Progress { epochs, ..progress };
-                session.saves = saves;
+                session.saves = save_number;
                 session.progress = progress;
+                // A session is stale if its connection vanished without saving. This record is a newer save.
                 session.is_stale = false;
             }
         }
@@ -211,7 +213,7 @@ impl SessionTable {
         self.claim_reply(client_id)
     }
 
-    /// The reply to a successful claim. It has the session's state, unless this connection has created the session (`birth` is the token of the creating connection).
+    /// The reply to a connection that has acquired the session of `client_id`. For a resumed session, it has the stored state, and the offset ranges in which messages wait. For a session that this connection has created, it is empty.
     fn claim_reply(&mut self, client_id: &str) -> Reply {
         let resumed = self
             .sessions
@@ -294,7 +296,7 @@ impl SessionTable {
         Reply::Done
     }
 
-    /// Whether the user's memory limit allows a session to replace its subscriptions by `new_subscriptions`.
+    /// Whether the user's memory limit allows a session to replace its subscriptions by `new_subscriptions`. `None` leaves them unchanged. Only the bytes beyond each session's free amount count.
     fn fits_memory_limit(
         &self,
         session: &Session,
@@ -334,6 +336,7 @@ impl SessionTable {
         changes: &mut Changes,
     ) -> Vec<SessionHolder> {
         self.end_sessions_of_deleted_users(now_ms, changes);
+        // A restore from a backup has postponed the expiry of these sessions. An empty update stores that.
         let restored =
             std::iter::from_fn(|| self.restored_unsaved.pop_first()).take(CHANGES_PER_TICK_MAX);
         for client_id in Vec::from_iter(restored) {
@@ -366,7 +369,7 @@ impl SessionTable {
             .collect()
     }
 
-    /// Ends the sessions of deleted users. It discards their wills, and those of users whose logins were revoked.
+    /// Ends the sessions of deleted users, and queues their connections for eviction. It discards their wills, and the wills of users whose credentials were revoked.
     fn end_sessions_of_deleted_users(&mut self, now_ms: i64, changes: &mut Changes) {
         self.owners.check_policy(changes);
         for principal in std::mem::take(&mut self.owners.logged_out) {
@@ -394,6 +397,7 @@ impl SessionTable {
             });
         }
 
+        // Below the limit of one tick, all their sessions have ended, so the users can be forgotten.
         if clients.len() < CHANGES_PER_TICK_MAX {
             for principal in &deleted {
                 self.owners.forget(principal, changes);
@@ -401,9 +405,9 @@ impl SessionTable {
         }
     }
 
-    /// Removes a session's first task, if that is `task`, and starts the next one.
+    /// Removes a session's first task, if that is `task`, and starts the next one. A task is work that the cluster does for the session, such as publishing its will or appending its QoS 2 messages.
     ///
-    /// `has_failed` says that the task's batch will never be in its topic. The client then has to send those messages again.
+    /// `has_failed` says that the task has failed for good. For an append, this forgets the packet ids of its messages, so that the client's retransmissions are not taken for duplicates.
     pub(super) fn finish_task(
         &mut self,
         client_id: &str,
@@ -472,12 +476,16 @@ impl SessionTable {
         matching.take(count).map(|(client_id, session)| summary(client_id, session)).collect()
     }
 
-    /// Detaches the session's connection, if it has one, and queues its unconfirmed QoS 2 batches. Then it ends the session or publishes its will, if that is due.
+    /// Detaches the session's connection, if it has one, and starts the session's expiry interval. QoS 2 batches that may not have reached their topics (the outbox) become tasks that append them again.
+    ///
+    /// Then it ends the session or publishes its will, if that is due.
     fn detach(&mut self, session: &mut Session, now_ms: i64, how: Detach) {
         if session.holder.take().is_some() {
             session.connected_ms = Some(session.since_ms);
             session.since_ms = now_ms;
+            // A stale session may have sent more than its stored progress says.
             session.is_stale = session.is_stale || how == Detach::Abrupt;
+            // The clock may be behind the true time. Extend the expiry by that much, so that the session does not end early.
             if session.expiry_seconds > 0 {
                 session.expiry_seconds =
                     session.expiry_seconds.saturating_add(self.clock_uncertainty_seconds);
@@ -506,7 +514,7 @@ impl SessionTable {
             .map(|subscription| subscription.filter.clone())
             .collect();
         let old = std::mem::replace(&mut session.subscriptions, new);
-        // Track the new filters before untracking the old ones, so that a filter that stays keeps its spans.
+        // The index records where each filter has matched, and drops that with the filter's last subscription. So add the new filters before removing the old ones.
         let unchanged_count = old_filters
             .iter()
             .zip(session.indexed_subscriptions())
@@ -544,7 +552,7 @@ impl SessionTable {
         }
     }
 
-    /// Stores a session, starts its first task, and puts it back into the table. One that is over and has no task is deleted instead.
+    /// Writes a session to the state log, and puts it back into the table. It starts the session's first task, such as publishing its will, unless that is running. A session that is over and has no task is deleted instead.
     fn store(&mut self, client_id: Arc<str>, mut session: Box<Session>, changes: &mut Changes) {
         let is_gone = session.is_over && session.tasks.is_empty();
         if is_gone {
@@ -553,6 +561,7 @@ impl SessionTable {
             changes.put(SESSION, &client_id, &(&session, &session.progress.epochs));
         }
 
+        // The session's record includes its progress, so a separate progress record is outdated now.
         if std::mem::take(&mut session.has_progress_record) {
             changes.delete(PROGRESS, &client_id);
         }
@@ -608,7 +617,9 @@ fn excess_subscription_bytes(subscriptions: &[Subscription]) -> usize {
     bytes.saturating_sub(SMALL_SESSION_SUBSCRIPTIONS_MAX * (2 * ENTRY_BYTES + 8))
 }
 
-/// Queues a task that publishes the session's will, if it has one. The will is orphaned if its connection vanished without a last save.
+/// Queues a task that publishes the session's will, if it has one.
+///
+/// A stale session has lost its connection without a last save, as when its node dies. Its will is orphaned: it carries the time of that connection, so that it can yield to what a later connection has published.
 fn queue_will(session: &mut Session) {
     let Some(will) = session.will.take() else { return };
     let (peer, connected_ms) =

@@ -91,9 +91,9 @@ impl SessionOwners {
         }
     }
 
-    /// Stores the account of a user that is about to get a session, so that a later deletion of the user can be detected.
+    /// Stores the account (the user id and the password version) of a user that is about to get a session. Comparing it with the security policy later shows whether the user was deleted.
     ///
-    /// A user whose name was never deleted before (the default id) needs no record for a session that ends with its connection.
+    /// Two cases need no record. One is the default account, which a missing record stands for. The other is a session that ends with its connection, if the user's name was never deleted before (the default id).
     pub(super) fn register(&mut self, principal: &str, expiry_seconds: u32, changes: &mut Changes) {
         let Some(current) = self.current(principal) else { return };
         if expiry_seconds == 0 && current.id == UserId::default() {
@@ -112,6 +112,7 @@ impl SessionOwners {
             return;
         }
 
+        // A user without a stored record has the default account.
         let unstored = self.session_counts.keys().filter(|user| !self.stored.contains_key(*user));
         for principal in Vec::from_iter(self.stored.keys().chain(unstored).cloned()) {
             let Some(current) = self.current(&principal) else { continue };

@@ -26,6 +26,7 @@ impl Reservations {
         self.release(mqtt_topic);
         self.by_name.insert(mqtt_topic.into(), (bytes, now_ms + RESERVATION_MS));
         if allowance > 0 {
+            // A node may use the allowance for `ALLOWANCE_MS`. It stays reserved for twice as long, until the shard has read those messages.
             self.allowances.push_back((allowance, now_ms + 2 * ALLOWANCE_MS));
         }
         self.bytes += bytes + allowance;

@@ -63,7 +63,7 @@ pub enum Request {
     /// Lists the levels that follow a prefix in the names of retained messages.
     Branches(String),
     /// Asks whether there is capacity for a retained message.
-    Room {
+    #[deprecated = "RN:pub:5616241:Room:ReserveRetained"] Room {
         /// Its name.
         name: Box<str>,
         /// A partition of its topic.
@@ -72,18 +72,19 @@ pub enum Request {
         bytes: usize,
     },
     /// Counts sessions, shared subscriptions and retained messages.
-    Census,
+    #[deprecated = "RN:pub:2495273:Census:Stats"] Census,
     /// A claim, a save or a release, with [`Progress::epochs`], which the stored form leaves out.
-    Dated(Epochs, Box<Request>),
+    #[deprecated = "RN:pub:7271148:Dated:WithEpochs"] Dated(Epochs, Box<Request>),
     /// Asks for the members of a shared subscription.
     Members(Arc<str>),
 }
 
 impl Request {
-    /// Wraps a claim, a save or a release in [`Request::Dated`], which carries the leader epochs that the serialized progress omits. Other requests stay as they are.
+    /// Wraps a request that acquires, saves or releases a session in [`Request::WithEpochs`]. That carries the leader epochs of the session's offsets, which the serialized progress omits. Other requests stay as they are.
     #[must_use]
     pub fn with_epochs(self) -> Request {
         let epochs = match &self {
+            // A claim has no offsets. The wrapper asks the shard to put the epochs into its reply.
             Request::Claim(..) => Epochs::new(),
             Request::Save(_, save) | Request::Release(_, save, _) => {
                 save.progress.as_ref().map(|progress| progress.epochs.clone()).unwrap_or_default()
@@ -115,7 +116,7 @@ pub struct Claim {
     /// Its client.
     pub peer: Peer,
     /// Whether the broker authenticates clients, so that a session belongs to its principal.
-    pub is_guarded: bool,
+    #[deprecated = "RN:pub:2201754:is_guarded:has_authentication"] pub is_guarded: bool,
     /// Whether an earlier session ends.
     pub is_clean: bool,
     /// How long the session outlives the connection.
@@ -158,9 +159,9 @@ pub enum Reply {
     /// The session is the caller's. It is new unless this has its state.
     Claimed(Option<Box<Resumed>>),
     /// This connection has the session.
-    Held(SessionHolder),
+    #[deprecated = "RN:pub:5063724:Held:InUseBy"] Held(SessionHolder),
     /// The session belongs to another principal.
-    Foreign,
+    #[deprecated = "RN:pub:7762609:Foreign:OwnedByOtherUser"] Foreign,
     /// A limit is reached.
     Full,
     /// There is no such session or shared subscription, or the caller no longer holds it.
@@ -177,25 +178,26 @@ pub enum Reply {
     Page(Page),
     /// For [`Request::Branches`], with whether more follow.
     Branches(Vec<Branch>, bool),
-    /// For [`Request::Room`], unless the shard is full.
-    Room {
+    /// For [`Request::ReserveRetained`], unless the shard is full.
+    #[deprecated = "RN:pub:4772478:Room:Reserved"] Room {
         /// The asking node may retain so many further bytes without asking.
         allowance: usize,
     },
-    /// For [`Request::Census`].
-    Census(ShardStats),
-    /// For a [`Request::Dated`]: a claimed session that goes on, with [`Progress::epochs`].
-    Dated(Epochs, Box<Resumed>),
+    /// For [`Request::Stats`].
+    #[deprecated = "RN:pub:5444035:Census:Stats"] Census(ShardStats),
+    /// For a [`Request::WithEpochs`]: a claimed session that goes on, with [`Progress::epochs`].
+    #[deprecated = "RN:pub:744820:Dated:ClaimedWithEpochs"] Dated(Epochs, Box<Resumed>),
     /// For [`Request::Members`].
     Members(Vec<(u64, Option<MemberLogin>)>),
     /// From a node instead of a shard: its members of a shared subscription, and an entry for each MQTT topic that it was asked about.
     /// An entry is `None` if no member may read the topic. Otherwise it says whether a member that may read it takes messages.
-    Takers(Vec<u64>, Vec<Option<bool>>),
+    #[deprecated = "RN:pub:7378200:Takers:MemberReadiness"] Takers(Vec<u64>, Vec<Option<bool>>),
     /// A reply with retained messages, and the [`RetainedMessage::topic`] of each, which the stored form leaves out.
-    Sourced(Vec<Option<Arc<str>>>, Box<Reply>),
+    #[deprecated = "RN:pub:4110228:Sourced:WithSourceTopics"] Sourced(Vec<Option<Arc<str>>>, Box<Reply>),
 }
 
 impl Reply {
+    /// The retained messages in this reply, which is a page of them or one level of the topic tree.
     fn retained(&mut self) -> Vec<&mut RetainedMessage> {
         match self {
             Reply::Page(page) => page.found.iter_mut().collect(),
@@ -208,7 +210,7 @@ impl Reply {
         }
     }
 
-    /// Wraps a reply with retained messages in [`Reply::Sourced`], which carries the source topics that serde skips.
+    /// Wraps a reply with retained messages in [`Reply::WithSourceTopics`], which carries the source topics that serde skips.
     #[must_use]
     pub fn with_source_topics(mut self) -> Reply {
         let topics =
@@ -216,7 +218,7 @@ impl Reply {
         if topics.is_empty() { self } else { Reply::Sourced(topics, Box::new(self)) }
     }
 
-    /// Unwraps [`Reply::Dated`] and [`Reply::Sourced`], and puts their epochs and topics back into the fields that serde skips.
+    /// Restores the fields that serde skips, which travel in a wrapper around the reply: the leader epochs of a resumed session's offsets, or the Kafka topic of each retained message. Returns the reply without the wrapper.
     #[must_use]
     pub fn unwrap_envelope(self) -> Reply {
         match self {
@@ -241,7 +243,7 @@ impl Reply {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Resumed {
     /// The token of its first holder.
-    pub birth: u64,
+    #[deprecated = "RN:pub:5435533:birth:first_holder_token"] pub birth: u64,
     /// Whether more may have been sent than `progress` says.
     pub is_stale: bool,
     /// Its subscriptions.

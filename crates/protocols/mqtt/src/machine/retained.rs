@@ -85,7 +85,7 @@ impl RetainedStore {
         self.by_name.len()
     }
 
-    /// Replaces or removes the encoded message of a name, and updates the byte counts and the expiry. It writes no record.
+    /// Replaces the encoded retained message of `mqtt_topic` in memory, or removes it for `None`. It updates the expiry timer, the total bytes, and the bytes of the message's quota scope (the ACL pattern that it counts for). It writes no record.
     pub(super) fn replay(&mut self, mqtt_topic: &str, value: Option<&[u8]>) {
         if let Some(old) = self.by_name.remove(mqtt_topic) {
             self.bytes -= ENTRY_BYTES + mqtt_topic.len() + old.len();
@@ -133,13 +133,16 @@ impl RetainedStore {
             return None;
         }
 
+        // The allowance is a fraction of the free space below half of the limit. So a store that is half full grants none, and each message needs a reservation.
         let used = 2 * (self.bytes + added_bytes) + self.reservations.bytes();
         let allowance = bytes_max.saturating_sub(used) / 2 / ALLOWANCE_DIVISOR;
         self.reservations.add(mqtt_topic, added_bytes, allowance, now_ms);
         Some(allowance)
     }
 
-    /// Whether the retained message of `mqtt_topic` may grow by `added_bytes`. With `accounts`, the limit of its ACL scope applies besides the total limit.
+    /// Whether the retained message of `mqtt_topic` may grow by `added_bytes`, within `bytes_max` for all retained messages.
+    ///
+    /// `accounts` is set if the broker authenticates clients. The messages under one write ACL pattern may then take only a part of the limit, so that one user cannot fill it.
     fn fits_limits(
         &mut self,
         mqtt_topic: &str,
@@ -174,6 +177,7 @@ impl RetainedStore {
         let scopes = self.scopes.get_or_insert_with(|| {
             let mut scopes = Scopes::new(policy);
             for (mqtt_topic, value) in &self.by_name {
+                // Only the first field of the encoded message is decoded, which is its partition.
                 let scope = decode(value).map(|partition| scopes.scope_of(mqtt_topic, partition));
                 scopes.bytes.add(scope.as_deref(), ENTRY_BYTES + mqtt_topic.len() + value.len());
             }
@@ -199,8 +203,7 @@ impl RetainedStore {
         }
 
         let stored = self.by_name.get(mqtt_topic);
-        // A new leader scans some records again. Across partitions, only time gives an order. A time in the future
-        // comes from a clock that was wrong, and gives none.
+        // A new shard leader reads some records again, so `incoming` can be older than the stored message. Across partitions, only timestamps give an order. One in the future comes from a wrong clock, and is ignored.
         let is_newer = |old: RetainedMessage| {
             if old.partition == incoming.partition {
                 old.offset >= incoming.offset && old.timestamp >= incoming.timestamp
@@ -288,7 +291,9 @@ impl RetainedStore {
         Page { found: messages, resume: None }
     }
 
-    /// Lists the next level below `prefix` in the tree of retained names. The flag says whether the list was cut off at `BRANCHES_MAX`.
+    /// Lists the next level below `prefix` in the tree of MQTT topics that have retained messages. A branch is either a longer prefix, or a topic with a preview of its message (`kept`).
+    ///
+    /// The flag says whether the list was cut off at `BRANCHES_MAX`.
     pub(super) fn branches(&self, prefix: &str) -> (Vec<Branch>, bool) {
         const PREVIEW_BYTES: usize = 256;
         let mut branches = Vec::new();
@@ -305,7 +310,7 @@ impl RetainedStore {
 
             if let Some((level, _)) = rest.split_once('/') {
                 branches.push(Branch { path: format!("{prefix}{level}/"), kept: None });
-                // `0` is the character after the slash.
+                // Skip all topics below this level: `0` is the character that follows `/` in ASCII.
                 start = Bound::Included(format!("{prefix}{level}0"));
                 continue;
             }

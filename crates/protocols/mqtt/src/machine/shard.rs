@@ -52,7 +52,7 @@ impl SessionShard {
         self.table.restored_ms = Some(now_ms);
     }
 
-    /// Applies the next record of the log. It skips what a later release has written.
+    /// Applies a record of the shard's state log. The key is one byte for the kind of entry, followed by the entry's name. Unknown kinds come from a later release, and are skipped.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some((&kind, name)) = key.split_first() else { return };
         let Ok(name) = str::from_utf8(name) else { return };
@@ -170,6 +170,7 @@ impl SessionShard {
         is_lost: impl Fn(i32, i64) -> bool,
         changes: &mut Changes,
     ) -> Vec<SessionHolder> {
+        // Start the work that the previous leader has left unfinished.
         changes.work.append(&mut self.replayed_work);
         self.retained.expire(now_ms, changes);
         self.retained.reservations.expire(now_ms);
@@ -181,7 +182,7 @@ impl SessionShard {
         self.table.tick(now_ms, is_lost, changes)
     }
 
-    /// Records that a job is done, or has failed for good.
+    /// Records that work which the shard has requested is done, or has failed for good.
     pub fn finish(&mut self, work: &Work, has_failed: bool, changes: &mut Changes) {
         match work {
             Work::SessionTask(client, task) => {
@@ -190,6 +191,7 @@ impl SessionShard {
             Work::DeleteShareQueues(generation, _) => {
                 self.shares.finish_deletion(*generation, changes);
             }
+            // Counting dropped messages changes no state.
             Work::CountUnmapped(..) => {}
         }
     }
@@ -216,7 +218,9 @@ impl SessionShard {
         self.shares.all()
     }
 
-    /// Calls `claim` with each offset range of a partition that retention has to keep, and its leader epoch: for the scan for retained messages, for sessions, and for shared subscriptions.
+    /// Reports which offsets of a partition retention must not delete. It calls `claim` with who needs them, their leader epoch and the range.
+    ///
+    /// Three parties need records: the shard's own scan, which copies retained messages; sessions with unacknowledged messages; and shared subscriptions.
     pub fn retention_claims(
         &self,
         partition: PartitionId,
@@ -230,6 +234,7 @@ impl SessionShard {
             index.epoch(partition),
             checkpoint_offset.unwrap_or(0)..i64::MAX,
         );
+        // Store the scan position soon, so that retention can delete more the next time.
         self.is_checkpoint_requested.set(true);
 
         for session in self.sessions() {
@@ -265,7 +270,7 @@ impl SessionShard {
         self.table.index.scan_start(topic)
     }
 
-    /// Sets the mapped partitions with their prefixes, and all mappings. The shard takes no claim before it knows them.
+    /// Updates the shard to the present topic mappings. `mapped` has the MQTT topic prefix of each mapped partition, and `prefixes` that of each Kafka topic. The shard accepts no client before it knows them.
     ///
     /// Returns each partition whose mapping was removed or changed, with the number of messages that waited there for offline clients.
     pub fn update_mappings(
@@ -287,7 +292,7 @@ impl SessionShard {
         dropped_counts
     }
 
-    /// Sets the prefix of the records that the shard gets next. Returns how many waiting messages that drops.
+    /// Sets the MQTT topic prefix that is mapped to a partition. A new prefix drops the messages that wait there for offline clients. Returns how many those are.
     pub fn set_prefix(
         &mut self,
         partition: PartitionId,
@@ -376,17 +381,17 @@ impl SessionShard {
             .filter_map(|record| record.retainable.as_deref())
             .filter(|retainable| retainable.shard == shard_index)
         {
-            // A record from the future must not outrank those that follow it.
-            let restamped = (retained.timestamp > now_ms)
+            // The later timestamp wins among retained messages. So lower one that is in the future, or it would outrank the messages that follow it.
+            let with_clamped_timestamp = (retained.timestamp > now_ms)
                 .then(|| RetainedMessage { timestamp: now_ms, ..retained.clone() });
-            let incoming = restamped.as_ref().unwrap_or(retained);
+            let incoming = with_clamped_timestamp.as_ref().unwrap_or(retained);
             if !self.retained.store(incoming, now_ms, limits.retained_bytes, accounts, changes) {
                 not_retained_count += 1;
             }
-            has_future_record |= restamped.is_some();
+            has_future_record |= with_clamped_timestamp.is_some();
         }
 
-        // A second scan would give such a record a later time, and so bring back a message that was replaced.
+        // Store the scan position now. A new leader that read such a record again would clamp it to a later time, and so bring back a message that was replaced.
         if has_future_record {
             self.table.index.checkpoint(changes);
         }

@@ -118,13 +118,14 @@ impl SharedSubscriptions {
         self.retired.iter().map(|(id, starts)| Work::DeleteShareQueues(*id, starts.clone()))
     }
 
-    /// Adds a member to a shared subscription, and creates that at `barrier` if it is new. Returns its generation, or `None` if a limit
-    /// is reached.
+    /// Adds a member to a shared subscription. Returns the subscription's id and start offsets, or `None` if a limit is reached.
+    ///
+    /// A new subscription starts at `start_offsets`. `scanned` has the offsets that the shard has read in each partition.
     pub(super) fn join(
         &mut self,
         membership: &Membership,
         login: Option<MemberLogin>,
-        barrier: PartitionOffsets,
+        start_offsets: PartitionOffsets,
         scanned: &ScannedOffsets,
         changes: &mut Changes,
     ) -> Option<Generation> {
@@ -147,7 +148,7 @@ impl SharedSubscriptions {
         let share = self.by_name.entry(name.clone()).or_insert_with(|| {
             // Record a start in every scanned partition, because a later mapping may bring another one within the filter's reach.
             let starts: BTreeMap<_, _> =
-                scanned.iter().map(|(id, offsets)| (*id, offsets.end)).chain(barrier).collect();
+                scanned.iter().map(|(id, offsets)| (*id, offsets.end)).chain(start_offsets).collect();
             let generation = Generation { id: *member, starts: starts.into_iter().collect() };
             SharedSubscription {
                 generation,
@@ -196,7 +197,9 @@ impl SharedSubscriptions {
         Some(logins.into_iter().collect())
     }
 
-    /// The generation of a shared subscription. It first adds a start for each partition that was mapped since the subscription began.
+    /// The id and the start offsets of the shared subscription `name`, which together are its generation.
+    ///
+    /// `scanned` has the offsets that the shard has read in each partition. A partition that has no start yet was mapped after the subscription began, so it starts at the first of those offsets. That is stored.
     pub(super) fn generation(
         &mut self,
         name: &str,
@@ -271,6 +274,7 @@ impl SharedSubscriptions {
             let Generation { id, starts } = share.generation.clone();
             self.by_name.remove(name);
             changes.delete(SHARE, name);
+            // Record the pending deletion, so that a new shard leader finishes it.
             changes.put(RETIRED, &id.to_string(), &starts);
             changes.work.push(Work::DeleteShareQueues(id, starts.clone()));
             self.retired.insert(id, starts);

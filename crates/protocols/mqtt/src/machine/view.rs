@@ -50,7 +50,7 @@ impl<'a> SessionView<'a> {
         })
     }
 
-    /// The offsets of a partition that can have a message which the client has not acknowledged, as far as the shard has scanned.
+    /// The offset ranges of a partition that can have a message which the client has not acknowledged. These are the ranges after its cursor in which its filters have matched, and the offsets of its messages in flight.
     pub fn unacknowledged_ranges(
         self,
         partition: PartitionId,

@@ -38,7 +38,9 @@ async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
     outcome
 }
 
-/// Reads the next page of retained messages for a filter. While the node lacks delivery memory for it, it waits and reads again.
+/// Reads the page of retained messages that match `filter` and follow the MQTT topic `after`. The shards first catch up to the log offsets in `barrier`.
+///
+/// If the node's memory for deliveries cannot hold the page, this drops it, waits, and reads it again.
 async fn fetch_retained_page(
     agent: &MqttAgent,
     filter: &str,
@@ -59,7 +61,7 @@ async fn fetch_retained_page(
     }
 }
 
-/// Starts to read the next page of retained messages for a subscription.
+/// Spawns the read of the next page of retained messages for a subscription. The shards first catch up to the log offsets in `barrier`. A failure is returned after a pause, because the caller retries at once.
 fn spawn_page_read(
     agent: MqttAgent,
     pending: PendingRetained,
@@ -77,10 +79,13 @@ fn next_candidate_offset(backlog: &Backlog, cursor: i64) -> i64 {
     span.map_or(backlog.scanned, |span| span.start.min(backlog.scanned)).max(cursor)
 }
 
-/// Counts the offsets of a read that have no record, as after compaction or retention. With a `backlog`, it counts only those in the ranges where the session's filters had matched.
+/// Counts the offsets from `from` to the end of a read that have no record, as after compaction or retention.
+///
+/// `backlog` has the offset ranges (spans) in which the session's filters had matched. If it is given, only gaps in those ranges count.
 fn count_missing_offsets(backlog: Option<&Backlog>, from: i64, response: &Response) -> u64 {
     let mut next = from;
     let mut count = 0;
+    // Each gap runs from `next` to the offset of the next record.
     for end in response.messages.iter().map(|stored| stored.offset).chain([response.offset]) {
         while let start = backlog.map_or(next, |backlog| next_candidate_offset(backlog, next))
             && start < end
@@ -121,7 +126,7 @@ impl Session {
         {
             self.count_lost_records(&mapped, from, &response);
             if response.offset < from {
-                // The log has lost its end, so what the shard knew of it is wrong.
+                // The log was truncated, so the stored ranges in which the session's filters had matched are wrong.
                 self.catch_up.get_or_insert_default().forget_backlog(partition);
             }
             self.set_current_chunk(&mapped, &response);
@@ -135,6 +140,7 @@ impl Session {
         let backlog = backlog.map(|backlog| &backlog.indexed);
         let config = self.agent.gateway().topic_config(mapped.id.topic_id());
 
+        // `is_early` says that retention has deleted the records at `from`.
         if response.is_early {
             Dropped::Overtaken.add(count_missing_offsets(backlog, from, response));
             let client = &**self.agent.client_id();
@@ -164,12 +170,14 @@ impl Session {
         let mapped = mapped.filter(|mapped| self.can_match_prefix(&mapped.mapping.prefix));
         let catch_up = self.catch_up.get_or_insert_default();
         let backlog = catch_up.backlog_of(partition);
+        // Skip the offsets at which the session's filters are known not to have matched.
         let from =
             backlog.map_or(cursor, |backlog| next_candidate_offset(&backlog.indexed, cursor));
-        let online_from = backlog.map_or(0, |backlog| backlog.online_from);
+        let reconnect_offset = backlog.map_or(0, |backlog| backlog.online_from);
 
         match mapped {
-            Some(_) if from >= online_from && fanout.rejoin(&self.inbox, partition, from) => {}
+            // The session has read all that came while it was offline, and the node's fetcher takes over.
+            Some(_) if from >= reconnect_offset && fanout.rejoin(&self.inbox, partition, from) => {}
             Some(mapped) => {
                 self.inbox.set_behind_cursor(partition, from);
                 let memory_reservation = self.agent.new_delivery_reservation(&mapped.mapping.topic);
@@ -198,7 +206,7 @@ impl Session {
         Poll::Ready(())
     }
 
-    /// Matches the records of a catch-up read against the session's filters, and makes them the chunk to deliver next.
+    /// Matches the records of a catch-up read against the session's filters, and makes them the chunk to deliver next. A hit pairs a message with a subscription that matches it.
     fn set_current_chunk(&mut self, mapped: &MappedPartition, response: &Response) {
         let mut filters = FilterTrie::default();
         for (subscription_key, filter) in self.filters() {
@@ -215,12 +223,14 @@ impl Session {
                 })
             })
             .collect();
+        // Descending order, so that the next hit can be popped from the end.
         hits.sort_unstable_by(|one, other| other.cmp(one));
 
+        // Records below this offset were published while the client was offline.
         let backlog = self.catch_up.get_or_insert_default().backlog_of(mapped.id);
-        let online_from = backlog.map_or(0, |backlog| backlog.online_from);
+        let reconnect_offset = backlog.map_or(0, |backlog| backlog.online_from);
         self.inbox.set_behind_cursor(mapped.id, response.offset);
-        self.current_chunk = Some(CurrentChunk { chunk: Arc::new(chunk), hits, online_from });
+        self.current_chunk = Some(CurrentChunk { chunk: Arc::new(chunk), hits, online_from: reconnect_offset });
     }
 
     /// The next retained message that a new subscription has yet to receive, with the subscription key. `None` if there is none left.

@@ -71,7 +71,9 @@ impl Delivery {
 }
 
 impl CurrentChunk {
-    /// Prepares an inbox entry for delivery: merges the matches of its subscriptions in descending order, so that the next one is last, and drops those before its start offset.
+    /// Prepares a session's part of the fetched records for delivery. A hit pairs a message with a subscription that matches it.
+    ///
+    /// The hits of all subscriptions are merged in descending order, so that the next one can be popped. Those before the entry's start offset are dropped, because the session has had them.
     fn of(entry: InboxEntry) -> CurrentChunk {
         let InboxEntry { chunk, first_hits: first, other_hits: others, start_offset: from } = entry;
         let mut hits: Vec<_> = others
@@ -93,6 +95,7 @@ impl CurrentChunk {
             *offset < from
         };
         while hits.pop_if(|hit| is_early(hit)).is_some() {}
+        // These records come from the node's fetcher, so none counts as published while the client was offline.
         CurrentChunk { chunk, hits, online_from: 0 }
     }
 }
@@ -119,6 +122,7 @@ impl Session {
             }
         }
 
+        // After so many steps without a message, yield to other connections.
         context.waker().wake_by_ref();
         Poll::Pending
     }
@@ -139,11 +143,12 @@ impl Session {
             || self.catch_up.as_ref().is_some_and(|catch_up| catch_up.next_page.is_some())
     }
 
-    /// Frees the messages that are buffered while delivery is paused; they are read from the log again later. The session may be waiting for that very memory.
+    /// Frees the fetched records that the session buffers while its delivery is paused. They are read from the log again later. The session may be waiting for that very memory.
     pub fn release_buffers(&mut self) {
         self.inbox.stall(self.current_chunk.take().as_ref().and_then(CurrentChunk::cursor));
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.read = None;
+            // A page of retained messages is dropped only while the quota throttles the client.
             if self.throttle.is_some() {
                 catch_up.page = None;
             }
@@ -202,6 +207,7 @@ impl Session {
     /// The delivery of a `$SYS` statistic to the subscription with `subscription_key`. `None` if that is gone.
     fn sys_stat_delivery(&self, subscription_key: u64, message: Message) -> Option<Delivery> {
         let is_retained = message.is_retained;
+        // A statistic is in no log, so it cannot be retransmitted. `Source::Arrived` stands for that.
         let mut delivery = Delivery::new(Arc::new(message), Origin::Unshared(Source::Arrived));
         let subscription = self.subscription(subscription_key)?;
         if is_retained {
@@ -262,7 +268,7 @@ impl Session {
         let (offset, message) = current.next_message()?.clone();
         let partition = current.chunk.partition;
 
-        self.held_back.retain(|held| held.partition != partition || offset < held.end);
+        self.held_back.retain(|range| range.partition != partition || offset < range.end);
         let mut delivery =
             Delivery::new(message, Origin::Unshared(Source::Record(partition, offset)));
         while let Some(Hit { subscription_key, .. }) =
@@ -273,12 +279,13 @@ impl Session {
                     .is_none_or(|since| offset >= since)
                 && self.passes_no_local(subscription, &delivery.message)
             {
+                // An open transaction may have delayed this record from before the subscription. It then counts only as a retained message.
                 let mut held_back_ranges = self.held_back.iter();
-                match held_back_ranges.find(|held| {
-                    (held.subscription_key, held.partition) == (subscription_key, partition)
+                match held_back_ranges.find(|range| {
+                    (range.subscription_key, range.partition) == (subscription_key, partition)
                 }) {
                     None => delivery.add_copy(subscription),
-                    Some(held) if held.sends_retained && delivery.message.is_retained => {
+                    Some(range) if range.sends_retained && delivery.message.is_retained => {
                         delivery.add_retained_copy(subscription);
                     }
                     Some(_) => {}

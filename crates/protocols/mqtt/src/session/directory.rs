@@ -59,12 +59,13 @@ impl Session {
         index_of(subscriptions, *subscription_key)
     }
 
+    /// Appends a subscription to the session, and to its hash index if it has one.
     pub(super) fn add_subscription(&mut self, subscription_key: u64, subscription: Subscription) {
-        if let Some(directory) = &mut self.subscription_index {
-            directory.subscription_keys.insert(subscription.text(), subscription_key);
-            directory.bytes += size_of(&subscription);
+        if let Some(index) = &mut self.subscription_index {
+            index.subscription_keys.insert(subscription.text(), subscription_key);
+            index.bytes += size_of(&subscription);
         } else {
-            // Most sessions stay small.
+            // Most sessions stay small, so allocate no spare capacity.
             self.subscriptions.reserve_exact(1);
         }
         self.subscriptions.push(KeyedSubscription { subscription_key, subscription });
@@ -72,9 +73,9 @@ impl Session {
 
     pub(super) fn remove_subscription(&mut self, index: usize) -> KeyedSubscription {
         let KeyedSubscription { subscription_key, subscription } = self.subscriptions.remove(index);
-        if let Some(directory) = &mut self.subscription_index {
-            directory.subscription_keys.remove(&subscription.text());
-            directory.bytes = directory.bytes.saturating_sub(size_of(&subscription));
+        if let Some(subscription_index) = &mut self.subscription_index {
+            subscription_index.subscription_keys.remove(&subscription.text());
+            subscription_index.bytes = subscription_index.bytes.saturating_sub(size_of(&subscription));
         }
         KeyedSubscription { subscription_key, subscription }
     }

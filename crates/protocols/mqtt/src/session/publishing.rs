@@ -29,11 +29,11 @@ use crate::special::split_delay;
 /// The number of producer epochs. Each outbox is an epoch of its session's producer id, so the partition recognizes a repeated one, and
 /// refuses an older one.
 const PRODUCER_EPOCH_COUNT: u64 = i16::MAX as u64;
-/// How many open batches are searched linearly. Most packers have one batch, but copies for queues can make thousands.
+/// How many open batches are searched linearly. Most batchers have one batch, but copies for queues can make thousands.
 const LINEAR_SEARCH_MAX: usize = 16;
 
 /// Collects messages, in one batch for each partition.
-pub struct Packer<'a> {
+#[deprecated = "RN:pub:8055431:Packer:RecordBatcher"] pub struct Packer<'a> {
     config: Arc<BrokerConfig>,
     image: Arc<Image>,
     publisher: (&'a str, IpAddr),
@@ -58,12 +58,12 @@ struct OpenBatch {
     packet_ids: Vec<u16>,
     timing: Timing,
     /// Set if the topic demands schemas. All payloads of the batch then have this form.
-    form: Option<PayloadForm>,
+    #[deprecated = "RN:own:2410872:form:payload_form"] form: Option<PayloadForm>,
 }
 
 /// When the messages of a batch are delivered.
 #[derive(Clone, Copy, PartialEq)]
-enum Timing {
+#[deprecated = "RN:own:3744900:Timing:DeliveryTiming"] enum Timing {
     Immediate,
     Delayed,
 }
@@ -107,7 +107,7 @@ impl Packer<'_> {
 
     /// Adds a message with a valid name, which its publisher may write. `packet_id` is its packet id for [`PackedBatch::ids`], if it has QoS 2.
     ///
-    /// Returns `None` if it has to wait for the next packer. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare_topic`].
+    /// Returns `None` if it has to wait for the next batcher. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare_topic`].
     pub fn add(
         &mut self,
         message: &Message,
@@ -199,11 +199,13 @@ impl Packer<'_> {
         Ok(Some(BatchIndexes { primary, copies }))
     }
 
-    /// Builds the record batches. Given a session and the number of its outbox (the QoS 2 messages that are saved with the session), it gives them a producer id and epoch, so that appending them again makes no duplicates.
+    /// Builds the record batches.
+    ///
+    /// `outbox` is set for QoS 2 messages that are saved with their session, and may be appended again after a failover. It has the session, and how many such sets the session has had. The producer id and epoch are derived from both, so that the partition discards the duplicates.
     pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<PackedBatch>> {
         let finish = |OpenBatch { partition, mut batch, packet_ids: ids, .. }| {
             if let Some((session, outbox_number)) = outbox {
-                // A recovered session repeats numbers that the partition has seen, so it is another producer. An id drops three bits.
+                // The number is the producer epoch, and its overflow goes into the producer id. After an unclean recovery, the session repeats numbers, so it needs another id too. `for_gateway` discards the lowest three bits.
                 let id_offset = ((outbox_number / PRODUCER_EPOCH_COUNT) << 32)
                     .wrapping_add(u64::from(session.recovery_epoch) << 3);
                 let id =
@@ -231,8 +233,9 @@ impl Packer<'_> {
 }
 
 impl Batches<'_> {
-    /// The index of the batch that takes a message, or `None` if the message has to wait for the next packer. A topic refuses
-    /// whole batches, so a message that it may refuse does not share one with others.
+    /// The index of the record batch that takes a message of `size` bytes, or `None` if the message has to wait until these batches are sent.
+    ///
+    /// A topic rejects whole batches. So messages share one only if the topic treats them alike: all delayed or none, and with the same schema.
     fn select_batch(
         &mut self,
         topic: &TopicImage,
@@ -269,7 +272,7 @@ impl Batches<'_> {
         among_first.or_else(|| self.overflow_indexes.get(&partition).copied())
     }
 
-    /// Begins an empty batch for messages like `first`, and returns its index.
+    /// Begins an empty record batch for a partition, and returns its index. If the topic demands schemas, all later payloads must have the same schema as `first`.
     fn open_batch(
         &mut self,
         topic: &TopicImage,
@@ -278,6 +281,7 @@ impl Batches<'_> {
         timing: Timing,
     ) -> usize {
         let index = self.open.len();
+        // `find` searches only the first batches linearly.
         if index >= LINEAR_SEARCH_MAX {
             self.overflow_indexes.insert(partition, index);
         }
@@ -289,6 +293,7 @@ impl Batches<'_> {
             .topic(TopicRef::Id(topic.id))
             .ok()
             .map(|topic| topic.config());
+        // If the topic is gone, the limit is 0, so the batch takes only one message.
         let bytes_max = config.as_ref().map_or(0, |config| {
             config.log.max_message_bytes.min(config.log.segment_bytes) as usize
         });
@@ -320,14 +325,14 @@ impl Batches<'_> {
 }
 
 impl Session {
-    /// An empty packer.
+    /// An empty batcher for the messages of this session's client.
     #[must_use]
-    pub fn packer(&self) -> Packer<'_> {
+    #[deprecated = "RN:pub:4471117:packer:record_batcher"] pub fn packer(&self) -> Packer<'_> {
         self.shard_client()
             .packer(self.agent.client_id(), self.agent.caller().principal_and_address())
     }
 
-    /// Makes the topic of a name ready, after a packer has asked for that.
+    /// Creates the Kafka topic that stores `mqtt_topic`, or enables delays on it.
     pub fn prepare_topic<'a>(
         &self,
         mqtt_topic: &'a str,
@@ -336,7 +341,9 @@ impl Session {
         async move { shard_client.prepare_topic(mqtt_topic).await }
     }
 
-    /// Appends the batches of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
+    /// Appends the batches of a [`RecordBatcher`], waits for all in-sync replicas, and charges the produce quota. Returns the outcome of each.
+    ///
+    /// `is_outbox` says that the batches are saved with the session, and have its producer id.
     pub fn append(
         &self,
         packed_batches: Vec<PackedBatch>,
@@ -372,6 +379,7 @@ impl Session {
                     packed_batches.iter().map(|packed| packed.batch.len()).sum(),
                 )
                 .await;
+            // An unclean recovery during the quota's pause may have lost the records, so they must not be acknowledged.
             outcomes
                 .into_iter()
                 .map(|appended| appended?.require_no_recovery_since(shard_client.node()))
@@ -381,8 +389,8 @@ impl Session {
 }
 
 impl ShardClient {
-    /// An empty packer for the messages of a client id.
-    pub(crate) fn packer<'a>(
+    /// An empty batcher, which collects the messages of `client_id` into one record batch per partition. `publisher` is the client's principal and address.
+    #[deprecated = "RN:own:9799229:packer:record_batcher"] pub(crate) fn packer<'a>(
         &'a self,
         client_id: &'a str,
         publisher: (&'a str, IpAddr),
@@ -416,6 +424,7 @@ impl ShardClient {
         let mapping = config.mqtt.rule_for(mqtt_topic);
         let topic_config =
             self.replicas.topic(TopicRef::Name(&mapping.topic)).ok().map(|topic| topic.config());
+        // The mapping with the empty prefix names the default topic.
         let is_default_topic = mapping.prefix.is_empty()
             && topic_config.as_ref().is_none_or(|config| !config.log.cleanup.compact);
         Kind::Invalid.ensure(
@@ -434,6 +443,7 @@ impl ShardClient {
             return self.ensure_mapped_topic(mapping).await.map(drop);
         };
 
+        // Delays are enabled automatically only on the default topic, whose mapping has the empty prefix.
         if delay_seconds > 0 && mapping.prefix.is_empty() {
             self.replicas.enable_delivery_delay(&topic.name).await?;
             self.wait_for_metadata_propagation().await;
@@ -443,7 +453,7 @@ impl ShardClient {
         Ok(())
     }
 
-    /// Ignores the failure to append copies for a queue that has been deleted meanwhile.
+    /// Turns a failed append into a success if the batch has copies for an AMQP queue whose topic has been deleted meanwhile. Such copies begin with the exchange header.
     pub(crate) fn ignore_if_queue_deleted(
         &self,
         packed: &PackedBatch,
@@ -463,7 +473,9 @@ impl ShardClient {
         topic.ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))
     }
 
-    /// Appends a batch through a connection's flow. An outbox batch keeps its own producer id, and any other gets that of the node.
+    /// Appends a record batch through a connection's `flow`, which waits while the partition's disk is full.
+    ///
+    /// `is_outbox` marks a batch of QoS 2 messages that is saved with its session. It keeps the session's producer id, so that it is deduplicated after a failover. Any other batch gets the node's producer id.
     async fn append(&self, flow: &WriteFlow, packed: &PackedBatch, is_outbox: bool) -> Result<()> {
         let PackedBatch { partition, batch, .. } = packed;
         let topic = self.topic_for(packed)?;
@@ -498,24 +510,24 @@ impl ShardClient {
         Ok(())
     }
 
-    /// The batches for one message of a client. Creates their topic if it is missing.
-    pub(crate) async fn pack(
+    /// Builds the record batches for one message: one for its topic, and one for each AMQP queue that gets a copy. Creates the topic if it is missing.
+    #[deprecated = "RN:own:608436:pack:build_batches"] pub(crate) async fn pack(
         &self,
         message: &Message,
         client_id: &str,
         publisher: (&str, IpAddr),
     ) -> Result<Vec<PackedBatch>> {
         loop {
-            let mut packer = self.packer(client_id, publisher);
-            match packer.add(message, None) {
+            let mut batcher = self.packer(client_id, publisher);
+            match batcher.add(message, None) {
                 Err(error) if error.is(Kind::NoTopic) => self.prepare_topic(&message.name).await?,
-                added => return added.and_then(|_| packer.finish(None)),
+                added => return added.and_then(|_| batcher.finish(None)),
             }
         }
     }
 
-    /// Appends a batch of [`ShardClient::pack`] once.
-    pub(crate) async fn append_packed(&self, packed: &PackedBatch) -> Result<()> {
+    /// Appends a batch of [`ShardClient::build_batches`] with the node's idempotent producer.
+    #[deprecated = "RN:own:1795937:append_packed:append_built_batch"] pub(crate) async fn append_packed(&self, packed: &PackedBatch) -> Result<()> {
         let topic = self.topic_for(packed)?;
         let is_delayed = record::has_first_header(&packed.batch, DELIVER_AT);
         let topic_partition = (&*topic, packed.partition.number);

@@ -30,12 +30,13 @@ fn lower_offset(offsets: &mut PartitionOffsets, partition: PartitionId, end: i64
 }
 
 impl Session {
-    /// Waits until this node's fetchers have handled each log truncation that a resumed session's `stored_epochs` leader epochs already reflect.
+    /// Waits until this node's fetchers have noticed each log truncation that a resumed session has already handled at another node. `stored_epochs` has the leader epochs of the session's offsets.
     ///
-    /// A fetcher rewinds all sessions after a truncation. A session that has received newer messages at another node would get them again.
+    /// A fetcher that notices a truncation moves all sessions of this node back. This session would then get its newer messages again.
     pub(crate) async fn await_fetchers(&mut self, stored_epochs: &Epochs) -> Result<()> {
         let fanout = self.agent.fanout.clone();
         let shard_client = &fanout.shard_client;
+        // The session knows a later leader epoch than this node, so wait for the metadata.
         if stored_epochs
             .iter()
             .any(|(partition, epoch)| shard_client.leader_epoch(*partition) < *epoch)
@@ -65,6 +66,7 @@ impl Session {
         for partition in partitions.iter().map(|mapped| mapped.id) {
             let may_be_truncated =
                 |epoch: &i32| self.shard_client().latest_valid_epoch(partition, *epoch).is_none();
+            // An earlier release stored offsets without their leader epoch.
             let legacy_epoch =
                 || mapping::legacy_offset_epoch(self.shard_client().node(), partition);
             let Some(epoch) = partition_value(stored_epochs, partition)
@@ -82,6 +84,7 @@ impl Session {
                         Err(_) => sleep(RETRY_BACKOFF).await,
                     }
                 }
+                // The partition is no longer mapped to MQTT topics, so there is nothing to move back.
                 Ok(i64::MAX)
             });
             self.catch_up.get_or_insert_default().epoch_checks.push(EpochCheck {
@@ -92,8 +95,10 @@ impl Session {
         }
     }
 
-    /// The epochs for a save. They are read before its offsets, because one that is too old only repeats messages.
-    pub(crate) fn epochs(&self) -> Epochs {
+    /// The leader epoch of the session's offsets in each partition, for storing the session. That is the epoch of the node's fetcher, or the stored one while its check for a truncation still runs.
+    ///
+    /// Call this before reading the offsets. An epoch that is too old only repeats messages.
+    #[deprecated = "RN:own:2945093:epochs:leader_epochs"] pub(crate) fn epochs(&self) -> Epochs {
         let mut epochs: BTreeMap<_, _> =
             self.agent.fanout.epochs(|prefix| self.can_match_prefix(prefix));
         epochs.extend(
@@ -105,7 +110,7 @@ impl Session {
         epochs.into_iter().collect()
     }
 
-    /// Rewinds the session for each check of a stored epoch that has finished.
+    /// Polls the lookups of where the leader epochs of a resumed session's offsets have ended. For each one that has finished, it moves the session's offsets back to that end, if they are beyond it.
     pub(crate) fn poll_epoch_checks(&mut self, context: &mut Context<'_>) {
         let mut ends = PartitionOffsets::new();
         if let Some(catch_up) = &mut self.catch_up {
@@ -119,7 +124,7 @@ impl Session {
         }
 
         for (partition, end) in ends {
-            // The shard has left out the matches before the old offsets.
+            // The ranges in which the session's filters have matched are known only after its old offsets. So they cannot be used from `end` on.
             if self.rewind(partition, end) {
                 self.truncate_backlog(partition, end);
             }
@@ -134,10 +139,12 @@ impl Session {
         }
     }
 
-    /// Moves all offsets of a partition back to `end`. Returns whether any was beyond it.
+    /// Moves all offsets of the session in a partition back to `end`, where its log was truncated. Returns whether any was beyond it.
+    ///
+    /// These are its cursor, the starts of its subscriptions, and the offsets that separate retained from live messages. Records that were already read from the partition are dropped.
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
         self.truncations.push((partition, end));
-        self.held_back.retain(|held| held.partition != partition);
+        self.held_back.retain(|range| range.partition != partition);
         let current = self.current_chunk.take_if(|current| current.chunk.partition == partition);
         let unsent = current.as_ref().and_then(CurrentChunk::cursor).map(|(_, offset)| offset);
 
@@ -160,7 +167,7 @@ impl Session {
         has_moved
     }
 
-    /// Stops relying on the shard's index of matches in a partition from `end` on.
+    /// Handles a log truncation at `end` for a session that is catching up. The stored ranges in which its filters have matched are valid only below `end`, so it has to read every record from there on. Those records no longer count as published while the client was offline.
     fn truncate_backlog(&mut self, partition: PartitionId, end: i64) {
         let Some(catch_up) = &mut self.catch_up else { return };
         for backlog in

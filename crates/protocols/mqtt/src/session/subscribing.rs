@@ -155,7 +155,7 @@ impl Session {
         mapping: &MqttMappingRule,
         usage: &mut Usage,
     ) -> Result<()> {
-        // Each delivery is checked too, so such a filter may be wider than the permissions.
+        // With `drops_denied`, a filter may be wider than the user's permissions, because each message is checked on delivery.
         let is_filtered_on_delivery = config.mqtt.drops_denied
             && subscription.membership.is_none()
             && self.agent.has_any_mqtt_permission();
@@ -203,7 +203,7 @@ impl Session {
         })
     }
 
-    /// Registers a filter of this session with the fanout. Returns the offsets from which the fetchers deliver its messages.
+    /// Registers a filter of this session with the node's fetchers, which read each partition once for all sessions. Returns the offsets from which they deliver its messages. `end_offsets` has the present ends of `partitions`.
     fn add_to_fanout(
         &mut self,
         subscription_key: u64,
@@ -214,7 +214,7 @@ impl Session {
         let mut matching_partitions = partitions.to_vec();
         matching_partitions.retain(|mapped| names::overlaps_prefix(filter, &mapped.mapping.prefix));
 
-        // In a partition that no subscription reaches, no fetcher has kept the cursor of an earlier one up to date.
+        // If none of the session's subscriptions reads this partition, any cursor there is left over from a removed one, and is outdated.
         for partition in &matching_partitions {
             if !self.can_match_prefix(&partition.mapping.prefix) {
                 self.inbox.remove_cursor(partition.id);
@@ -244,7 +244,7 @@ impl Session {
         subscription_count: usize,
     ) {
         let queue = &mut self.catch_up.get_or_insert_default().pending_retained;
-        // Searching the queue takes long, so a short filter may be there twice.
+        // A client can repeat a SUBSCRIBE. Searching the queue for a duplicate is slow, so it is searched only once it is long. A long filter takes more memory, so its limit is lower.
         let unsearched_max = if filter.len() <= 256 { 2 * subscription_count } else { 0 };
         let is_short = queue.len() < unsearched_max.max(SMALL_SESSION_SUBSCRIPTIONS_MAX);
 
@@ -261,7 +261,7 @@ impl Session {
         }
     }
 
-    /// Gives the subscription at an index new options. Its flow of messages goes on.
+    /// Gives the subscription at `index` the options of `new`. It keeps its start offsets and its membership in a shared subscription, so its delivery is not interrupted.
     fn replace_options(&mut self, index: usize, new: Subscription) {
         let is_large = self.subscriptions.len() > SMALL_SESSION_SUBSCRIPTIONS_MAX;
         let old = &mut self.subscriptions[index].subscription;
@@ -338,6 +338,7 @@ impl Session {
 
     /// Removes a subscription. Returns whether the session had it.
     pub fn unsubscribe(&mut self, group: Option<&str>, filter: &str) -> bool {
+        // The lookup compares only the group and the filter, so the member id does not matter.
         let membership = group.map(|group| {
             Box::new(Membership { share: format!("{group}/{filter}").into(), member: 0 })
         });
@@ -345,7 +346,7 @@ impl Session {
         let Some(index) = self.position_of(&target) else { return false };
 
         let KeyedSubscription { subscription_key, subscription } = self.remove_subscription(index);
-        self.held_back.retain(|held| held.subscription_key != subscription_key);
+        self.held_back.retain(|range| range.subscription_key != subscription_key);
         let fanout = &self.agent.fanout;
         match subscription.membership {
             Some(membership) => fanout.shares.leave(&membership.share, subscription_key),
@@ -415,7 +416,7 @@ impl Session {
         Ok(Some(progress))
     }
 
-    /// Gives stored subscriptions new subscription keys.
+    /// Restores the stored subscriptions of a resumed session. Each gets a new key, which identifies it on this node. Those below `$SYS` start to receive statistics.
     fn restore_subscriptions(&mut self, stored: Vec<Subscription>) {
         let with_key = |subscription| KeyedSubscription {
             subscription_key: self.agent.fanout.next_subscription_key(),
@@ -445,7 +446,7 @@ impl Session {
         let restore = |pending: PendingRetained| {
             let subscription_key = *subscription_keys.get(&*pending.filter)?;
             let since = &self.subscription(subscription_key)?.since;
-            // The partitions bring what is retained from these offsets on.
+            // Retained messages from these offsets on arrive through the normal delivery from the log, so they must not be sent twice.
             let barrier = cursors
                 .iter()
                 .map(|(&id, &cursor)| (id, partition_value(since, id).unwrap_or(0).max(cursor)))
