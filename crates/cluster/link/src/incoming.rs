@@ -44,7 +44,9 @@ struct IncomingConnection<'a> {
 }
 
 impl Link {
-    /// Serves a connection that another node has opened with `hello`, until either side ends it, or that node opens a newer one of the same traffic class. The caller has checked that the peer is a node, and has responded to the Envelope request that carried `hello`.
+    /// Serves a connection that another node has opened with `hello`. It ends when either side closes it, or when that node opens a newer one of the same traffic class.
+    ///
+    /// The caller has checked that the peer is a node. It has also responded to the Kafka Envelope request that carried `hello`.
     #[env::boxed]
     pub async fn accept(self: &Arc<Link>, stream: &mut Stream, hello: &Hello) -> io::Result<()> {
         let (finished_sender, finished) = mpsc::unbounded_channel();
@@ -89,7 +91,9 @@ impl Link {
 }
 
 impl IncomingConnection<'_> {
-    /// Reads requests from another node, and writes the responses of the handlers that have `finished`, until the connection fails. If no response is ready soon after bytes have arrived, it sends a keepalive frame, so that the peer does not take this node for dead.
+    /// Reads requests from another node, and writes the responses of the handlers that have `finished`, until the connection fails.
+    ///
+    /// If no response is ready soon after bytes have arrived, it sends a keepalive frame. So the peer does not take this node for dead.
     async fn serve(
         &mut self,
         mut finished: mpsc::UnboundedReceiver<FinishedRequest>,
@@ -159,7 +163,9 @@ impl IncomingConnection<'_> {
         Ok(())
     }
 
-    /// Decodes a request from another node, and calls its handler. Rejects it if its deadline has passed, or if it is a write whose sender has been fenced. Returns the handler's future, and those conditions for later checks.
+    /// Decodes a request from another node, and calls its handler. Returns the handler's future and the request's `Validity`: its deadline, and its sender's epoch, which ends when that node is fenced.
+    ///
+    /// Rejects the request if its deadline has passed, or if it is a write without a current epoch.
     fn start_request(
         &self,
         header: &RequestHeader,
@@ -200,6 +206,7 @@ impl IncomingConnection<'_> {
         }
     }
 
+    /// Queues a frame for the other node, with a reading of this node's clock. The peer converts its deadlines with that.
     fn queue_frame(
         &mut self,
         event: AcceptorEvent,

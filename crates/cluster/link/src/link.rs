@@ -161,7 +161,7 @@ impl Link {
         outcome.unwrap_or(Err(CallError::OutcomeUnknown(FailureCause::TimedOut)))
     }
 
-    /// Sends a request to a node and waits for the response, for a caller that has a timer of its own. This future may wait beyond the deadline in `validity`. Dropping it cancels the request.
+    /// Sends a request to a node and waits for the response, for a caller that has a timer of its own. The receiver enforces the deadline in `validity`, but this future may wait beyond it. Dropping it cancels the request.
     pub async fn send<R: Request>(
         &self,
         to: NodeId,
@@ -169,7 +169,7 @@ impl Link {
         validity: Validity,
     ) -> Result<R::Response, CallError> {
         if Request::effect(request).may_repeat() && env::scheduler::repeats_request() {
-            // A simulation duplicates the request here. The first response counts as lost.
+            // Only in a simulation: send the request twice, as if the first response were lost.
             drop(Box::pin(self.send_untyped(to, request, validity)).await);
             let repeated = Box::pin(self.send_untyped(to, request, validity)).await;
             return repeated.map_err(CallError::after_unknown_outcome)?.into_typed::<R>();
@@ -211,7 +211,7 @@ impl Link {
         })
     }
 
-    /// Sends a request to whichever node listens at `address`, on a connection of its own.
+    /// Sends a request to whichever node listens at `address`, and waits for the response. The connection serves only this call.
     pub async fn call_address<R: Request>(
         &self,
         address: &str,
@@ -238,8 +238,7 @@ impl Link {
         UntypedResponse::Encoded(bytes).into_typed::<R>()
     }
 
-    /// Queues a signal, unless more than `backlog_max` bytes of signals would then wait for that
-    /// node. Returns how many bytes wait, or `None` if the signal is dropped.
+    /// Queues a signal (a message without a response) for the node `to`, unless more than `backlog_max` bytes of signals would then wait for it. Returns how many bytes wait, or `None` if the signal is dropped.
     pub fn send_signal<S: Signal>(
         &self,
         to: NodeId,
@@ -258,8 +257,7 @@ impl Link {
         }
     }
 
-    /// Ends a connection on which a request may have been lost. Its calls fail, and the next call
-    /// opens another one.
+    /// Closes the connection to `node` for a traffic class, because a request may have been lost on it. Its calls fail, and the next call opens another one.
     pub fn disconnect(&self, node: NodeId, class: TrafficClass) {
         let connection = self
             .outgoing

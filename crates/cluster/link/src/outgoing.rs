@@ -127,6 +127,7 @@ impl OutgoingConnection {
     /// Queues a request for the other node, and waits for its encoded response. While the queue is full, the caller waits for space.
     pub(crate) async fn call(&self, request: &dyn AnyRequest, validity: Validity) -> Outcome {
         let mut payload = encode(request)?;
+        // A request that is larger than the queue takes all of its space.
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX).min(QUEUED_BYTES_MAX);
         let space = if let Ok(space) = self.free_bytes.clone().try_acquire_many_owned(len) {
             space
@@ -265,8 +266,7 @@ impl OutgoingConnection {
     ) -> io::Result<std::convert::Infallible> {
         let mut socket = Socket::new(stream);
         let mut clock_offset = ClockOffset::default();
-        // When the oldest bytes were written that nothing from the other node has followed. The
-        // first such bytes are the hello.
+        // When the oldest write was made that the other node has not reacted to. The first one is the connection's `Hello`.
         let mut unanswered_since = Some(Deadline::after(Duration::ZERO));
         let mut timer = Timer::at(Deadline::after(silence_timeout));
 

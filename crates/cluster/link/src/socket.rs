@@ -74,7 +74,7 @@ impl FrameReader {
         self.buffer.advance(LEN_BYTES);
         let frame = self.buffer.split_to(len).freeze();
         if self.buffer.is_empty() && self.buffer.capacity() > 8 * READ_BYTES_MIN.max(len) {
-            // Free the capacity that an earlier, large frame has left.
+            // The buffer is many times larger than needed, so free the capacity that an earlier, large frame has left.
             self.buffer = BytesMut::new();
         }
         Ok(Some(frame))
@@ -138,7 +138,7 @@ impl Socket<'_> {
         Ok(())
     }
 
-    /// Writes and reads until one of them has made [`SocketProgress`].
+    /// Writes the buffered frames and reads at the same time. Is ready once bytes have arrived, or all frames are written.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<SocketProgress>> {
         let has_flushed = !self.is_flushed() && self.poll_flush(context)?.is_ready();
         // Read in every call, so that steady writes do not starve reading.
@@ -162,6 +162,7 @@ impl Socket<'_> {
 
         self.written = 0;
         self.output.clear();
+        // Keep enough capacity for usual writes, but not for a rare, large frame.
         self.output.shrink_to(2 * WRITE_BYTES);
         Poll::Ready(Ok(()))
     }

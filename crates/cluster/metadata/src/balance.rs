@@ -23,6 +23,7 @@ pub fn plan(image: &Image, input: &BalancerInput<'_>, moves_max: usize) -> Plan 
     let mut model = ClusterModel::new(image, input, moves_max);
     required_moves::cancel_stuck_moves(&mut model);
     required_moves::replace_and_resize(&mut model);
+    // Moves off full disks are optional; the two steps above always run.
     if input.relieves_full_disks {
         required_moves::relieve_full_disks(&mut model);
     }

@@ -338,7 +338,7 @@ fn may_lower_min_isr(alteration: &ConfigAlteration) -> bool {
 
 /// Records that every replica of a partition has the committed `offset`, so that compaction may remove tombstones below it.
 ///
-/// Does nothing unless all replicas are in sync, because only then have they all passed it. `Mutant` is a bug that tests inject.
+/// Does nothing unless all replicas are in sync, because only then have they all passed it. `is_injected` is false outside tests, which use it to plant bugs.
 fn record_replicated_offset(
     view: DecisionContext<'_>,
     (partition_at_epoch, offset): &(PartitionAtEpoch, i64),

@@ -159,6 +159,7 @@ impl InternalTopic {
             Some(new_value) => new_value != value && before.get(*key) != Some(new_value),
             None => !may_omit && before.contains_key(*key),
         };
+        // Unclean elections may stay unset, but must not be switched on.
         let election_setting =
             after.contains_key(NO_UNCLEAN_ELECTION.0).then_some(NO_UNCLEAN_ELECTION);
         match self.all_fixed_settings().chain(election_setting).find(is_weakened) {
@@ -173,7 +174,7 @@ impl InternalTopic {
     }
 }
 
-/// Rejects the deletion of an internal topic that holds state. The topics of actors and of notices may go once the metadata has no service or application that uses them.
+/// Rejects the deletion of an internal topic, because it holds state. There are two exceptions. The topic with the states of actors may go once no service has actors (`Mode::Keyed`). The topic of user notifications may go once no application is left.
 pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), ControllerError> {
     let reason = match &*topic.name {
         ACTORS_TOPIC => {

@@ -23,7 +23,7 @@ pub struct MirrorScope<'a> {
 }
 
 impl<'a> MirrorScope<'a> {
-    /// Sorts this cluster's topics by whether ACLs copied from the cluster with the id `source` may cover them: only topics mirrored from there.
+    /// Sorts this cluster's topics into those mirrored from the cluster with the id `source`, internal ones, and all others. ACLs copied from that cluster may cover only the first kind.
     #[must_use]
     pub fn new(image: &'a Image, source: &str) -> MirrorScope<'a> {
         let is_of_source = |topic: &TopicImage| {
@@ -35,6 +35,7 @@ impl<'a> MirrorScope<'a> {
         for topic in image.topics() {
             if is_of_source(topic) {
                 scope.mirrored.insert(&topic.name);
+                // If this topic holds dead letters, the deny ACLs of the topics that they came from apply to it too.
                 scope.sources.extend(image.policy().acls().copy_sources().sources_of(&topic.name));
             } else if topic.internal {
                 scope.internal.push(&topic.name);
@@ -66,7 +67,7 @@ impl<'a> MirrorScope<'a> {
             }
 
             let mut literals = self.literal_acls_of(acl);
-            // For a user with deny ACLs, `*` does not allow topics that hold copies of other topics' records, such as retries and traces. A literal ACL would.
+            // A literal ACL must not allow more than the wildcard did. For a user with deny ACLs, `*` excludes retry and trace topics, because they hold copies of other topics' records.
             let may_be_denied = is_everybody_denied
                 || denied_principals.contains(&*acl.principal)
                 || (acl.principal == principal_of(WILDCARD) && !denied_principals.is_empty());
@@ -77,6 +78,7 @@ impl<'a> MirrorScope<'a> {
             }
             narrowed.extend(literals);
 
+            // A denial of `*` also covers exchanges, schemas and other resources that are no topics. Keep that part.
             if !acl.allows && is_wildcard(acl) {
                 narrowed.extend(non_topic_denials(acl));
             }
@@ -95,8 +97,11 @@ impl<'a> MirrorScope<'a> {
         first.into_iter().chain(&self.internal).any(|topic| acl.covers(topic))
     }
 
-    /// Expands a prefixed or wildcard ACL into one literal ACL for each mirrored topic that it covers. A deny ACL also covers the source's topics whose dead letters are mirrored.
+    /// Expands a prefixed or wildcard ACL into one literal ACL for each mirrored topic that it covers.
+    ///
+    /// A deny ACL is also expanded for `sources`, the topics whose dead letters are in mirrored topics, because their denials apply to those dead letters.
     fn literal_acls_of(&self, acl: &Acl) -> Vec<Acl> {
+        // The names are sorted, so those with the ACL's prefix are consecutive.
         let start = if is_wildcard(acl) { "" } else { acl.name.as_str() };
         let covered = |topics: &BTreeSet<&'a str>| {
             let names = topics.iter().skip_while(|topic| **topic < start);

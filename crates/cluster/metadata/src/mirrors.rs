@@ -63,6 +63,7 @@ pub fn matches_glob(pattern: &str, name: &str) -> bool {
     let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
     let inner = name.strip_prefix(head).and_then(|suffix| suffix.strip_suffix(tail));
 
+    // Each text between two `*` must occur after the one before it.
     let mut parts = middle.split('*');
     inner
         .and_then(|inner| {

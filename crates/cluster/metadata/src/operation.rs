@@ -478,7 +478,7 @@ pub struct ProducerIdBlock {
 }
 
 impl Operation {
-    /// Classifies the operation as a read or a kind of write. That decides whether it stays valid after its node was fenced, and whether it is retried after the quorum's leader was lost.
+    /// Classifies the operation for the RPC layer between nodes. A `Write` is void once its sender is fenced, and is not retried if its outcome is unknown. An `IdempotentWrite` may be retried. A `Read` or a `Conditional` operation may be retried, and a fenced node may send it.
     pub(crate) fn effect(&self) -> link::Effect {
         use crate::placement_control::PlacementCommand;
         use link::Effect;
@@ -524,7 +524,7 @@ impl Operation {
         Operation::AlterConfigs { alterations: vec![alteration] }
     }
 
-    /// The operation that records where a node runs. If its data directory `has_moved`, it may be a copy, so the cluster deletes no objects in tiered storage from then on.
+    /// The operation that records where a node runs, as a broker config. If its data directory `has_moved`, it may be a copy, and the original cluster may still need the objects in tiered storage. So their deletion is paused too.
     #[must_use]
     pub fn record_location(node: NodeId, location: String, has_moved: bool) -> Operation {
         let set_config = |resource, key: &str, value| ConfigAlteration {
@@ -545,7 +545,7 @@ impl Operation {
         Operation::AlterConfigs { alterations }
     }
 
-    /// The operation that keeps the cluster from deleting objects in tiered storage, because the bucket has uploads that the metadata does not know. Those up to the wall time `found_ms` cause no further pause.
+    /// The operation that pauses the deletion of objects in tiered storage, because the bucket has uploads that the metadata does not know. It also records the wall time `found_ms`, so that uploads up to then cause no further pause.
     #[must_use]
     pub fn pause_deletions(found_ms: i64) -> Operation {
         let edits = vec![

@@ -90,7 +90,7 @@ pub(crate) fn assign_replicas(
     Ok(assignments)
 }
 
-/// Picks `replica_count` brokers in order, but does not reuse a rack while another rack has none.
+/// Picks `replica_count` brokers from `order`, the earliest first. A rack is used again only once all `rack_count` racks have been used.
 fn pick_rack_aware<'a>(
     order: impl Iterator<Item = &'a Candidate<'a>>,
     replica_count: usize,

@@ -187,24 +187,28 @@ impl Quorum {
         Box::pin(self.become_ready())
     }
 
-    /// What the data directory may have lost since the node last ran; `None` after a clean shutdown. The node has to report that before it registers. `has_relaxed_durability` says whether its topics by default acknowledge records before they sync them.
+    /// What the data directory may have lost since the node last ran; `None` after a clean shutdown. The node has to report that before it registers. `is_relaxed` says whether its topics by default acknowledge records before they sync them.
     ///
     /// From this call on, the node halts if its directory turns out to be an old copy.
     #[must_use]
     pub fn data_loss_report(&self, is_relaxed: bool) -> Option<DataLossReport> {
         let state = self.inner.node.data_dir.start_serving();
         match state.trust {
+            // The directory is empty, or older than what the node has acknowledged.
             DirectoryTrust::Lost | DirectoryTrust::Forked => Some(DataLossReport::Everything),
             DirectoryTrust::Whole | DirectoryTrust::Copied if state.was_copied_in_use => {
                 Some(DataLossReport::CopiedInUse)
             }
             DirectoryTrust::Whole | DirectoryTrust::Copied => {
+                // A clean shutdown clears `is_in_use`.
                 state.is_in_use.then_some(DataLossReport::Crash { is_relaxed })
             }
         }
     }
 
-    /// Raises the data directory's incarnation, the counter that exposes old copies of it. Call it once the node has reported any data loss and has registered. The node votes from now on.
+    /// Marks the data directory as trusted, so that the node may vote in the Raft quorum. Call it once the node has reported any data loss and has registered.
+    ///
+    /// In a cluster of several nodes, this raises the directory's incarnation, a counter that exposes old copies of it.
     pub async fn confirm_data_directory(&self) -> Result<(), QuorumError> {
         let data_dir = &self.inner.node.data_dir;
         data_dir.record_registration();
@@ -214,7 +218,7 @@ impl Quorum {
         }
 
         match data_dir.confirm(Confirmation::Registration).await {
-            // The file does not exist yet. The node has to start on a full disk too.
+            // Only creating the incarnation file needs disk space. A node with an intact directory has to start on a full disk too.
             Err(error)
                 if crate::files::error::is_disk_full(&error)
                     && data_dir.trust() == DirectoryTrust::Whole =>
@@ -232,7 +236,7 @@ impl Quorum {
         self.inner.node.data_dir.incarnation_state().directories
     }
 
-    /// Replaces what [`Quorum::directory_epochs`] returns, durably.
+    /// Stores durably the broker epoch in which each log directory was last used. [`Quorum::directory_epochs`] returns them.
     pub async fn save_directory_epochs(
         &self,
         epochs: BTreeMap<Uuid, i64>,
@@ -250,7 +254,7 @@ impl Quorum {
         self.inner.node.data_dir.record_progress();
     }
 
-    /// Returns when going on could lose or falsify records. The node answers no other node from then on, and has to stop.
+    /// Waits until the node has to stop because going on could lose or falsify records, and returns why. The node responds to no other node from then on.
     pub async fn halted(&self) -> QuorumError {
         let data_dir = &self.inner.node.data_dir;
         let reason = data_dir
@@ -260,7 +264,7 @@ impl Quorum {
             .await
             .ok()
             .and_then(|reason| reason.clone());
-        // If this fails, the other nodes tell the next process again.
+        // Write the directory's state unchanged, so that the next process knows it. If this fails, the other nodes tell that process again.
         let _ = data_dir.save(|_| {}).await;
         QuorumError::Halted { reason: reason.unwrap_or_default() }
     }
@@ -389,6 +393,7 @@ impl Quorum {
 
         if !self.is_alone() {
             let data_dir = &node.data_dir;
+            // Raising the incarnation, which exposes old copies of the directory, is only allowed once the directory is trusted. Otherwise its state is written unchanged.
             let saved = if data_dir.is_confirmed() {
                 data_dir.bump_incarnation(DirectoryUse::Closed).await
             } else {

@@ -360,8 +360,7 @@ pub enum RecordError {
 }
 
 impl MetadataRecord {
-    /// Whether a node that leads alone writes this record again at every start, so that losing it
-    /// does no harm.
+    /// Whether a single-node cluster writes this record again at every start. Losing it does no harm, so on a full disk its write may be deferred.
     pub(crate) fn is_rewritten_on_start(&self) -> bool {
         match self {
             MetadataRecord::PartitionChange { .. }
@@ -415,7 +414,7 @@ impl MetadataRecord {
         }
     }
 
-    /// Whether the record may free disk space: it deletes a topic, may shorten its retention, commits an upload, or erases a user.
+    /// Whether the record may lead to free disk space: it deletes a topic, may shorten a retention, lets records move to tiered storage, or erases a user's data. Such records may use the space that is reserved for a full disk.
     pub(crate) fn may_free_space(&self) -> bool {
         if let MetadataRecord::Catalog(change) = self {
             return matches!(
@@ -551,12 +550,12 @@ impl ElectionState {
         };
         let safety = without_losses(self);
         let losses = self.losses;
-        let safety = (safety != without_losses(before)).then_some(MetadataRecord::Safety {
+        let state_record = (safety != without_losses(before)).then_some(MetadataRecord::Safety {
             topic,
             partition,
             safety,
         });
-        safety.into_iter().chain((losses != before.losses).then_some(MetadataRecord::Losses {
+        state_record.into_iter().chain((losses != before.losses).then_some(MetadataRecord::Losses {
             topic,
             partition,
             losses,

@@ -453,12 +453,14 @@ impl Image {
             .topology
             .queue_of(topic.id)
             .is_some_and(|queue| queue.owns_topic && queue.declaration.owner.is_some());
+        // The log of an old release has to replay to the image that it had then.
         if is_exclusive || !crate::legacy::remembers_deleted_names(self) {
             return;
         }
 
         let names = Arc::make_mut(&mut self.deleted_names);
         names.retain(|name| *name != topic.name);
+        // The time at which a topic's offsets were reused is dropped with its name, unless the topic exists again.
         if names.len() >= DELETED_TOPICS_MAX
             && let Some(forgotten) = names.pop_front()
             && self.topic_ids.get(&*forgotten).is_none()

@@ -66,12 +66,13 @@ impl SafestValue {
         let all = || values.iter().copied();
         match self {
             _ if all().all(|value| Some(value) == all().next()) => all().next(),
-            // Only `min.insync.replicas` can be empty. It is then 1 or 2, by the number of replicas.
+            // Only `min.insync.replicas` can be empty. It then means 1 or 2, so it ranks between them.
             SafestValue::Highest => all().max_by_key(|value| match value.parse::<i64>() {
                 // A negative number means no limit, so it ranks highest.
                 Ok(number) => (number < 0, number, false),
                 Err(_) => (false, 1, true),
             }),
+            // The values differ, so the setting's safe word wins.
             SafestValue::Word(word) => Some(word),
             SafestValue::CommonPolicies => {
                 let is_common = |policy: &&str| all().all(|list| list.contains(policy));
@@ -82,6 +83,7 @@ impl SafestValue {
                     [false, false] => "",
                 })
             }
+            // The most frequent value wins, then the longest, then the first in order.
             SafestValue::Frequent => all().max_by_key(|value| {
                 (all().filter(|other| other == value).count(), value.len(), Reverse(*value))
             }),
@@ -96,7 +98,9 @@ impl Image {
         self.shared_setting_among(key, |_| true)
     }
 
-    /// The value that a cluster-wide setting would have if `node` were given `value`: the one among all brokers' values that retains the most data. `None` for another key, or until the brokers have agreed on a value.
+    /// The value that a cluster-wide setting would have if `node` were given `value`. Among all brokers' values, the one that retains the most data counts.
+    ///
+    /// `None` if `key` is no cluster-wide setting, or until the brokers have agreed on a value.
     #[must_use]
     pub fn shared_setting_with_override<'a>(
         &'a self,
@@ -111,7 +115,7 @@ impl Image {
         safest.choose(&Vec::from_iter(values.chain([value])))
     }
 
-    /// The value of a cluster-wide setting if only the brokers that pass `is_counted` were in the cluster.
+    /// The value of a cluster-wide setting if only the brokers that pass `is_counted` were in the cluster. Each has its dynamic override, or else the value that all have agreed on. The one that retains the most data counts.
     fn shared_setting_among(
         &self,
         key: &str,
@@ -257,7 +261,7 @@ pub fn trim_mqtt_prefix(prefix: &str) -> &str {
     prefix.strip_suffix("/#").or(prefix.strip_suffix('/')).unwrap_or(prefix)
 }
 
-/// The records that keep cluster-wide settings in force when brokers leave. A value that an operator has set only for brokers that do not pass `stays` becomes the default for all.
+/// The records that keep cluster-wide settings in force when the brokers that do not pass `stays` leave. If a setting's value comes from an override of such a broker, that value becomes the default for all.
 pub(crate) fn preserve_shared_settings(
     image: &Image,
     stays: impl Fn(&NodeId) -> bool,

@@ -73,7 +73,9 @@ impl RemoteLogRange {
     pub fn trimmed(&self, new_start: Offset) -> RemoteLogRange {
         match new_start.0 {
             start if start <= self.start => self.clone(),
+            // The age and size of the oldest object are unknown after a trim.
             start if start < self.end => RemoteLogRange { start, oldest: None, ..self.clone() },
+            // Nothing is left, so the manifest goes too, which is a new revision.
             _ => RemoteLogRange::empty(self.revision + 1, new_start),
         }
     }

@@ -11,6 +11,7 @@ use crate::limits::TOPIC_NAME_CHARS_MAX;
 /// Checks whether `name` is a valid topic name, regardless of existing topics.
 pub fn check_topic_name(name: &str) -> Result<(), ControllerError> {
     let reject = |reason: String| {
+        // The name may be of any length, so the error has only its beginning.
         Err(ControllerError::InvalidTopicName { name: name.chars().take(300).collect(), reason })
     };
     match name {

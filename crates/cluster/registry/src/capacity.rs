@@ -10,7 +10,9 @@ use crate::state::{ENTRY_BYTES, Registry};
 use crate::stored::{SchemaBody, VersionEntry};
 
 impl Registry {
-    /// Fails if the registry has reached its limit on versions or bytes, or if the current request's scope has. A scope is all subjects that one ACL allows.
+    /// Fails if the registry cannot take another version, because of its limit on versions or on bytes.
+    ///
+    /// Subjects have no owner, so the per-user part of each limit applies to the request's *scope*: all subjects that the same prefixed ACL allows.
     pub(crate) fn require_version_capacity(&self) -> Result<(), SchemaRegistryError> {
         RegistryErrorCode::TOO_LARGE.ensure(
             self.versions_by_schema.len() < VERSIONS_MAX,
@@ -23,7 +25,9 @@ impl Registry {
         self.require_memory_capacity()
     }
 
-    /// Fails if the registry has reached its limit of bytes, or if the current request's scope has. A scope is all subjects that one ACL allows.
+    /// Fails if the registry has reached its limit on bytes.
+    ///
+    /// Subjects have no owner, so the per-user part of that limit applies to the request's *scope*: all subjects that the same prefixed ACL allows.
     pub(crate) fn require_memory_capacity(&self) -> Result<(), SchemaRegistryError> {
         RegistryErrorCode::TOO_LARGE.ensure(
             self.bytes < STATE_BYTES_MAX,
@@ -48,6 +52,7 @@ impl Registry {
     /// The memory of the versions, schemas and settings in the current request's scope: the subjects with the prefix that one ACL allows.
     fn bytes_in_scope(&self) -> usize {
         let Some(prefix) = &self.acl_scope else { return 0 };
+        // A version stores its subject's name in two maps.
         let version_sizes = self.versions_in_scope().map(|(subject, _)| 2 * subject.len());
         let ids = BTreeSet::from_iter(self.versions_in_scope().map(|(_, entry)| entry.id));
         let schema_sizes =

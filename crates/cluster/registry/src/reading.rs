@@ -59,6 +59,7 @@ impl Registry {
         self.subjects.get(subject)?.get(&version).copied()
     }
 
+    /// The version numbers of a subject. `filter` says whether soft-deleted ones count. Fails if there are none, unless only deleted ones were requested of a subject that exists.
     pub(crate) fn version_numbers(
         &self,
         subject: &str,
@@ -182,6 +183,7 @@ impl Registry {
         from.map(|(subject, _)| subject).take_while(move |subject| subject.starts_with(prefix))
     }
 
+    /// Replies with the subjects that begin with `prefix`. A subject counts as soft-deleted if it has no live version.
     pub(crate) fn list_subjects(&self, prefix: &str, filter: DeletedFilter) -> Reply {
         let is_deleted =
             |name: &str| self.versions(name, DeletedFilter::Live).next_back().is_none();
@@ -193,25 +195,25 @@ impl Registry {
         )
     }
 
-    /// Lists the versions of all subjects with this prefix, without their schemas.
+    /// Lists the versions of all subjects with this prefix, or only the latest of each. The reply has subjects and version numbers, without schemas.
     pub(crate) fn list_versions(
         &self,
         prefix: &str,
         filter: DeletedFilter,
         latest_only: bool,
     ) -> Reply {
-        let mut listed = Vec::new();
+        let mut version_refs = Vec::new();
         for subject in self.subjects_with_prefix(prefix) {
             let mut versions = self.versions(subject, filter);
             let with_subject =
                 |(version, _)| SubjectVersionRef { subject: subject.clone(), version };
             if latest_only {
-                listed.extend(versions.next_back().map(with_subject));
+                version_refs.extend(versions.next_back().map(with_subject));
             } else {
-                listed.extend(versions.map(with_subject));
+                version_refs.extend(versions.map(with_subject));
             }
         }
-        Reply::Uses(listed)
+        Reply::Uses(version_refs)
     }
 
     /// Replies with those of the `requested` versions that still exist, with their schemas. Fails if the response would be too large.
@@ -242,6 +244,7 @@ impl Registry {
         &self,
         id: i32,
     ) -> impl Iterator<Item = (&SubjectVersionRef, bool)> {
+        // The index is sorted by schema id; start at the lowest possible entry for `id`.
         let from = self
             .versions_by_schema
             .range((id, SubjectVersionRef { subject: String::new(), version: 0 })..);
@@ -293,6 +296,7 @@ impl Registry {
         let id = match schema_id {
             SchemaId::Id(id) => id,
             SchemaId::Guid(guid) => {
+                // An import can bring one schema under several ids, and some may be deleted permanently.
                 let mut ids = self.by_guid.range((guid, 0)..=(guid, i32::MAX)).map(|(_, id)| *id);
                 ids.find(|id| self.schema_body(*id).is_ok())
                     .ok_or_else(|| schema_not_found(schema_id))?
@@ -311,8 +315,7 @@ impl Registry {
         })
     }
 
-    /// Resolves the references of a schema that is submitted to `subject`: pins each to a version and an id, and collects all schemas
-    /// that they lead to.
+    /// Resolves the references of a schema that is submitted to `subject`. Pins each to a version and a schema id, and collects the imports: all schemas that they lead to.
     pub(crate) fn resolve_references(
         &self,
         subject: &str,
@@ -405,8 +408,9 @@ impl Registry {
         (level, intact.take(count).collect())
     }
 
-    /// Replies with the versions to compare a new schema with, and their imports: the version `against`, or else those that the
-    /// subject's compatibility level demands.
+    /// Replies with the versions that a new schema must be compatible with, each with the schemas that it imports. Those are the version `against`, or else the ones that the subject's compatibility level demands.
+    ///
+    /// The reply's `stamp` identifies these versions. The caller sends it with the registration, which writes nothing if they have changed meanwhile.
     pub(crate) fn reply_with_versions_to_compare(
         &self,
         subject: &str,
@@ -450,6 +454,7 @@ impl Registry {
 }
 
 impl Registry {
+    /// Identifies the `versions` that a new schema is compared with, so that a later registration can tell whether the check still applies. With `last_version`, a repeated registration recognizes the version that its first attempt added.
     pub(crate) fn compatibility_stamp(
         &self,
         subject: &str,

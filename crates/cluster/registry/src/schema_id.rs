@@ -50,9 +50,9 @@ pub enum SchemaId {
 }
 
 impl SchemaId {
-    /// Finds the schema id of a record's key or value `bytes`, and returns it with the payload. It is in `header`, the value of the record's last [`RecordSide::schema_id_header`], or else at the start of `bytes`. `None` if it is malformed.
+    /// Finds the schema id of a record's key or value `bytes`, in Confluent's wire format, and returns it with the payload. The id is in `header`, the value of the record's schema id header, or else at the start of `bytes`. `None` if it is malformed.
     ///
-    /// The indexes of a Protobuf message follow the id, also in a header. The returned payload always begins with them.
+    /// For Protobuf, the id is followed by the indexes that select a message type. Indexes from the header are put before `bytes`, so that the payload always begins with them.
     #[must_use]
     pub fn from_record<'a>(
         bytes: &'a [u8],

@@ -95,6 +95,7 @@ impl Registry {
         }
     }
 
+    /// Fails if a subject, or with `None` the registry, is in a read-only mode.
     pub(crate) fn require_writable(
         &self,
         subject: Option<&str>,
@@ -140,6 +141,7 @@ impl Registry {
                 || !subject.as_ref().map_or_else(|| self.subjects.keys().any(is_live), is_live),
             "Cannot import since found existing subjects. Set force=true to import beside them.",
         )?;
+        // Only a subject without any settings needs a new entry.
         if subject.is_some() && !self.settings.contains_key(&subject) {
             self.require_memory_capacity()?;
         }
@@ -149,6 +151,7 @@ impl Registry {
         Ok(Reply::Mode(mode))
     }
 
+    /// Removes the mode of a subject, or with `None` of the registry, and replies with it. Fails for a subject that has set none itself.
     pub(crate) fn delete_mode(
         &mut self,
         subject: Option<String>,

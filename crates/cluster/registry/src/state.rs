@@ -65,7 +65,7 @@ fn skip_clock_seconds(now_ms: i64) -> i32 {
 }
 
 impl Registry {
-    /// Applies a record of `__schemas`. Returns whether it could be decoded.
+    /// Applies a record of the topic `__schemas`; a `value` of `None` is a tombstone. Returns whether it could be decoded.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
         let Ok(key) = postcard::from_bytes(key) else { return false };
         // The id counts as used even if the value is damaged.
@@ -277,6 +277,7 @@ impl Registry {
 
     /// Stores a version, or removes it for `None`, and updates the indexes and the byte count. A subject goes with its last version.
     fn put_version(&mut self, key: SubjectVersionRef, entry: Option<VersionEntry>) {
+        // The subject's name is stored in two maps.
         let bytes = ENTRY_BYTES + 2 * key.subject.len();
         let versions = self.subjects.entry(key.subject.clone()).or_default();
         if let Some(old) = versions.remove(&key.version) {

@@ -128,8 +128,9 @@ impl Registry {
         }
     }
 
-    /// Finds the version of `subject` that already matches `draft`, so that nothing has to be registered. Outside an import, fails if
-    /// the subject has the schema under another id than the caller's.
+    /// Finds the version of `subject` that already has the schema of `draft`, so that nothing has to be registered. An import that names a version number matches only that version.
+    ///
+    /// Outside an import, fails if the subject has the schema under another id than the caller's.
     fn existing_version(
         &self,
         subject: &str,
@@ -183,6 +184,7 @@ impl Registry {
         draft: &SchemaDraft,
     ) -> Result<(i32, i32), SchemaRegistryError> {
         RegistryErrorCode::NOT_PERMITTED.ensure(
+            // The id 0 means that the caller has chosen none.
             draft.definition.id == 0,
             format_args!(
                 "Subject {subject} is not in import mode, so the registry chooses the id."
@@ -218,6 +220,7 @@ impl Registry {
             format_args!("Subject {subject} is in import mode, so a schema needs an id."),
         )?;
         RegistryErrorCode::NOT_PERMITTED.ensure(
+            // An id stands for one schema for ever, even after a permanent deletion.
             self.schemas.get(&id).is_none_or(|schema| schema.digest == draft.digest),
             format_args!(
                 "Overwrite new schema with id {id} is not permitted: another schema has or had it."

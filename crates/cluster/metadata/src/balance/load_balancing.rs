@@ -45,7 +45,7 @@ pub(super) fn balance_load(model: &mut ClusterModel<'_>, tolerance: Tolerance) {
 
 /// Whether the broker `destination` has disk space for the replica of `partition` that is now on `source`. All three are indexes into the model.
 ///
-/// A nearly full disk qualifies only if the source disk is as full, as with brokers that share a disk.
+/// A nearly full disk qualifies only if the source disk is about as full (within one percentage point), as with brokers that share a disk.
 fn has_disk_space(
     model: &ClusterModel<'_>,
     partition: usize,
@@ -74,6 +74,7 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
         for index in 0..model.brokers[source].movable_partitions.len() {
             let partition = model.brokers[source].movable_partitions[index];
             let in_same_rack = model.replicas_in_rack(partition, source, Some(source));
+            // Skip a replica that is alone in its rack, or that an earlier planned move has taken off `source`.
             if in_same_rack == 0
                 || model.is_plan_full()
                 || !model.planned_replicas(partition).contains(&model.brokers[source].id)
@@ -86,7 +87,7 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
                     && has_disk_space(model, partition, source, *destination)
             };
             let load = |destination: &usize| {
-                // For a small replica, whose weight is 0, only the replica count decides.
+                // A replica's weight is its size in bytes, or 0 if it is small. For a small one, only the replica count decides.
                 (
                     model.brokers[*destination].weight * model.weight(partition).min(1),
                     model.brokers[*destination].replica_count,
@@ -157,17 +158,17 @@ fn equalize_load(
 
 /// Chooses the partition whose replica should move from the broker `source` to `destination`; all are indexes into the model. `None` if no sampled replica can move.
 ///
-/// Prefers a replica that is small for the load gap between the brokers, then one of a topic that `destination` has too few replicas of. `start` varies where the sampling begins.
+/// Prefers a replica that closes at most half of the gap in bytes, or a tiny one when balancing replica counts. Next it prefers a topic that `destination` has too few replicas of. A *weight* is a size in bytes, with small replicas counted as 0. `sample_start` varies where the sampling begins.
 fn choose_replica_to_move(
     model: &mut ClusterModel<'_>,
     source: usize,
     destination: usize,
     reason: MoveReason,
-    start: usize,
+    sample_start: usize,
 ) -> Option<usize> {
     let source_broker = &model.brokers[source];
     let gap = source_broker.weight.saturating_sub(model.brokers[destination].weight);
-    // A replica of nearly the whole gap would only swap the loads of the two brokers.
+    // A replica of nearly the whole gap would only swap the loads of the two brokers, so allow two thirds at most.
     let (candidates, weight_max) = if reason == MoveReason::Bytes {
         (&source_broker.movable_large_partitions, gap / 3 * 2)
     } else {
@@ -181,8 +182,9 @@ fn choose_replica_to_move(
                 <= model.replicas_in_rack(*partition, source, Some(source))
     };
 
+    // Examine only a sample, so that a search stays cheap on a broker with many replicas.
     let sampled = (0..candidates.len().min(EXAMINED_REPLICAS_MAX))
-        .map(|step| candidates[(start + step) * SAMPLING_STRIDE % candidates.len()]);
+        .map(|step| candidates[(sample_start + step) * SAMPLING_STRIDE % candidates.len()]);
     let choices = Vec::from_iter(sampled.filter(may_move).take(CANDIDATES_MAX));
     choices.into_iter().max_by_key(|&partition| {
         let weight = model.weight(partition);

@@ -162,15 +162,17 @@ impl<'a> ClusterModel<'a> {
         model
     }
 
-    /// Adds the replicas of `partition` (an index into the model) to the loads of their brokers, and its running reassignment, if any, to the plan.
+    /// Adds the replicas of `partition` (an index into the balancer's model) to the loads of their brokers. A replica's weight is its size in bytes, or 0 if it is small.
+    ///
+    /// A running reassignment counts as finished. It is added to the plan, and its new replicas reserve disk space.
     fn add_partition_load(&mut self, partition: usize) {
-        let sized @ SizedPartition { topic, partition_index, image, bytes } =
+        let sized_partition @ SizedPartition { topic, partition_index, image: partition_image, bytes } =
             self.partitions[partition];
         let weight = self.weight(partition);
-        let is_movable = self.is_movable(partition) && image.is_fully_in_sync();
-        if !image.is_fully_in_sync() && self.is_movable(partition) {
+        let is_movable = self.is_movable(partition) && partition_image.is_fully_in_sync();
+        if !partition_image.is_fully_in_sync() && self.is_movable(partition) {
             // If all its brokers are healthy, the partition only waits for replicas to catch up.
-            self.plan.waits_for_replicas |= image.replicas.iter().all(|node| {
+            self.plan.waits_for_replicas |= partition_image.replicas.iter().all(|node| {
                 self.image.is_alive(*node) && self.image.unwritable_directories(*node).is_empty()
             });
         }
@@ -195,9 +197,9 @@ impl<'a> ClusterModel<'a> {
                     .filter(|node| !reassignment.origin.contains(node)),
             );
             // Bytes that were already copied count twice, which errs on the safe side.
-            adding_replicas.iter().filter(|node| !image.isr.contains(node)).for_each(|node| {
+            adding_replicas.iter().filter(|node| !partition_image.isr.contains(node)).for_each(|node| {
                 self.reserve_disk_space(
-                    sized,
+                    sized_partition,
                     *node,
                     self.image.directory_of(topic, partition_index, *node),
                 );
@@ -347,7 +349,7 @@ impl<'a> ClusterModel<'a> {
 
     /// Plans that `partition` loses its replica on the broker `source`, gains one on `destination`, or both, and updates the loads. All are indexes into the model.
     ///
-    /// The new replica takes the position of the old one in the replica list, which is the order of preferred leaders.
+    /// The new replica takes the position of the old one in the replica list, which is the order of preferred leaders. A replica's weight is its size in bytes, or 0 if it is small.
     pub fn plan_move(
         &mut self,
         partition: usize,

@@ -43,7 +43,7 @@ pub struct RunningMove {
 }
 
 impl Plan {
-    /// The moves that may begin now, so that each node copies only a few replicas at a time.
+    /// The planned reassignments that may begin now, so that each broker copies only a few replicas at a time. Each running or chosen copy adds a cost to its destination, and a large replica costs more.
     #[must_use]
     pub fn next_moves(&self) -> Vec<Move> {
         let cost = |bytes: u64| if bytes >= LARGE_REPLICA_BYTES { LARGE_REPLICA_COST } else { 1 };

@@ -6,7 +6,9 @@ use super::model::{ClusterModel, SizedPartition};
 use crate::ids::NodeId;
 use crate::placement_control::{MoveReason, PlacementMode, ServiceState};
 
-/// Plans to cancel running reassignments that cannot finish because a new replica's broker is gone, leaving or out of disk, or whose change of the replication factor an operator has reverted. The next plan finds another broker.
+/// Plans to cancel the running reassignments that cannot finish, because a new replica's broker is gone, leaving or out of disk. The next plan finds another broker.
+///
+/// Also cancels a change of the replication factor that an operator has reverted.
 pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
     let image = model.image;
     for model_index in 0..model.partitions.len() {
@@ -40,7 +42,7 @@ pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
             && let Some(substitute) =
                 partition.isr.iter().find(|node| !reassignment.target.contains(node))
         {
-            // A replica that was to stay is lost, so one that was to go takes its place.
+            // All live targets are in sync, but one target's broker is gone. An in-sync replica that was to be dropped stays in its place.
             let swap = |node: &NodeId| if node == lost_replica { *substitute } else { *node };
             model
                 .get_or_add_move(model_index, reassignment.origin.clone(), MoveReason::Cancel)
@@ -79,6 +81,7 @@ fn best_destination(
     let ranked = model.brokers.iter().enumerate().filter_map(|(destination, broker)| {
         let lacks_headroom =
             !model.has_headroom(partition, model.disk_for_new_replica(partition, destination)?);
+        // Bytes decide only for a large replica. A broker's weight is the bytes of its large replicas.
         let load = (if is_large { broker.weight } else { 0 }, broker.replica_count);
         Some((
             (
@@ -120,6 +123,7 @@ pub(super) fn replace_and_resize(model: &mut ClusterModel<'_>) {
             change_replication_factor(model, partition, replication_factor)
                 & replace_evicted_replicas(model, partition)
         } else {
+            // The partition cannot move now. It counts as blocked only if it has to move.
             replication_factor == sized.image.replicas.len()
                 && replica_brokers(model, partition)
                     .iter()
@@ -188,7 +192,7 @@ fn is_in_sync_on_all_staying(model: &ClusterModel<'_>, partition: usize) -> bool
     remaining_brokers.all(|broker| model.partitions[partition].image.isr.contains(&broker.id))
 }
 
-/// Plans to move the largest replicas off disks that are nearly full or unwritable, to disks with headroom. Brokers and partitions are indexes into the model.
+/// Plans to move the largest replicas off disks that are nearly full or unwritable, to disks with free space. Brokers and partitions are indexes into the balancer's model.
 pub(super) fn relieve_full_disks(model: &mut ClusterModel<'_>) {
     let image = model.image;
     for source in 0..model.brokers.len() {

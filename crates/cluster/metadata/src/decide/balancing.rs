@@ -23,6 +23,7 @@ pub(super) fn start_rebalance(
             current.rebalance.or(defaults.is_balancing_enabled(image).then_some(trigger))
         }
     };
+    // `is_activated` stays set from now on. Until then, an upgraded cluster keeps its placement.
     set_balancer_state(image, BalancerState { is_activated: true, rebalance: trigger, ..current })
 }
 

@@ -125,7 +125,7 @@ pub(super) fn register(
     Ok((records, epoch))
 }
 
-/// A delayed registration of an earlier process must not replace a newer one.
+/// Fails unless the registration names the broker epoch that it replaces. So a delayed registration of an earlier process cannot replace a newer one.
 fn check_previous_epoch(
     registration: &Registration<'_>,
     current: &BrokerImage,
@@ -133,6 +133,7 @@ fn check_previous_epoch(
     if registration.previous_epoch == Some(current.epoch) {
         return Ok(());
     }
+    // As in Kafka, -1 stands for no epoch.
     let previous_epoch = registration.previous_epoch.unwrap_or(-1);
     Err(ControllerError::StaleBrokerEpoch {
         node: registration.node,
@@ -157,9 +158,10 @@ pub(super) fn end_node_epoch(image: &Image, node: NodeId) -> MetadataRecord {
     MetadataRecord::NodeEpoch { node, epoch: image.node_epoch(node).ended() }
 }
 
-/// Fences a broker that is unreachable. Unlike a controlled shutdown, this also ends its node epoch, so the cluster rejects its pending writes.
+/// Fences a broker that is unreachable. Unlike a controlled shutdown, this also ends its node epoch, the period in which the other nodes accept its writes.
 pub(super) fn fence(view: DecisionContext<'_>, node: NodeId, epoch: i64) -> Decision<()> {
     let (mut records, ()) = fence_for_shutdown(view, node, epoch)?;
+    // No records means that the broker was fenced already.
     if !records.is_empty() {
         records.push(end_node_epoch(view.image, node));
     }
@@ -190,6 +192,7 @@ pub(super) fn unfence(
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::UnfenceBroker { node }];
+    // The other nodes accept a node's writes only during its node epoch, and fencing may have ended that.
     if image.node_epoch(node).has_ended() {
         records.push(begin_node_epoch(image, node));
     }
@@ -197,7 +200,9 @@ pub(super) fn unfence(
     Ok((records, ()))
 }
 
-/// Removes a broker from the cluster, after taking its leaderships and its ISR memberships away. Keeps the cluster-wide settings that only this broker had, and starts a rebalance if the balancer is active.
+/// Removes a broker from the cluster. Takes its leaderships and ISR memberships away, and ends its node epoch, so that other nodes reject its writes.
+///
+/// A cluster-wide setting that only this broker had becomes the default for all. A rebalance starts if the balancer has ever been activated.
 pub(super) fn unregister(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,
@@ -218,7 +223,7 @@ pub(super) fn unregister(
 
 /// Handles a restarted broker's report that it may have lost records. Fences its previous process, and takes the affected replicas out of the ISRs and the eligible leader replicas (ELR).
 ///
-/// A topic with relaxed durability acknowledges records before it syncs them. `Mutant`s are bugs that tests inject.
+/// After a crash, only a topic with relaxed durability is expected to lack records, because it acknowledges them before it syncs. `is_injected` is false outside tests, which use it to plant bugs.
 pub(super) fn report_loss(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     node: NodeId,

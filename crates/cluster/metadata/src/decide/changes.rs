@@ -27,7 +27,7 @@ pub(super) struct DecisionContext<'a> {
 impl DecisionContext<'_> {
     /// The records that give a partition the state `next` in a new partition epoch; empty if nothing differs.
     ///
-    /// Also moves the leadership away from an unfit leader, and recomputes the eligible leader replicas (ELR), which `lost_replica` may not be among.
+    /// Also moves the leadership away from a slow, drained or damaged replica, and recomputes the eligible leader replicas (ELR). `lost_replica` has lost records, so it is left out of the ELR.
     pub(super) fn change_partition(
         self,
         topic: &TopicImage,
@@ -42,6 +42,7 @@ impl DecisionContext<'_> {
 
         next.safety.eligible =
             self.eligible_replicas(topic, partition_index, before, &next, lost_replica);
+        // After a crash, the next election compares the replicas' logs. That is no longer needed once there is a leader and the ELR is empty.
         next.safety.needs_log_comparison &=
             next.leader.is_none() || !next.safety.eligible.is_empty();
         // An unclean election may have lost records.
@@ -119,7 +120,7 @@ impl DecisionContext<'_> {
 
     /// The eligible leader replicas (KIP-966) of a partition that changes from `before` to `next`: those that had all committed records and are outside the new ISR, except `lost_replica`.
     ///
-    /// Empty after an unclean election, and if the new ISR is large enough to commit records without them. `Mutant`s are bugs that tests inject.
+    /// Empty after an unclean election, and if the new ISR is large enough to commit records without them. `is_injected` is false outside tests, which use it to plant bugs.
     fn eligible_replicas(
         self,
         topic: &TopicImage,
@@ -156,6 +157,7 @@ impl DecisionContext<'_> {
         for topic in self.image.topics_by_id() {
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 if !partition.safety.eligible.is_empty() {
+                    // `change_partition` recomputes the ELR, and returns no record if it is unchanged.
                     records.extend(self.change_partition(
                         topic,
                         partition_index,

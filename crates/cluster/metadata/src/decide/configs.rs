@@ -100,7 +100,9 @@ pub(super) fn alter_config(
     ))
 }
 
-/// Rejects topic configs that would lose the records that `delivery.delay` holds back: switching it off, or using it on an internal or compacted topic. The requesting node cannot check that, because its image may be behind.
+/// Rejects topic configs that would lose delayed records. `delivery.delay` holds records back until they are due. So it cannot be switched off, nor be used on an internal or compacted topic.
+///
+/// The controller checks this, because the requesting node's image may be behind.
 pub(super) fn check_delivery_delay(
     is_internal: bool,
     before: &Overrides,
@@ -165,6 +167,7 @@ fn split_list(list: &str) -> Vec<&str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }
 
+/// Rejects a config value that is longer than `CONFIG_VALUE_BYTES_MAX`.
 pub(super) fn check_config_values(
     configs: &BTreeMap<String, String>,
 ) -> Result<(), ControllerError> {

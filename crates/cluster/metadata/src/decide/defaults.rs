@@ -44,6 +44,7 @@ impl ControllerDefaults {
         topic: &TopicImage,
         replicas: usize,
     ) -> usize {
+        // The key is the same for topics and for brokers.
         let configured = topic_setting(image, topic, self.node, [MIN_IN_SYNC; 2]);
         configured
             .map_or(self.min_in_sync, |value| value.parse().ok())
@@ -68,7 +69,7 @@ impl ControllerDefaults {
     }
 }
 
-/// Whether `node` acknowledges a topic's records before they are on its disk.
+/// Whether `node` acknowledges a topic's records before they are on its disk. `default` is the node's static setting, which applies if the metadata has no value.
 pub(super) fn has_relaxed_durability(
     image: &Image,
     topic: &TopicImage,

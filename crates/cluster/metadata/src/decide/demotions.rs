@@ -51,6 +51,7 @@ fn without_demoted(
 
     let healthy_replicas = isr()
         .filter(|node| view.leader_penalty((topic, partition_index), *node) == LeaderPenalty::None);
+    // Keep a margin even for a topic whose `min.insync.replicas` is 1.
     let min_isr = view
         .defaults
         .min_in_sync(view.image, topic, partition_index)

@@ -61,7 +61,9 @@ pub(super) fn elect_leaders(
     elections.filter(is_reported).collect()
 }
 
-/// Handles `ElectLeaders` for one partition. A preferred election needs the first replica to be in sync and no less fit than the leader. An unclean one gives a leaderless partition a live replica that has all committed records.
+/// Handles `ElectLeaders` for one partition.
+///
+/// A preferred election needs the first replica to be alive and in sync. That replica must not be slow, drained or damaged, unless the leader is too. An unclean election here loses nothing: it elects only a live ISR or ELR member.
 fn elect_partition_leader(
     view @ DecisionContext { image, .. }: DecisionContext<'_>,
     topic: TopicId,
@@ -83,6 +85,7 @@ fn elect_partition_leader(
         if partition.leader == preferred {
             return Err(ControllerError::ElectionNotNeeded);
         }
+        // After a crash, only a comparison of the replicas' logs may choose the leader.
         let leader = preferred
             .filter(|node| image.is_alive(*node) && partition.isr.contains(node))
             .filter(|_| !partition.awaits_log_comparison())
@@ -194,6 +197,7 @@ pub(super) fn depose_leader(
         return Ok(Vec::new());
     }
     let Some(node) = partition.leader else { return Ok(Vec::new()) };
+    // The leader's broker stays alive; only this replica is treated as having lost its records.
     let broker_change = BrokerChange { node, is_alive: true, data_loss: &|_, _| DataLoss::Lost };
     Ok(apply_broker_change(view, topic, target.partition, partition, &broker_change))
 }

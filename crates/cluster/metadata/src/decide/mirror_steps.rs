@@ -41,7 +41,7 @@ pub(super) fn phase_record(
     mirror_state_record(target, Some(MirroredPartition { phase, ..*current }))
 }
 
-/// A leader epoch for a mirrored partition that is safely above the epoch in its source cluster. Fails if that is too high for the later jump at the mirror's promotion.
+/// A leader epoch for a mirrored partition that is safely above the epoch in its source cluster. The mirror's promotion raises the epoch further, so this fails if that would overflow.
 pub(super) fn epoch_above_source(source_epoch: i32) -> Result<i32, ControllerError> {
     let epoch = source_epoch.max(0).saturating_add(EPOCHS_AHEAD);
     match LeaderEpoch(epoch.saturating_add(EPOCHS_AFTER_SEAL)).first_of_next_era() {
@@ -72,12 +72,12 @@ fn raise_leader_epoch(
 /// The records that mark a new partition as a mirror of a partition in another cluster, and raise its leader epoch above that of the source.
 pub(super) fn start_mirroring(
     view: DecisionContext<'_>,
-    id: TopicId,
+    topic_id: TopicId,
     partition_index: i32,
     source_start_offset: i64,
     source_epoch: i32,
 ) -> Vec<MetadataRecord> {
-    let Ok((topic, _)) = find_partition(view.image, id, partition_index) else { return Vec::new() };
+    let Ok((topic, _)) = find_partition(view.image, topic_id, partition_index) else { return Vec::new() };
     let mirror = MirroredPartition {
         phase: MirrorPhase::Copying,
         start: source_start_offset.max(0),
@@ -85,10 +85,12 @@ pub(super) fn start_mirroring(
         synced_epoch: 0,
         source_end: 0,
     };
+    // `mirror_state_record` does not use the leader epoch.
     let state_record = mirror_state_record(
-        PartitionAtEpoch { topic: id, partition: partition_index, leader_epoch: 0 },
+        PartitionAtEpoch { topic: topic_id, partition: partition_index, leader_epoch: 0 },
         Some(mirror),
     );
+    // The caller has rejected a source epoch that is too high.
     raise_leader_epoch(view, topic, partition_index, epoch_above_source(source_epoch).unwrap_or(0))
         .into_iter()
         .chain([state_record])
@@ -163,9 +165,9 @@ pub(super) fn apply_step(
     Ok(epoch_records.into_iter().chain([mirror_state_record(target, Some(next))]).collect())
 }
 
-/// The records that reverse a mirror: a local topic follows the cluster that has promoted its copy, and truncates what that cluster never copied.
+/// The records that reverse a mirror. Another cluster has promoted its copy of a local topic, and the local topic now follows that copy. Each partition first truncates the records past `seal.end`, where the copying ended.
 ///
-/// As after an unclean election, each leader is the only replica in sync, so the followers quarantine the records that it truncates.
+/// As after an unclean election, each leader becomes the only replica in sync, so that the followers truncate too.
 pub(super) fn reverse_topic(
     view: DecisionContext<'_>,
     name: &str,

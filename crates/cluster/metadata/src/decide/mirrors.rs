@@ -21,7 +21,7 @@ use crate::mirrors::{
 use crate::operation::NewPartitions;
 use crate::record::MetadataRecord;
 
-/// Decides an operation on cluster mirroring, and appends its records to `draft`. Of several partition steps, a rejected one is left out.
+/// Decides an operation on the mirrors that copy topics from other clusters, and appends its records to `draft`.
 pub(super) fn decide_mirror_operation(
     draft: &mut PendingChanges,
     operation: &MirrorOperation,
@@ -29,6 +29,7 @@ pub(super) fn decide_mirror_operation(
 ) -> Result<(), ControllerError> {
     match operation {
         MirrorOperation::Steps(steps) => {
+            // Each step moves one mirrored partition to its next phase. A rejected step is skipped, and does not fail the others.
             draft.decide_each_in_context(steps, |view, (target, step)| {
                 mirror_steps::apply_step(view, *target, step).map(|records| (records, ()))
             });
@@ -181,7 +182,9 @@ fn create_mirror(
     Ok(records)
 }
 
-/// Rejects a mirror if another unpromoted one also copies schemas, or ACLs of the same cluster. The promotion of one mirror would unlock the schema subjects of the other, and retain ACLs that the source revokes.
+/// Rejects a mirror if another unpromoted one also copies schemas, or also copies the ACLs of the same source cluster. `choice` is what a mirror copies.
+///
+/// With two such mirrors, promoting one would make the other's schema subjects writable. It would also keep ACLs that the source revokes later.
 fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), ControllerError> {
     let overlaps = |existing: &Mirror| {
         (mirror.choice.schemas && existing.choice.schemas)
@@ -199,7 +202,7 @@ fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Co
     }
 }
 
-/// The records that delete a mirror and leave its topics as ordinary ones. Fails while one of them is read-only.
+/// The records that delete a mirror and leave its topics as ordinary ones. Fails while one of them is still read-only, because it has not been promoted.
 fn delete_mirror(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mirror = find_mirror(image, name)?;
     if image.mirrored_partitions(name).any(|(_, partition)| partition.is_read_only()) {
@@ -228,7 +231,7 @@ fn copy_acls(
     source_acls: &BTreeSet<Acl>,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mirror = find_unpromoted_mirror(image, name)?;
-    // The cluster may have created a local topic since the mirror read the ACLs.
+    // Keep the ACLs off local topics, which may have been created since the mirror read the ACLs. The closure names no further ACL as too wide.
     let source_acls =
         MirrorScope::new(image, &mirror.cluster_id).narrow_acls(source_acls, |_| false);
     let records = replace_acls(image, name, mirror, &source_acls);
@@ -261,6 +264,7 @@ pub(super) fn keep_acls_off_new_topics(draft: &mut PendingChanges) {
 
     let image = draft.image().clone();
     for (name, mirror) in image.mirrors().filter(|(_, mirror)| has_acls(mirror)) {
+        // The closure names no further ACL as too wide.
         let narrowed_acls =
             MirrorScope::new(&image, &mirror.cluster_id).narrow_acls(&mirror.acls, |_| false);
         let records = replace_acls(draft.image(), name, mirror, &narrowed_acls);
@@ -268,7 +272,9 @@ pub(super) fn keep_acls_off_new_topics(draft: &mut PendingChanges) {
     }
 }
 
-/// The records that turn the ACLs for the topics of the deleted mirror `name` into local ACLs, if another mirror of the same source has copied them. That mirror would otherwise remove them.
+/// The records that preserve the ACLs of a deleted mirror's topics. Another mirror of the same source cluster may have copied those ACLs, and would remove them once the topics are no longer mirrored.
+///
+/// So each such topic gets literal ACLs that no mirror owns.
 fn hand_over_acls(image: &Image, name: &str, deleted: &Mirror) -> Vec<MetadataRecord> {
     let is_sibling = |(other, mirror): &(&str, &Mirror)| {
         *other != name

@@ -62,6 +62,7 @@ pub(super) fn reassign(
     let mut records =
         apply_reassignment(view, topic, request.partition, partition, reassignment, action)?;
 
+    // An operator's assignment fixes the replication factor and makes the placement manual.
     // Otherwise the controller would undo what the operator chose.
     if !topic.has_fixed_replication_factor && request.replicas.is_some() {
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
@@ -91,6 +92,7 @@ pub(super) fn apply_reassignment(
     // Without a leader, every old replica may be needed for an unclean election.
     let has_ended = (is_cancel || next.leader.is_some())
         && try_complete_reassignment(image, &mut next, &reassignment);
+    // The caller of a cancellation expects the original replicas at once, so it cannot wait.
     if is_cancel && !has_ended {
         return Err(ControllerError::InvalidReplicaAssignment {
             reason: "Too few of the original replicas are in sync to cancel the move.".to_owned(),
@@ -108,7 +110,7 @@ pub(super) fn apply_reassignment(
 
 /// Completes a reassignment if that is safe: reduces the partition's replicas to the target. Returns whether it did.
 ///
-/// All new replicas must be in sync. Up to the size of the target, as many replicas must stay in sync as the origin has now, and two if there are two. Two must also keep all committed records if the second is an eligible leader replica (ELR).
+/// All new replicas must be in sync. The ISR must not get smaller than the in-sync part of the origin, nor smaller than two, unless it or the target is smaller already. If two replicas have all committed records (ISR or ELR), two must remain.
 pub(super) fn try_complete_reassignment(
     image: &Image,
     partition: &mut PartitionImage,

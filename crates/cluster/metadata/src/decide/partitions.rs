@@ -73,7 +73,9 @@ pub(super) fn alter_isr(
     Ok((view.change_partition(topic, change.partition, next.clone(), None), next))
 }
 
-/// The record that raises the partition epoch if an ISR change was rejected only because `member` is fenced. The leader stops waiting for that member, so a delayed copy of the request must not succeed once the member is back.
+/// The record that raises the partition epoch after an `AlterPartition` request was rejected because `member` is fenced. The leader stops waiting for that member, so a delayed copy of the request must not succeed once the member is back.
+///
+/// `None` if the request names an old broker epoch of `member`, because then it can never succeed.
 pub(super) fn invalidate_isr_change(
     image: &Image,
     change: &IsrChange,
@@ -225,6 +227,7 @@ pub(super) fn elect_leader(partition: &mut PartitionImage, may_lead: impl Fn(Nod
     let leader = candidates()
         .find(|node| partition.isr.contains(node))
         .or_else(|| candidates().find(|node| partition.safety.eligible.contains(node)));
+    // A partition that stays without a leader keeps its leader epoch.
     if leader.is_some() || partition.leader.is_some() {
         set_leader(partition, leader);
     }

@@ -24,7 +24,7 @@ use crate::record::MetadataRecord;
 /// A node that has not begun to stop after this time is counted on again.
 const STOP_RESERVED_MS: i64 = 60_000;
 
-/// The record that reserves the shutdown of `node` for a while, so that two nodes do not stop at once. Fails if another node has begun to stop that the caller did not list in `known_stopping`.
+/// The record that reserves the shutdown of `node` for a while, so that two nodes do not stop at once. `known_stopping` are the nodes that were stopping when the caller checked that this stop is safe. Fails if another one has begun since.
 pub(super) fn reserve_stop(
     image: &Image,
     node: NodeId,
@@ -38,6 +38,7 @@ pub(super) fn reserve_stop(
     {
         Some(other) => Err(invalid_request(format!("Node {other} has just begun to stop."))),
         None => {
+            // The reservation ends early when the node is back, because it then has a new node epoch.
             let epoch = image.node_epoch(node);
             let until_ms = now_ms + STOP_RESERVED_MS;
             Ok(MetadataRecord::StopReserved { node, epoch, until_ms })
@@ -181,8 +182,9 @@ fn set_service_state(
     Ok(records)
 }
 
-/// Whether a node that is leaving can be unregistered now. It may still hold replicas that no other node can take, if enough
-/// others are in sync: at least two, where two nodes stay.
+/// Whether a broker that an operator is removing can be unregistered now. It may still have a replica of a partition that every remaining broker has too.
+///
+/// Such a partition must not be moving, and must keep `min.insync.replicas` in sync without this broker. It also needs two in sync if two brokers remain.
 #[must_use]
 pub fn may_leave(image: &Image, defaults: &ControllerDefaults, node: NodeId) -> bool {
     let view = DecisionContext { image, defaults };

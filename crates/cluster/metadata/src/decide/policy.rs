@@ -34,6 +34,7 @@ pub(super) fn change_policy_as(
         return vec![Err(error.into()); changes.len()];
     }
 
+    // Whether a resource without any ACL is open to all users, as with Kafka's `allow.everyone.if.no.acl.found`.
     let allows_without_acl = administrators.is_some_and(|admins| admins.allows_without_acl);
     let results = draft.decide_each(changes, |image, change| {
         Ok((policy_change_records(image, change, allows_without_acl, random)?, ()))
@@ -54,7 +55,9 @@ pub(super) fn change_policy_as(
     results
 }
 
-/// The records for one change of a user, ACL, quota or token, with the cleanup that follows from it. A user's first password also gets a random incarnation number, which tells the user from earlier ones of that name.
+/// The records for one change of a user, ACL, quota or token, with the cleanup that follows from it.
+///
+/// A user's first password comes with a random incarnation number (`SetBirth`), which tells the user from deleted ones of that name. Deleting a user also removes its AMQP limits and hands over its routes.
 fn policy_change_records(
     image: &Image,
     change: &PolicyChange,
@@ -85,7 +88,7 @@ fn policy_change_records(
     Ok(records)
 }
 
-/// The changes that remove the delegation tokens that a user may renew, if `change` removes the user's last password or ends its sessions. A holder of the password could read their secrets.
+/// The changes that remove the delegation tokens that a user may renew, if `change` removes the user's last password or ends its sessions. Whoever had the password could have read the secrets of those tokens.
 ///
 /// These are separate records, because earlier releases keep such tokens when they apply `change`.
 fn renewable_token_removals(image: &Image, change: &PolicyChange) -> Vec<PolicyChange> {
@@ -106,6 +109,7 @@ fn renewable_token_removals(image: &Image, change: &PolicyChange) -> Vec<PolicyC
     let tokens = image.policy.tokens().values();
     let renewable_tokens = tokens.filter(|token| token.renewers.contains(&principal));
     renewable_tokens
+        // An expiry of `None` removes the token.
         .map(|token| PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms: None })
         .collect()
 }

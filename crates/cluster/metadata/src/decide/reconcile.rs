@@ -130,7 +130,7 @@ fn may_lead(image: &Image, partition: &PartitionImage, node: NodeId) -> bool {
 
 /// Adds replicas outside the ISR up to the default replication factor, and drops those on removed brokers.
 ///
-/// The third replica raises the default of `min.insync.replicas` to 2. So a partition with fewer gets it only when two are in sync, and never rejects records because it grows.
+/// The third replica raises the default of `min.insync.replicas` to 2. So a partition gets its third replica only once two are in sync; otherwise it would reject writes meanwhile.
 fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoads) {
     let is_growing = partition.replicas.len() < REPLICAS_DEFAULT && partition.isr.len() < 2;
     let desired_count = if is_growing { REPLICAS_DEFAULT - 1 } else { REPLICAS_DEFAULT };
@@ -196,7 +196,8 @@ fn better_preferred_leader(
     let cluster_gap =
         cluster_loads.leader_count(*preferred).saturating_sub(cluster_loads.leader_count(best));
 
-    // Moving a leader interrupts its clients for a moment, which a small difference is not worth.
+    // Moving a leader interrupts its clients for a moment. A difference of up to a tenth is not worth that.
     let slack = cluster_loads.leader_count(best) / 10;
+    // Moving one leader narrows a gap by two. So a gap of one within the topic only turns around, and is worth it only if the whole cluster gets more even.
     (topic_gap > 1 || (topic_gap == 1 && cluster_gap > 1 + slack)).then_some(best)
 }

@@ -15,7 +15,9 @@ use crate::node_list::NodeList;
 use crate::placement_control::{PartitionAtEpoch, ReplicaProblem};
 use crate::record::MetadataRecord;
 
-/// Handles a broker's report of unwritable log directories, or of stuck or damaged replicas: records it, and moves leaderships and ISRs away from those replicas. A repeated report writes nothing.
+/// Handles a broker's report about its replicas, and appends the records to `draft`.
+///
+/// Replicas in unwritable log directories and those with unrepaired damage lose their leaderships. A stuck follower, which cannot store records, leaves the ISR. A damaged replica is copied anew if another one is intact. A repeated report writes nothing.
 pub(super) fn handle_problem_report(
     draft: &mut PendingChanges,
     node: NodeId,

@@ -54,6 +54,7 @@ pub(super) fn disable_tiering_records(
     };
     let generation = TierGeneration { topic: topic.id, number: topic.tier_generation };
     vec![
+        // `has_objects` says that the old generation's objects are not deleted yet.
         MetadataRecord::Discarded { generation, has_objects: true },
         MetadataRecord::Generation(TierGeneration { number: generation.number + 1, ..generation }),
     ]

@@ -13,6 +13,8 @@ use crate::record::MetadataRecord;
 use crate::tiers::{RemoteLogRange, TierOperation};
 
 /// The record for an operation on tiered storage, or none if it changes nothing. Rejects the commit of an upload that is based on an outdated state of the remote log.
+///
+/// A *generation* is the set of a topic's objects since its tiering was last switched on. A *revision* numbers the manifests of a partition's remote log.
 pub(super) fn decide_tier_operation(
     view: DecisionContext<'_>,
     operation: &TierOperation,
@@ -23,6 +25,7 @@ pub(super) fn decide_tier_operation(
         remote: Box::new(remote),
     };
     Ok(Vec::from_iter(match operation {
+        // The first node to claim a key prefix in the bucket sets it for the cluster.
         TierOperation::ClaimPrefix(id) => {
             view.image.bucket_prefix.is_none().then_some(MetadataRecord::BucketFolder(*id))
         }
@@ -32,6 +35,7 @@ pub(super) fn decide_tier_operation(
         }
         TierOperation::Trim(target, new_start) => {
             let (_, current) = find_tiered_partition(view, *target)?;
+            // A partition that has uploaded nothing gets an empty range with the first revision.
             let trimmed = current.map_or_else(
                 || RemoteLogRange::empty(0, Offset(*new_start)),
                 |range| range.trimmed(Offset(*new_start)),

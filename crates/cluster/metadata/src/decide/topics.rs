@@ -242,7 +242,7 @@ pub(super) enum PartitionRequester {
     Mirror,
 }
 
-/// Adds records for consecutive partitions starting at `first`.
+/// Appends the records of new partitions, one for each list in `replicas`, numbered from `first_index`.
 fn add_partitions(
     records: &mut Vec<MetadataRecord>,
     image: &Image,
@@ -276,8 +276,9 @@ fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
 
 /// The replication factor of new partitions. Unless the creator has fixed it, it is capped by the number of brokers, and the controller adds replicas later.
 ///
-/// Brokers that are down count up to the default factor, because fewer replicas would lower the default of `min.insync.replicas` to 1.
+/// Up to the default factor, brokers that are down count too. Fewer replicas would lower the default of `min.insync.replicas` to 1.
 fn effective_replication_factor(image: &Image, is_fixed: bool, requested: i16) -> i16 {
+    // `assign_replicas` rejects a factor that is not positive.
     if is_fixed || requested <= 0 {
         return requested;
     }

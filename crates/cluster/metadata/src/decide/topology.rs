@@ -102,9 +102,9 @@ fn remove_queue(image: &Image, topic: TopicId) -> MetadataRecord {
     }
 }
 
-/// The records that follow `decided` if a deleted AMQP queue leaves its topic to other consumers, or a new queue takes that topic back.
+/// The records that change a topic's retention when it passes between an AMQP queue and Kafka consumers. `decided` is the record that deletes the queue and keeps its topic, or that declares a queue on such a topic again.
 ///
-/// A topic without its queue has the broker's default retention, because nothing else would delete its records. A queue's topic has unlimited retention.
+/// A queue deletes its records itself, so its topic has unlimited retention. Without the queue, the topic gets the broker's default. The end offsets of the deleted queue are where the next queue starts.
 pub(crate) fn topic_handover_records(
     image: &Image,
     request: &TopologyRequest,
@@ -159,9 +159,9 @@ pub(crate) fn route_author_record(
         .then(|| MetadataRecord::Topology(Box::new(Change::SetAuthor(route, author.cloned()))))
 }
 
-/// The records that retain the messages of each AMQP queue for which a policy change ends at-least-once dead-lettering.
+/// The records that retain the waiting messages of each AMQP queue for which a policy change ends at-least-once dead-lettering. Messages below the recorded end offset keep the old guarantee.
 ///
-/// They are written with that change, because the queue may have no leader at the moment. So the end offset is provisional, above all real ones, until the leader lowers it.
+/// The queue may have no leader at the moment to report its end offset. So the recorded one is provisional, above all real offsets, until the leader lowers it.
 pub(crate) fn dead_letter_retention_records(
     image: &Image,
     request: &TopologyRequest,
@@ -174,6 +174,7 @@ pub(crate) fn dead_letter_retention_records(
     let mut after = image.topology().clone();
     after.apply(&change);
 
+    // Adding the metadata version makes the value differ for each policy change.
     let provisional_end = PROVISIONAL_END_MIN.saturating_add_unsigned(image.version());
     let mut records = Vec::new();
     for queue in image.topology().queues().filter(|queue| queue.arguments.is_at_least_once()) {
@@ -188,7 +189,7 @@ pub(crate) fn dead_letter_retention_records(
     records
 }
 
-/// The records to append to a decision that changes AMQP policies, so that waiting messages keep the TTL that they arrived with.
+/// The records to append to a controller `decision` that changes AMQP policies. For each queue whose message TTL changes, they store the old TTL and the time of the change. So waiting messages keep the TTL that they arrived with.
 pub(crate) fn earlier_ttl_records(
     image: &Image,
     decision: &[MetadataRecord],

@@ -1,6 +1,6 @@
 //! Writes a value after its length.
 
-/// Writes a length-prefixed value in the format that [`adopted_topic_records::Cursor::length_prefixed`] reads.
+/// Appends what `write` produces, after a four-byte length. [`records::Cursor::length_prefixed`] reads it.
 pub(crate) fn put_sized(bytes: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = bytes.len();
     bytes.extend([0; 4]);

@@ -33,6 +33,7 @@ impl InPlaceFile {
         self.failed = result.is_err();
     }
 
+    /// Overwrites the file with `content` and its checksum. Opens it on first use.
     fn try_put(&mut self, disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,

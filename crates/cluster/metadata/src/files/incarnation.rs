@@ -119,9 +119,10 @@ impl IncarnationFile {
             None => self.disk.open(&path(&self.dir), OpenMode::Create)?,
         };
         let sequence = self.sequence.saturating_add(1);
-        let born_ns = state.created_ns.or_else(|| file.created_ns());
+        // The first write stores the file's creation time. A copy of the file has another one, which exposes it.
+        let created_ns = state.created_ns.or_else(|| file.created_ns());
         let mut bytes =
-            encode(sequence, &IncarnationState { created_ns: born_ns, ..state.clone() });
+            encode(sequence, &IncarnationState { created_ns, ..state.clone() });
         if bytes.len() > SLOT_BYTES {
             return Err(io::Error::other("too many nodes for the file"));
         }

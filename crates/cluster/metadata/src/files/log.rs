@@ -121,7 +121,7 @@ impl RaftLogReader<Types> for LogStore {
         Ok(state.entries.iter().take(end).skip(start).cloned().collect())
     }
 
-    /// Returns at least one entry, and no more than fit into a message to another node.
+    /// Returns the entries with indexes from `start` up to `end`, which is excluded: at least one, and about as many as fit into a message to another node.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
@@ -206,6 +206,7 @@ impl RaftLogStorage<Types> for LogStore {
                 EntryPayload::Membership(members) if members.nodes().count() > 1 => {
                     self.is_alone.store(false, Ordering::Release);
                 }
+                // Tells the proposer that its batch has reached the log, so that it must not propose it again.
                 EntryPayload::Normal(batch) => batch.proposed.set(),
                 EntryPayload::Membership(_) | EntryPayload::Blank => {}
             }
@@ -258,6 +259,7 @@ impl RaftLogStorage<Types> for LogStore {
                 state.count_before(upto.index.saturating_add(1))
             };
             state.entries.drain(..purged_count);
+            // A purge up to this entry has happened already.
             if state.purged.is_some_and(|purged| purged.index >= upto.index) {
                 return Ok(());
             }

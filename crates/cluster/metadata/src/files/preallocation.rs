@@ -60,22 +60,23 @@ impl Preallocator {
         self.end = 0;
     }
 
-    /// Preallocates `requested_bytes` past `len`, the current end of the segment, but at least the usual amount. Does nothing while enough is left. On a full disk, it allocates as much as there is.
-    pub(crate) fn preallocate(&mut self, file: &dyn File, len: u64, requested_bytes: u64) {
-        self.end = self.end.max(len);
-        if self.end - len < requested_bytes.max(LOW_WATERMARK_BYTES) {
-            let target_end = len.saturating_add(requested_bytes.max(PREALLOCATED_BYTES));
+    /// Preallocates disk space past `segment_len`, the current end of the metadata log segment: `requested_bytes`, but at least `PREALLOCATED_BYTES`. Does nothing while enough is left. On a full disk, it allocates as much as there is.
+    pub(crate) fn preallocate(&mut self, file: &dyn File, segment_len: u64, requested_bytes: u64) {
+        self.end = self.end.max(segment_len);
+        if self.end - segment_len < requested_bytes.max(LOW_WATERMARK_BYTES) {
+            let target_end = segment_len.saturating_add(requested_bytes.max(PREALLOCATED_BYTES));
             while self.end < target_end {
                 // The first step only completes the segment's last block, which may need no space.
                 let step = STEP_BYTES - self.end % STEP_BYTES;
-                let step = if self.end == len { PAGE_BYTES - len % PAGE_BYTES } else { step };
+                let step = if self.end == segment_len { PAGE_BYTES - segment_len % PAGE_BYTES } else { step };
                 if file.allocate(self.end, step).is_err() {
                     break;
                 }
                 self.end += step;
             }
         }
-        self.reserved.0.store(self.end - len, Ordering::Release);
+        // Tell the controller how much space is allocated; it proposes only entries that fit.
+        self.reserved.0.store(self.end - segment_len, Ordering::Release);
     }
 
     /// Reports no allocated space, because waiting frames must be written first.

@@ -216,10 +216,11 @@ impl RecoveredLog {
         Ok(())
     }
 
-    /// Applies a segment's header, which names the entry that the segment follows: drops the entries after that one, and fails if the log does not fit.
+    /// Applies the header of a metadata log segment during recovery. `header.previous` is the last entry before the segment. Later entries from older segments were truncated, so they are dropped. Fails if the log does not lead up to that entry.
     fn apply_header(&mut self, header: &Header, path: &Path) -> Result<(), FileError> {
         let log_end = self.last_log_id();
         let previous = header.previous;
+        // The oldest segment, and one that follows an installed snapshot, continue no earlier entries.
         if self.segments.is_empty() || header.roll_reason == RollReason::Snapshot {
             self.entries.clear();
             self.purged = previous;
@@ -257,7 +258,7 @@ impl RecoveredLog {
     }
 }
 
-/// Returns an error if the valid part of a segment ends before its recorded durable end.
+/// Fails if the valid frames of a segment end at `position`, before the length that was recorded as synced. Acknowledged entries are then missing.
 fn check_reaches_durable_end(
     synced_end: Option<DurableEnd>,
     path: &Path,

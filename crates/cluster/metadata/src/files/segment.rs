@@ -133,7 +133,7 @@ pub(crate) fn encode_frame(entries: &[Entry]) -> Vec<u8> {
     bytes
 }
 
-/// Returns the body and the total length of the frame at the start of `bytes`, if it is valid.
+/// Reads the frame at the start of `bytes`, which holds the entries of one append to the metadata log. Returns its body and its total length, or `None` if it is incomplete or damaged.
 pub(crate) fn read_frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let mut cursor = Cursor(bytes);
     if cursor.take(4)? != FRAME_MAGIC {

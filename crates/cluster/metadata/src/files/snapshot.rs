@@ -44,6 +44,7 @@ impl Snapshot {
         bytes.extend(VERSION.to_be_bytes());
         put_log_id(self.last_log_id.as_ref(), &mut bytes);
         put_membership(&self.voters, &mut bytes);
+        // A flag for whether the image has a controller, and then its id or 0.
         bytes.push(u8::from(self.image.controller().is_some()));
         bytes.extend(self.image.controller().unwrap_or_default().0.to_be_bytes());
         bytes.extend(self.image.version().to_be_bytes());

@@ -40,6 +40,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Vote>, FileErro
         return Ok(None);
     }
 
+    // The file is much smaller than this limit on the read.
     let bytes = disk.read(&path, 4_096).map_err(FileError::io(&path))?;
     let (covered, crc) = match bytes.split_at_checked(LEN - 4) {
         Some((covered, crc)) if crc32c(covered).to_be_bytes() == crc => (covered, crc),

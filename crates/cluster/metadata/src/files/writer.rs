@@ -37,7 +37,7 @@ use crate::quorum::types::{LogId, Types, Vote};
 /// Receives the result of a job.
 pub(crate) type Done = oneshot::Sender<io::Result<()>>;
 
-pub(crate) enum Job {
+#[deprecated = "RN:own:3832500:Job:WriterCommand"] pub(crate) enum Job {
     /// Write one frame.
     Append { frame: Frame, done: LogFlushed<Types> },
     /// Allocate this much space for future entries, or as much as there is.
@@ -111,7 +111,7 @@ pub(crate) struct Files {
 /// The value of `keep_from` while the whole log must be kept.
 pub(crate) const KEEP_ALL: u64 = u64::MAX;
 
-/// Starts the thread that writes the metadata log and the Raft vote. Returns the handle that sends it jobs, and the thread.
+/// Starts the thread that writes the metadata log and the Raft vote. Returns the handle that sends it commands, and the thread.
 pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(Writer, Thread)> {
     let (jobs, queue) = channel();
     let reserved_space = ReservedSpace::default();
@@ -159,14 +159,14 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl WriterThread {
-    /// Waits for the next job; `None` once all senders are gone. Meanwhile, keeps trying to write the frames that were deferred on a full disk.
-    fn next_job(&mut self, queue: &Receiver<Job>) -> Option<Job> {
+    /// Waits for the next command to the writer thread; `None` once all senders are gone. Meanwhile, keeps retrying the appends that were deferred on a full disk.
+    #[deprecated = "RN:own:9115668:next_job:next_command"] fn next_job(&mut self, queue: &Receiver<Job>) -> Option<Job> {
         while !self.deferred_frames.is_empty() && self.failure.is_none() {
             match queue.recv_timeout(DEFERRED_RETRY_INTERVAL) {
-                Ok(job) => return Some(job),
+                Ok(command) => return Some(command),
                 Err(RecvTimeoutError::Disconnected) => return None,
                 Err(RecvTimeoutError::Timeout) => {
-                    // `run_unless_failed` logs a failure, and the next job reports it.
+                    // `run_unless_failed` logs a failure, and the next command reports it. 0 preallocates only the usual amount.
                     let _ = self.run_unless_failed(|writer| writer.flush_and_preallocate(0));
                 }
             }
@@ -174,10 +174,10 @@ impl WriterThread {
         queue.recv_timeout(Duration::MAX).ok()
     }
 
-    /// The loop of the writer thread: carries out the jobs in order and reports each result, until it is stopped.
+    /// The loop of the thread that writes the metadata log: carries out the commands in order and reports each result, until it is stopped.
     fn run(mut self, queue: &Receiver<Job>) {
-        while let Some(job) = self.next_job(queue) {
-            match job {
+        while let Some(command) = self.next_job(queue) {
+            match command {
                 Job::Append { frame, done } => {
                     done.log_io_completed(
                         self.run_unless_failed(|writer| writer.write_or_defer(frame)),
@@ -225,7 +225,7 @@ impl WriterThread {
         }
     }
 
-    /// Runs `work`, unless an earlier job has failed. If `work` fails, all later jobs fail too.
+    /// Runs `work`, unless an earlier write has failed. If `work` fails, all later calls fail too, because the state of the disk is then unknown.
     fn run_unless_failed(
         &mut self,
         work: impl FnOnce(&mut WriterThread) -> io::Result<()>,
@@ -245,7 +245,9 @@ impl WriterThread {
         })
     }
 
-    /// Writes the entries of one append, after all deferred ones. On a full disk, entries that the next start would write again are deferred and count as written. Any others wait for space.
+    /// Writes the entries of one append (a frame) to the metadata log, after all deferred ones.
+    ///
+    /// On a full disk, it waits for space. The exception are entries that every start of the node writes again: they are deferred in memory and reported as written, so that the node can still start.
     fn write_or_defer(&mut self, frame: Frame) -> io::Result<()> {
         let result = self.write_deferred().and_then(|()| self.append(&frame));
         match result {
@@ -350,6 +352,7 @@ impl WriterThread {
         newest.len += frame_len;
         newest.last_index = Some(frame.last.index);
         self.record_durable_end();
+        // 0 asks for no more than the usual amount.
         self.preallocate(0)
     }
 
@@ -391,12 +394,14 @@ impl WriterThread {
         let written = allocation.and_then(|()| file.write_all_at(&[IoSlice::new(&header)], 0));
 
         if let Err(error) = written {
+            // Remove the unfinished file, because the roll is tried again once there is space.
             if is_disk_full(&error) {
                 self.files.disk.remove_file(&path).map_err(io::Error::other)?;
             }
             return Err(error);
         }
 
+        // The error kinds are hidden, so that a failed sync is never retried as a full disk.
         file.sync_data().map_err(io::Error::other)?;
         self.files.disk.sync_dir(&self.files.dir).map_err(io::Error::other)?;
         self.release_preallocated();
@@ -408,7 +413,7 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Truncates the newest segment durably to its complete frames. Recovery takes a partial frame in an older segment for damage.
+    /// Truncates what a failed write has left at the end of the newest segment, and syncs. This must precede a roll, because recovery takes a partial append in an older segment for damage.
     fn remove_partial_frame(&mut self) -> io::Result<()> {
         if self.has_partial_frame
             && let Some(len) = self.files.segments.back().map(|newest| newest.len)
@@ -440,6 +445,7 @@ impl WriterThread {
         };
         let keep_from = keep_from.min(upto.index.saturating_add(1));
 
+        // The newest segment always stays.
         while self.files.segments.len() > 1 {
             let is_needed =
                 |oldest: &Segment| oldest.last_index.is_some_and(|last| last >= keep_from);

@@ -73,7 +73,7 @@ impl Image {
             let (MirrorPhase::Open(seal), Some(_)) = (&promoted.phase, local.leader) else {
                 return reject("a partition has no leader here, or is not promoted there");
             };
-            // The seal marks the offset and epoch at which the copying ended.
+            // `seal` has the offset and leader epoch at which the copying ended. The local log cannot be truncated to it once it has reached that epoch, or has uploaded later records.
             if local.leader_epoch.0 >= seal.epoch
                 || local.remote_range().is_some_and(|range| range.end > seal.end)
             {

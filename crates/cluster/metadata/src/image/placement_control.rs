@@ -113,7 +113,9 @@ impl Image {
         self.lacks_second_replica_without(partition, &[])
     }
 
-    /// Whether, after a crash, only one ISR or ELR member of a partition is back while another replica is still down. Only a comparison with that second log could show that the disk of the first was rolled back.
+    /// Whether a partition that has crashed should wait for a second replica before it elects a leader. That is so if only one ISR or ELR member is back, while another replica is still down.
+    ///
+    /// A broker restored from an old disk snapshot looks like one that has crashed. Only a comparison with a second log can tell them apart.
     ///
     /// The replicas on the `absent` nodes count as down, because they have not reported their logs.
     #[must_use]
@@ -126,7 +128,7 @@ impl Image {
             self.broker(node).is_some_and(|broker| broker.fenced || absent.contains(&node))
         };
         let is_back = |node: &NodeId| self.is_alive(*node) && !absent.contains(node);
-        // A topic with relaxed durability, which syncs late, has promised nothing for a crash.
+        // A topic with relaxed durability has already recorded a possible loss for its next leader epoch, so it does not wait.
         let expects_loss = partition.safety.last_loss_epoch() > partition.leader_epoch;
         if !partition.safety.needs_log_comparison
             || expects_loss

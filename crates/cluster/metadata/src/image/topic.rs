@@ -100,7 +100,7 @@ pub struct PartitionImage {
     pub isr: NodeList,
     /// What protects its committed records. An [`Outcome`](crate::Outcome) leaves it out.
     #[serde(skip)]
-    pub safety: ElectionState,
+    #[deprecated = "RN:pub:5601237:safety:election_state"] pub safety: ElectionState,
     /// Its records in the bucket. Not serialized in an outcome either.
     #[serde(skip)]
     pub remote: Option<Arc<RemoteLogRange>>,

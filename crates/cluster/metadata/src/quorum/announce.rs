@@ -24,9 +24,9 @@ use crate::image::Image;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Quorum {
-    /// Tells all live nodes this node's metadata version, so that an old coordinator stops serving before a new one starts.
+    /// Tells all live nodes this node's metadata version. A node that becomes a coordinator calls this first. The old coordinator's node then serves no reads until it has that version, and so knows of the change.
     ///
-    /// Returns when each has heard of it, or must have lost contact with the quorum. That takes a round trip, or 1.5 s if an unfenced node does not respond.
+    /// Returns when each node has responded, or after the session timeout. By then a silent node knows that it has lost contact with the quorum.
     pub fn announce_version(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let node = &self.inner.node;
@@ -36,7 +36,7 @@ impl Quorum {
             for other in node.other_nodes().into_iter().filter(|other| image.is_alive(*other)) {
                 requests.spawn(announce(node.clone(), other, image.version()));
             }
-            // A node that was removed while it ran gets no announcement, and has to lose its contact.
+            // A node that was unregistered while it ran gets no announcement, so wait out its session timeout.
             if let Some(elapsed) =
                 node.removals.elapsed().filter(|elapsed| *elapsed < SESSION_TIMEOUT)
             {
@@ -56,9 +56,10 @@ impl Quorum {
         Some(self.image()).filter(|image| image.version() >= announced)
     }
 
-    /// Returns the newest image, once it has all changes that this node has heard of.
+    /// Waits until this node has replayed every metadata version that other nodes have announced, and returns the newest image.
     pub async fn announced_image(&self) -> Arc<Image> {
         let node = &self.inner.node;
+        // Wait for a controlled shutdown in progress, during which this node gets no announcements.
         drop(node.announcements.shutdown_lock.read().await);
         node.published
             .wait_for_version(node.announcements.newest_version(node.contact.now()))

@@ -161,9 +161,9 @@ impl ClusterClock {
         ClockReading { wall_ms, agreed_ms: self.cluster_time_ms().filter(|_| state.is_agreed) }
     }
 
-    /// Adopts the cluster's time from a ping of the quorum's leader, by storing its *origin*: the cluster's time minus this node's monotonic time.
+    /// Adopts the cluster's time from a ping of the quorum's leader. `origin` stores it as the difference from this node's monotonic clock.
     ///
-    /// The correction refers to this node's last clock reading, so the delay of the ping does not matter. A time that a majority agreed on is never replaced by a disputed one.
+    /// The correction says what the cluster's time was when this node last read its clock for the leader, so the delay of the ping does not matter. A time that a majority agreed on is never replaced by a disputed one.
     pub(super) fn apply_sync(&self, local_id: NodeId, sync: ClockSync) {
         let mut state = self.state.lock();
         if let (Some((wall_ms, read_at_ms)), Some((corrected_wall_ms, cluster_ms))) =
@@ -178,7 +178,7 @@ impl ClusterClock {
         state.update_skewed_nodes(local_id, sync.skewed_nodes);
     }
 
-    /// The clock correction that the leader's next ping carries to `node`: the wall time in that node's last response, and the cluster's time at that moment.
+    /// The clock correction that the leader's next ping carries to `node`: the wall time in that node's last response, and the cluster's time at that moment. `origin` is the cluster's time minus this node's monotonic time.
     pub(super) fn sync_for(&self, node: NodeId) -> ClockSync {
         let state = self.state.lock();
         let correction = state.samples.get(&node).zip(self.origin()).map(|(sample, origin)| {

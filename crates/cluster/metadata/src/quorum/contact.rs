@@ -148,10 +148,13 @@ impl Contact {
             .store(if old == NEVER_EXPIRES { end } else { end.max(old) }, Ordering::Relaxed);
     }
 
-    /// Handles a ping of the quorum's leader, whose metadata has `version`. Extends this node's *contact*, the lease during which it knows that it is not fenced. The lease counts from `echo`: this node's clock in the last response that the leader has seen.
+    /// Handles a ping of the quorum's leader, whose metadata has `version`. Extends this node's *contact*, the lease during which it knows that it is not fenced.
+    ///
+    /// The lease counts from `echo.clock_ms`, this node's clock in the last response that the leader has seen. It is shortened by `echo.lag_ms`, the time for which the leader had then not heard from a majority.
     ///
     /// A node that was cut off regains contact only after applying the metadata that it has missed.
     pub(super) fn record_ping(&self, echo: Option<Echo>, version: u64, local_version: u64) {
+        // An expiry of 0 means that this process has never had contact.
         let was_cut_off = self.is_lost() && self.expires_ms.load(Ordering::Relaxed) > 0;
         let end_from_echo =
             |echo: Echo| (echo.clock_ms + ms(CONTACT_DURATION)).saturating_sub(echo.lag_ms);
@@ -169,7 +172,7 @@ impl Contact {
         };
         drop(sighting);
 
-        // A node that starts has applied nothing, and has no role to lose.
+        // Use the version that this node's partitions have applied. A starting node has applied none and leads nothing, so its image counts instead.
         let applied = self
             .applied_version
             .get()

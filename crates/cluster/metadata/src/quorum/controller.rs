@@ -118,7 +118,7 @@ impl Controller {
         }
     }
 
-    /// Fails the operations that may not wait for a leader any longer: expired ones, forwarded ones, and all if the node is stopping.
+    /// Fails the operations that may not wait for a quorum leader any longer. Those are the expired ones, and all if the node is stopping. A forwarded one fails at once, because its sender looks for the leader itself. `reason` says why there is no leader.
     fn expire(&self, pending: &mut Vec<Submission>, reason: &str) {
         let now = self.node.contact.now();
         let is_stopping = self.node.is_stopping.load(Ordering::Acquire);
@@ -194,12 +194,11 @@ impl Controller {
         (!records.is_empty()).then(|| Batch::new(image.version(), Arc::new(records)))
     }
 
-    /// Commits the entry of [`Controller::legacy_upgrade`]. It is small, and no node serves without
-    /// it, so it may use the space that is reserved for a full disk.
+    /// Commits the log entry that upgrades the metadata of an old release. It is small, and no node serves without it, so the check for disk space is skipped.
     async fn commit_upgrade(&self, upgrade: Batch) -> Result<(), AttemptError> {
         match self.commit(upgrade).await {
             Ok(_) => Ok(()),
-            // None of the waiting operations was part of the entry.
+            // The outcome is unknown only for the upgrade. The callers' queued operations were not in this entry, so they can be retried.
             Err(AttemptError::Final(QuorumError::Unconfirmed { reason })) => {
                 Err(AttemptError::Retriable(reason))
             }
@@ -215,16 +214,16 @@ impl Controller {
             return true;
         }
 
-        // Other nodes must be able to take over from a lost one on a full disk too.
+        // Registrations, fencing and leader changes may use the reserve for cleanups too, so that failover works on a full disk.
         let frees_space =
             is_rewritten_on_start || batch.records.iter().any(MetadataRecord::may_free_space);
         let len = u64::try_from(entry::records_len(&batch.records)).unwrap_or(u64::MAX);
-        let ahead = &self.writer.reserved_space;
-        if !ahead.fits(len, frees_space) {
+        let reserved_space = &self.writer.reserved_space;
+        if !reserved_space.fits(len, frees_space) {
             let bytes = preallocation::required_bytes(len, frees_space);
             // If the log has failed, the write that follows reports it.
             let preallocation = self.writer.run(|done| Job::Preallocate { bytes, done }).await;
-            return preallocation.is_err() || ahead.fits(len, frees_space);
+            return preallocation.is_err() || reserved_space.fits(len, frees_space);
         }
         true
     }
@@ -283,7 +282,7 @@ impl Controller {
 
     /// Decides one operation, and adds the records that depend on the time.
     ///
-    /// A leader that runs from a copied data directory also makes the tiered-storage bucket read-only with the first broker registration. So no node of a copied cluster ever serves without that setting, whichever leads later.
+    /// A leader that runs from a copied data directory also makes the tiered-storage bucket read-only, in the entry that registers a broker. The original cluster may still use that bucket.
     fn decide_one(&self, image: &Image, operation: &Operation) -> (Vec<MetadataRecord>, Outcome) {
         let decide = |operation: &Operation| {
             decide(image, operation, &self.node.defaults, &*self.node.env.random)
@@ -299,13 +298,17 @@ impl Controller {
             records.extend(decide(&Operation::protect_bucket()).0);
         }
 
+        // While the nodes' clocks disagree, this is the latest of them.
         let now_ms = self.node.env.clock.latest_ms();
+        // These record when a queue's message TTL changed, and when a topic's offsets became free for other records.
         records.extend(crate::decide::topology::earlier_ttl_records(image, &records, now_ms));
         records.extend(crate::reused_offsets::offset_reuse_records(image, &records, now_ms));
         (records, outcome)
     }
 
-    /// Confirms that a decision without records, made on the metadata version `base_version`, is not out of date: another node may have been elected since.
+    /// Confirms a decision that has no records to commit, by a linearizable read. Another node may have been elected since it was made on the metadata version `base_version`.
+    ///
+    /// Returns `Nothing` if the decision stands, and `Outdated` if it has to be made again.
     async fn confirm_read(&self, base_version: u64) -> Result<Applied, AttemptError> {
         if self.node.is_only_voter() {
             return Ok(Applied::Nothing);

@@ -2,7 +2,7 @@
 //!
 //! A data directory stores an *incarnation*: a number that rises when the node registers, when it stops, and once a second while
 //! it writes. The number is durable before any other node hears of it. Every message carries the newest numbers that its sender
-//! knows ([`Stamp`]), and every node stores them. So a node that hears of a higher number for itself knows that its directory is
+//! knows ([`SenderState`]), and every node stores them. So a node that hears of a higher number for itself knows that its directory is
 //! an old copy. [`DirectoryTrust`] says what follows from that.
 //!
 //! Lock order: `file`, which is held while it is written, then `state`, which is held for a comparison.
@@ -33,7 +33,7 @@ const INCARNATIONS_SKIPPED: u64 = 1_000_000;
 
 /// What a node says about itself with every message and reply.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Stamp {
+#[deprecated = "RN:own:3880744:Stamp:SenderState"] pub(super) struct Stamp {
     pub(super) identity: Option<Identity>,
     pub(super) incarnations: BTreeMap<NodeId, u64>,
     pub(super) may_vote: bool,
@@ -83,7 +83,7 @@ struct DirectoryState {
     /// This process has registered. A recovery does not count.
     has_registered: bool,
     /// The nodes that must answer before a copy is trusted.
-    witnesses: BTreeSet<NodeId>,
+    #[deprecated = "RN:own:6845341:witnesses:copy_verifiers"] witnesses: BTreeSet<NodeId>,
     /// The nodes that this process has heard from.
     responded_nodes: BTreeSet<NodeId>,
 }
@@ -215,7 +215,7 @@ impl DataDirectory {
         self.state.lock().has_registered = true;
     }
 
-    pub(super) fn stamp(&self) -> Stamp {
+    #[deprecated = "RN:own:8699691:stamp:sender_state"] pub(super) fn stamp(&self) -> Stamp {
         let IncarnationState { identity, incarnations, .. } = self.incarnation_state();
         Stamp { identity, incarnations, may_vote: self.may_vote() }
     }
@@ -232,12 +232,12 @@ impl DataDirectory {
         self.has_halted.store(true, Ordering::Release);
     }
 
-    /// Compares the cluster identity in another node's `stamp` with this node's. Halts this node if the cluster was recovered without it.
+    /// Compares the cluster identity that another node has sent with this node's. An operator's recovery gives the cluster a new identity, and names the survivors. Halts this node if it is not one of them.
     ///
     /// If both are of one cluster, merges the peer's incarnations: the counters that expose old copies of data directories.
-    pub(super) fn observe_peer(&self, peer: Option<NodeId>, stamp: Option<&Stamp>) -> ClusterMatch {
+    pub(super) fn observe_peer(&self, peer: Option<NodeId>, sender_state: Option<&Stamp>) -> ClusterMatch {
         let mut state = self.state.lock();
-        let peer_identity = stamp.and_then(|stamp| stamp.identity.as_ref());
+        let peer_identity = sender_state.and_then(|sender_state| sender_state.identity.as_ref());
         let local_identity = state.stored.identity.as_ref();
         if let Some(survivors) = recovery_survivors(local_identity, peer_identity) {
             if !survivors.contains(&self.node) {
@@ -256,7 +256,7 @@ impl DataDirectory {
         }
 
         let mut has_changed = state.adopt_identity(peer_identity);
-        for (&node, &incarnation) in stamp.iter().flat_map(|stamp| &stamp.incarnations) {
+        for (&node, &incarnation) in sender_state.iter().flat_map(|sender_state| &sender_state.incarnations) {
             if node == self.node {
                 state.incarnation_seen_by_peers = state.incarnation_seen_by_peers.max(incarnation);
             } else if state.incarnation(node) < incarnation {
@@ -274,7 +274,9 @@ impl DataDirectory {
         ClusterMatch::Same
     }
 
-    /// Compares this directory's incarnation, a counter that only rises, with the newest that other nodes know of it. Returns whether it just turned out to be an old copy. The node then stops voting, or halts if it has already acted on that copy.
+    /// Compares this directory's incarnation, a counter that only rises, with the newest that other nodes know of it. Returns whether it just turned out to be an old copy.
+    ///
+    /// The directory then counts as `Lost`, and the node does not vote until it has caught up. If the node has already served from it, its history has `Forked`, and it halts.
     fn detect_old_copy(&self, state: &mut DirectoryState) -> bool {
         let local_incarnation = state.incarnation(self.node);
         let peer_incarnation = state.incarnation_seen_by_peers;
@@ -299,7 +301,7 @@ impl DataDirectory {
     }
 
     /// Names the nodes that can tell whether a copy is old.
-    pub(super) fn set_witnesses(&self, witnesses: BTreeSet<NodeId>) {
+    #[deprecated = "RN:own:6781679:set_witnesses:set_copy_verifiers"] pub(super) fn set_witnesses(&self, witnesses: BTreeSet<NodeId>) {
         let mut state = self.state.lock();
         state.witnesses = witnesses;
         state.trust_copy_if_witnessed();
@@ -323,7 +325,9 @@ impl DataDirectory {
         state.stored.clone()
     }
 
-    /// Trusts the data directory again, and raises its incarnation, the counter that exposes old copies, above any that other nodes know. Call it once the cluster knows what the directory may have lost, and the node has caught up with the metadata.
+    /// Trusts the data directory again. Raises its incarnation, the counter that exposes old copies, above any that other nodes know.
+    ///
+    /// Call it once the cluster knows what the directory may have lost, and the node has caught up with the metadata.
     ///
     /// Only a registration ends the status as a copy, because the controller then makes the original's tiered-storage bucket read-only.
     pub(super) async fn confirm(self: &Arc<Self>, confirmation: Confirmation) -> io::Result<()> {
@@ -336,6 +340,7 @@ impl DataDirectory {
         };
         let node = self.node;
         self.save(move |stored| {
+            // A directory that was used as an old copy is never trusted again.
             if stored.trust != DirectoryTrust::Forked {
                 let incarnation = stored.incarnations.entry(node).or_default();
                 *incarnation = seen_by_peers.max(*incarnation).saturating_add(1 + skipped);
@@ -343,6 +348,7 @@ impl DataDirectory {
                 stored.is_in_use = true;
                 stored.was_copied_in_use = false;
                 if confirmation == Confirmation::Registration {
+                    // The write stores the file's actual creation time instead, so it no longer looks like a copy.
                     stored.created_ns = None;
                 }
             }
@@ -354,6 +360,7 @@ impl DataDirectory {
 
     /// Marks the data directory of a single-node cluster as trusted. Writes the incarnation file only if it is new or a copy, so that a start costs no sync.
     pub(super) async fn confirm_alone(self: &Arc<Self>) {
+        // Without a stored creation time, the write stores the file's actual one, so it no longer looks like a copy.
         if self.needs_write
             && let Err(error) = self
                 .save(|stored| (stored.was_copied_in_use, stored.created_ns) = (false, None))
@@ -446,8 +453,8 @@ impl DirectoryState {
         is_newer
     }
 
-    /// Trusts a copied directory once all witnesses have been heard, and none has shown it to be old.
-    fn trust_copy_if_witnessed(&mut self) {
+    /// Trusts a copied directory once all `copy_verifiers` have been heard, and none has shown it to be old.
+    #[deprecated = "RN:own:6855491:trust_copy_if_witnessed:trust_copy_if_verified"] fn trust_copy_if_witnessed(&mut self) {
         if !self.witnesses.is_empty() && self.witnesses.is_subset(&self.responded_nodes) {
             self.replace_trust(DirectoryTrust::Copied, DirectoryTrust::Whole);
         }
@@ -460,7 +467,7 @@ impl DirectoryState {
     }
 }
 
-/// The survivors, if `newer` was recovered from `older`. A directory without an identity is older than any recovery.
+/// The nodes that survived, if the cluster identity `newer` comes from an operator's recovery of the cluster `older`. A directory without an identity is older than any recovery.
 fn recovery_survivors<'a>(
     older: Option<&Identity>,
     newer: Option<&'a Identity>,

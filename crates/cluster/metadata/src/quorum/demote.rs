@@ -47,8 +47,7 @@ pub(super) async fn demote_outliers(node: Arc<Node>) {
     }
 }
 
-/// The leader's task that pauses its pings while it is itself slow, so that the other voters elect a new leader. Runs until
-/// dropped.
+/// The quorum leader's task that gives up the leadership while this node is slow or its disk hangs. It pauses its heartbeats, so that the other voters elect a new leader. Runs until dropped, which happens when they have.
 pub(super) async fn step_down_if_slow(node: Arc<Node>) {
     let mut backoff = STEP_DOWN_BACKOFF;
     let should_step_down =

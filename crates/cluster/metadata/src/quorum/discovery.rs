@@ -96,7 +96,9 @@ enum AddressStatus {
 }
 
 impl ClusterDiscovery {
-    /// Prepares the search for a cluster by an empty node that others reach at `address`. `join_addresses` is its join list without itself, and `is_listed` says whether it was on that list. `requested_id` is the node id that the operator chose.
+    /// Prepares a node with an empty data directory to search for its cluster, and starts to serve other nodes' messages.
+    ///
+    /// Others reach it at `address`. `join_addresses` is the configured list of nodes without itself. `is_listed` says whether it was on that list, in which case it may found the cluster. `requested_id` is the node id that the operator chose.
     #[must_use]
     pub fn new(
         env: &Env,
@@ -144,7 +146,7 @@ impl ClusterDiscovery {
                 if envelope.from.is_some() && is_new && state.callers.len() < CALLERS_MAX {
                     state.callers.push(envelope.address);
                 }
-                // The node that the caller means is gone.
+                // The caller takes this node for an earlier member at its address. `Stopping` tells it that this member is gone.
                 Reply::Stopping
             }
         };
@@ -203,6 +205,7 @@ impl ClusterDiscovery {
     ) -> bool {
         let local_address = &self.peers.addresses.local.address;
         let mut state = self.state.lock();
+        // The list may have this node under another name, which shows when it reaches itself.
         state.is_listed |= statuses.values().any(|status| matches!(status, AddressStatus::Itself));
         let others =
             || statuses.iter().filter(|(_, status)| !matches!(status, AddressStatus::Itself));
@@ -214,6 +217,7 @@ impl ClusterDiscovery {
             AddressStatus::Empty { address, founder } => Some((address, founder)),
             _ => None,
         });
+        // A node that is not empty, or a call from a member, means that a cluster may exist.
         let Some(empty_nodes) =
             empty_nodes.collect::<Option<Vec<_>>>().filter(|_| state.callers.is_empty())
         else {
@@ -234,11 +238,13 @@ impl ClusterDiscovery {
         let mut addresses = self.join_addresses.clone();
         {
             let state = self.state.lock();
+            // Only a node on its own join list could found a second cluster, so only that one follows callers.
             if state.is_listed {
                 addresses.extend(state.callers.iter().cloned());
             }
         }
 
+        // Reversed, so that `pop` takes the addresses in their order.
         addresses.reverse();
         let mut statuses = BTreeMap::new();
         while let Some(address) = addresses.pop() {

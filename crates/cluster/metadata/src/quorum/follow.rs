@@ -95,6 +95,7 @@ async fn watch_leader(node: &Node, leader: NodeId) {
 /// The voters store their votes before openraft asks for them, because openraft's fixed timeout can be too short for a busy disk.
 async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
     let last_log_id = node.last_log_id();
+    // While this guard lives, the node grants pre-votes only to better candidates.
     let _candidacy = node.candidacy.begin();
     let would_elect = |reply: &Reply| matches!(reply, Reply::PreVoteGranted(true));
     if !majority_agrees(node, &Message::PreVote { last: last_log_id }, REQUEST_TIMEOUT, would_elect)
@@ -102,13 +103,13 @@ async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
     {
         return false;
     }
+    // Voters reject candidates for a short time after the old leader's last append.
     env::clock::sleep(node.contact.remaining_leader_lease()).await;
     if !node.data_dir.may_vote() || !is_still_follower_in_term(node, leadership).await {
         return false;
     }
     let vote = WireVote { term: leadership.term + 1, node: node.id, committed: false };
-    // Only an election raises this node's term. So a later vote must not prevent one, or the node with the longest log
-    // could stay behind in terms for ever.
+    // A voter that has a higher vote counts too. Only an election raises this node's term, so otherwise the node with the longest log could stay behind in terms for ever.
     let has_stored = |reply: &Reply| matches!(reply, Reply::Voted { granted, vote: peer_vote, .. } if *granted || *peer_vote > vote);
     if !majority_agrees(node, &Message::Vote { vote, last: last_log_id }, VOTE_TIMEOUT, has_stored)
         .await
@@ -190,7 +191,7 @@ pub(super) async fn search_leader(node: &Arc<Node>) {
     }
 }
 
-/// If a reply names the leader, notes its address and introduces this node to it.
+/// If `reply` names the quorum's leader, records its address and sends it a `Hello`, so that it knows where this node is.
 async fn greet_leader(node: &Arc<Node>, reply: Reply) {
     if let Reply::Leader(Some((leader, address))) = reply
         && leader != node.id

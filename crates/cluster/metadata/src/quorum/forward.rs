@@ -89,6 +89,7 @@ impl Node {
             }
         };
 
+        // `Unconfirmed` means that the leader may have carried out the operation.
         match reply {
             Ok(Reply::Submitted(result)) => *result,
             Ok(_) => Err(ForwardError::Unconfirmed("unexpected answer".to_owned())),
@@ -101,7 +102,7 @@ impl Node {
         }
     }
 
-    /// Returns when `leader` is lost or no longer leads.
+    /// Returns shortly after `leader` is lost or no longer leads the quorum. The delay lets a late response still arrive.
     async fn wait_for_leader_change(&self, leader: NodeId) {
         while self.leadership().leader == Some(leader)
             && !self.contact.is_leader_lost(LEADER_TIMEOUT)

@@ -28,7 +28,7 @@ use crate::operation::Operation;
 
 /// Handles a quorum message from another node, unless it is meant for another node or cluster.
 ///
-/// A response to a member carries a stamp: the cluster identity and the incarnations of data directories that this node knows.
+/// A response to a member carries this node's cluster identity, and the counters by which nodes recognize an old copy of a data directory.
 pub(super) async fn handle_message(
     node: Arc<Node>,
     envelope: Envelope,
@@ -46,6 +46,7 @@ pub(super) async fn handle_message(
             return Reply::Rejected { reason: handle_foreign_cluster(&node, &envelope) }
                 .without_stamp();
         }
+        // An operator has recovered the cluster without the sender. The identity in the response tells it to halt.
         ClusterMatch::LeftBehind => {
             Reply::Rejected { reason: "the cluster was recovered without it".to_owned() }
         }
@@ -59,12 +60,13 @@ pub(super) async fn handle_message(
 
 /// Checks whether the sender of a message belongs to this cluster. If so, records its address and that it is alive.
 fn observe_peer(node: &Node, envelope: &Envelope) -> ClusterMatch {
-    let stamp = Some(&envelope.stamp);
+    let sender_state = Some(&envelope.stamp);
+    // A node that has no id yet wants to join, so it belongs to no other cluster.
     let Some(sender) = envelope.from else { return ClusterMatch::Same };
-    let cluster_match = node.data_dir.observe_peer(Some(sender), stamp);
+    let cluster_match = node.data_dir.observe_peer(Some(sender), sender_state);
     if cluster_match == ClusterMatch::Same {
         node.peers.record_address(sender, &envelope.address);
-        node.peers.record_reachability(sender, Reachability::of(stamp));
+        node.peers.record_reachability(sender, Reachability::of(sender_state));
         node.sessions.record_message(sender, node.contact.now());
     }
     cluster_match
@@ -116,7 +118,9 @@ fn handle_foreign_cluster(node: &Node, envelope: &Envelope) -> String {
          the other cluster, or run 'walser cluster remove' there"
     );
 
+    // A message with a receiver id shows that the caller takes this node for a member.
     if envelope.to.is_some() && node.yields_to_other_cluster() {
+        // The mark makes the next start listen for that cluster before it leads alone.
         node.data_dir.mark_as_copy();
         node.data_dir.halt(advice);
     } else if envelope.to.is_some()
@@ -226,7 +230,9 @@ async fn dispatch_message(
     })
 }
 
-/// Halts the node if the Raft leader lacks an entry that is committed here, which shows in one of the leader's `log_ids`. That happens when a node runs from an old copy of its disk. openraft would take it for impossible, and mix the two histories.
+/// Halts the node if the Raft leader lacks an entry that is committed here. That shows if one of the leader's `log_ids` cannot be in the same log as that entry. A leader whose `vote` is outdated proves nothing.
+///
+/// This happens when a node runs from an old copy of its disk. openraft assumes that it cannot, and would mix the two histories.
 pub(super) fn check_history(
     node: &Node,
     vote: WireVote,
@@ -282,7 +288,7 @@ async fn handle_ping(
         // Before the contact begins, so that a starting node serves nobody with a wrong time.
         node.clock.apply_sync(node.id, clock_sync);
 
-        // Also before the contact is extended: another node may act on this version already.
+        // Also before the contact is extended: coordinators here must serve no reads until this node has the leader's metadata version.
         node.record_peer_version(ping.version);
 
         // The echo returns this node's clock reading from the last pong that the leader has seen. The contact counts from then, so a
@@ -309,6 +315,7 @@ fn grants_pre_vote(
     let has_leader = if leadership.is_leader {
         !node.contact.is_lost()
     } else {
+        // A leader that asks for a pre-vote itself has stopped leading.
         leadership.leader.is_some()
             && leadership.leader != candidate
             && !node.contact.is_leader_lost(PRE_VOTE_TIMEOUT)

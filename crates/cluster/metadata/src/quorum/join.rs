@@ -18,7 +18,9 @@ use crate::level::{Level, LevelRange};
 /// How long a majority may take to accept a new member.
 const ADD_LEARNER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Handles the request of an empty node at `address` to join the cluster. Rejects it unless it supports the cluster's metadata version level. Without a `requested_id`, it gets the id of the member that had this address, or a new one.
+/// Handles the request of an empty node at `address` to join the cluster. Rejects it unless the `levels` that it supports include the cluster's metadata version.
+///
+/// Without a `requested_id`, it gets the id of the member that had this address, or a new one.
 pub(super) fn handle_join_request(
     node: &Node,
     requested_id: Option<NodeId>,
@@ -27,7 +29,7 @@ pub(super) fn handle_join_request(
 ) -> Reply {
     let level = node.published.image().level();
     let LevelRange { oldest, newest } = levels;
-    // The leader raises a level below the oldest at once.
+    // The metadata of an old release is upgraded to `Level::OLDEST` at once, so that level counts.
     if !(oldest..=newest).contains(&level.max(Level::OLDEST)) {
         let reason = format!(
             "the cluster has version {level}, and this node knows {oldest} to {newest}; start it with the release of the others"
@@ -44,7 +46,7 @@ pub(super) fn handle_join_request(
 fn choose_id(node: &Node, requested_id: Option<NodeId>) -> Reply {
     // A new leader may not have replayed the cluster's id yet, or the ids that are in use.
     let last_applied = node.raft.data_metrics().borrow().last_applied;
-    let is_current = last_applied.is_some_and(|last| last.leader_id.term == node.leadership().term);
+    let is_current = last_applied.is_some_and(|highest_id| highest_id.leader_id.term == node.leadership().term);
     if !node.leads_with_majority() || !is_current || node.published.image().level() < Level::OLDEST
     {
         return Reply::Leader(node.known_leader());
@@ -68,8 +70,8 @@ fn choose_id(node: &Node, requested_id: Option<NodeId>) -> Reply {
     // A node that was removed may still be a replica somewhere.
     let replicas = image.topics().flat_map(|topic| topic.partitions.iter());
     used_ids.extend(replicas.flat_map(|partition| partition.replicas.iter().copied()));
-    let last = used_ids.last().map_or(0, |last| last.0);
-    let id = requested_id.unwrap_or_else(|| node.promise_id(last));
+    let highest_id = used_ids.last().map_or(0, |highest_id| highest_id.0);
+    let id = requested_id.unwrap_or_else(|| node.promise_id(highest_id));
     Reply::Admitted {
         cluster_id: image.cluster_id().to_owned(),
         node: id,

@@ -28,7 +28,7 @@ struct ReceivedReport {
 }
 
 impl LatencyStats {
-    /// This node's latencies: those of its slowest disk, and its quickest round trip to a voter.
+    /// This node's latencies, by which the cluster finds slow nodes: the stall and sync times of its slowest disk, how late its timers fire, and its quickest round trip to a voter.
     pub(super) fn local(&self, now: Duration) -> Latencies {
         let round_trip =
             self.round_trips.lock().values().filter_map(|latency| latency.average(now)).min();

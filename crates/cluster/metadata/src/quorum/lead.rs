@@ -196,6 +196,7 @@ fn lost_brokers(node: &Node) -> Vec<(NodeId, i64)> {
     alive.filter(|broker| is_lost(broker.id)).map(|broker| (broker.id, broker.epoch)).collect()
 }
 
+/// Fences a broker whose session has expired; `epoch` is its broker epoch. After a failure it pauses, so that the caller does not retry at once.
 async fn fence(node: &Node, lost_node: NodeId, epoch: i64) {
     let problem =
         if node.reports_hung_disk(lost_node) { "has a hung disk" } else { "does not answer" };

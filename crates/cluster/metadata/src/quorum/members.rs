@@ -36,7 +36,7 @@ pub(super) fn desired_voters(
     members: &[VoterCandidate<'_>],
 ) -> Option<BTreeSet<NodeId>> {
     let is_voter = |member: &VoterCandidate<'_>| voters.contains(&member.node);
-    // A silent voter does no more harm than a missing one.
+    // A current voter stays a candidate even if it is silent, because that does no more harm than a missing one.
     let mut candidates: Vec<&VoterCandidate<'_>> =
         members.iter().filter(|member| member.is_ready || is_voter(member)).collect();
     // A single voter is a single point of failure, so three members are three voters as soon as two of them run.
@@ -74,7 +74,7 @@ pub(super) fn last_majority_time(
     let majority_times = voter_sets.iter().map(|set| {
         let mut times: Vec<Option<Duration>> = set.iter().map(|node| followed_at(*node)).collect();
         times.sort();
-        // With the newest last, a majority is at least as new as the one before the middle.
+        // Sorted with the newest last, this is the oldest time among the newest majority.
         times.get(times.len().checked_sub(1 + times.len() / 2)?).copied().flatten()
     });
     majority_times.min().flatten()

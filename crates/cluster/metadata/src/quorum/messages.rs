@@ -30,7 +30,7 @@ pub(super) struct Envelope {
     pub(super) address: String,
     /// `None` if the sender only knows the address.
     pub(super) to: Option<NodeId>,
-    pub(super) stamp: Stamp,
+    #[deprecated = "RN:own:7648870:stamp:sender_state"] pub(super) stamp: Stamp,
     pub(super) message: Message,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Envelope {
 pub(super) struct Response {
     pub(super) reply: Reply,
     /// `None` from a node that is no member of the sender's cluster, or stops.
-    pub(super) stamp: Option<Stamp>,
+    #[deprecated = "RN:own:2100456:stamp:sender_state"] pub(super) stamp: Option<Stamp>,
     pub(super) levels: LevelRange,
 }
 
@@ -47,12 +47,12 @@ impl Request for Envelope {
     const NAME: &'static str = "quorum";
     type Response = Response;
 
-    /// Classifies the message for the link between nodes, which decides from that whether a fenced node may send it and whether it may be retried.
+    /// Classifies the message for the RPC layer between nodes. A fenced node may send a `Read` or a `Conditional` message, and both may be retried.
     fn effect(&self) -> Effect {
         match &self.message {
             Message::Submit(operation) => operation.effect(),
             Message::PreVote { .. } | Message::Probe => Effect::Read,
-            // Terms and incarnations order the others, and a fenced node needs them to return.
+            // All others name their Raft term or are safe to repeat, and a fenced node needs them to rejoin.
             _ => Effect::Conditional,
         }
     }
@@ -110,13 +110,13 @@ pub(super) enum Reply {
     Failed { reason: String },
     /// The receiver is stopping.
     Stopping,
-    /// To `Seek` and `Hello`: the leader is another node, if there is one.
+    /// To `JoinRequest` and `Hello`: the leader is another node, if there is one.
     Leader(Option<(NodeId, String)>),
     /// To `Hello`, `Leaving` and `Announce`.
     Ack,
     /// To `Ping`.
     Pong(Pong, ClockReading),
-    /// To `Canvass`.
+    /// To `PreVote`.
     PreVoteGranted(bool),
     /// To `Vote`.
     Voted { vote: WireVote, granted: bool, last: Option<WireLogId> },
@@ -126,9 +126,9 @@ pub(super) enum Reply {
     SnapshotTaken { vote: WireVote },
     /// To `Submit`: the outcome, and the version of the image that has it.
     Submitted(Box<Result<(Outcome, u64), ForwardError>>),
-    /// To `Seek`: the sender may join.
+    /// To `JoinRequest`: the sender may join.
     Admitted { cluster_id: String, node: NodeId, identity: Option<Identity> },
-    /// To `Seek`: the receiver's data directory is empty too. `founder` is the address of the node that it waits for.
+    /// To `JoinRequest`: the receiver's data directory is empty too. `founder` is the address of the node that it waits for.
     Empty { address: String, process: u128, founder: Option<String> },
     /// To `Probe`.
     Probed { last: Option<WireLogId>, has_leader: bool, may_vote: bool },
@@ -241,6 +241,7 @@ impl From<WireLogId> for LogId {
 }
 
 impl From<QuorumError> for ForwardError {
+    /// Converts the leader's error for the node that has forwarded the operation. An error that does not prove that nothing was changed becomes `Unconfirmed`.
     fn from(error: QuorumError) -> ForwardError {
         let to_u64 = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
         match error {
@@ -289,11 +290,11 @@ impl Envelope {
 }
 
 impl Reply {
-    pub(super) fn with_stamp(self, stamp: Stamp) -> Response {
+    #[deprecated = "RN:own:7377885:with_stamp:with_sender_state"] pub(super) fn with_stamp(self, stamp: Stamp) -> Response {
         Response { reply: self, stamp: Some(stamp), levels: LevelRange::SUPPORTED }
     }
 
-    pub(super) fn without_stamp(self) -> Response {
+    #[deprecated = "RN:own:6151715:without_stamp:without_sender_state"] pub(super) fn without_stamp(self) -> Response {
         Response { reply: self, stamp: None, levels: LevelRange::SUPPORTED }
     }
 }

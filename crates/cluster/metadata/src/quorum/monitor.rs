@@ -52,7 +52,7 @@ impl Node {
         self.is_hung(self.id) || self.published.image().demotion(self.id).is_some()
     }
 
-    /// Collects the latencies and the state of all nodes, to compare them.
+    /// Collects the latencies and the state of all voters and registered brokers, so that slow ones can be found by comparison.
     pub(super) fn compare_latencies(&self) -> LatencyComparison {
         let image = self.published.image();
         // The image of a starting node may lack members.
@@ -72,7 +72,7 @@ impl Node {
     }
 }
 
-/// Exchanges latencies with each voter periodically, and measures how late the timer fires. Runs until dropped.
+/// Exchanges latency reports with each voter periodically, so that any quorum leader can find slow nodes. Also measures how late the timer fires, which shows a lack of CPU time. Runs until dropped.
 pub(super) async fn run(node: Arc<Node>) {
     let mut exchanges = JoinSet::supervised(&node.env.supervisor);
     let mut in_flight = Vec::new();
@@ -89,7 +89,7 @@ pub(super) async fn run(node: Arc<Node>) {
             }
         }
 
-        // With less jitter, the timer could keep step with a CPU quota.
+        // The pause is random, because a regular timer could keep step with a CPU quota and never be late.
         let pause = REPORT_INTERVAL / 2 + node.jitter(REPORT_INTERVAL);
         let due = node.contact.now() + pause;
         sleep(pause).await;
@@ -98,8 +98,9 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Exchanges latencies with `voter`, records the round trip, and returns `voter`. A missing answer is not recorded: the voter may
-/// be down, which says nothing about this node.
+/// Exchanges latency reports with `voter`, and records the round trip. Returns `voter`, so that the caller knows which exchange has ended.
+///
+/// A missing response is not recorded: the voter may be down, which says nothing about this node.
 async fn exchange_latencies(node: Arc<Node>, voter: NodeId) -> NodeId {
     let sent_at = node.contact.now();
     let message = Message::Latencies(node.latencies.local(sent_at));

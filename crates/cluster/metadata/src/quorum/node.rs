@@ -206,6 +206,7 @@ impl Node {
             return;
         }
 
+        // The leader's loop changes the Raft membership; wake it.
         self.removed_members.lock().insert(removed);
         self.sessions.changed.notify_one();
         let mut metrics = self.raft.server_metrics();
@@ -258,7 +259,7 @@ impl Node {
             )) => Some(node),
             _ => None,
         };
-        // A node that is fenced for its shutdown hears of no new metadata versions, so its coordinators must serve no reads meanwhile.
+        // While this node is fenced for its shutdown, other nodes do not announce new metadata versions to it. The lock keeps its coordinators from serving stale reads meanwhile.
         let _shutdown_guard = match operation {
             Operation::ControlledShutdown { node, .. } if node == self.id => {
                 Some(self.announcements.shutdown_lock.write().await)
@@ -282,7 +283,7 @@ impl Node {
         Ok(self.submit_as_leader_with(operation, self.validity()).await?.0)
     }
 
-    /// Like [`Node::submit_as_leader`], for an operation that has its validity already.
+    /// Submits an operation that only this node may decide, as the quorum's leader. Returns its outcome, and the metadata version that includes it. `validity` limits how late it may still take effect.
     pub(super) async fn submit_as_leader_with(
         &self,
         operation: Operation,
@@ -333,6 +334,7 @@ impl Node {
             level: self.peers.level(node),
         };
 
+        // The address of a node of another cluster that has lately taken this one for a member.
         let foreign_caller = self
             .foreign_caller
             .lock()
@@ -382,7 +384,7 @@ pub(super) struct Submission {
 }
 
 impl Submission {
-    /// Tells the caller the result. No error claims that nothing was changed if that is unknown.
+    /// Tells the caller the result: the outcome and its metadata version, or an error. If an earlier attempt may have taken effect, an error that means "nothing was changed" becomes `Unconfirmed`.
     pub(super) fn complete(self, result: Result<(Outcome, u64), QuorumError>) {
         let result = result.map_err(|error| match error {
             QuorumError::NoLeader { reason } if self.may_have_effect => {

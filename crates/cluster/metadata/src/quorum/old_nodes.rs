@@ -34,6 +34,7 @@ pub(super) async fn ensure_no_old_nodes(
     let Some(mut others) = old_members(files, &config.node_listener) else { return Ok(()) };
     others.remove(&node);
 
+    // The probe is anonymous, because only the way in which a node accepts the connection matters.
     let sender = LocalIdentity { node: None, address: String::new(), cluster_id: String::new() };
     let addresses = Addresses::new(sender, Default::default(), String::new());
     let link = Peers::new(env.clone(), addresses, None).link;
@@ -89,6 +90,7 @@ pub fn reject_old_node(message: &[u8]) -> Option<Vec<u8>> {
     const REASON: &str =
         "it runs release 1.1.0 or later; stop all nodes, and then start each with that release";
 
+    // Those releases begin a quorum message with its format version.
     let is_quorum_message = matches!(message.first(), Some(1 | 2));
     postcard::to_extend(REASON, vec![VERSION, REFUSED]).ok().filter(|_| is_quorum_message)
 }

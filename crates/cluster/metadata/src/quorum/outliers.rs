@@ -58,7 +58,7 @@ impl LatencyComparison {
         })
     }
 
-    /// The symptom that makes a node much slower than a majority of the others, if it has one. The latencies of a demoted node count double, so it has to do twice as well as any other to recover.
+    /// The kind of latency in which a node is much slower than a majority of the others, if there is one. The latencies of a node that is demoted for slowness count double, so it has to be clearly faster again to recover.
     fn symptom_of(&self, report: &NodeReport) -> Option<Symptom> {
         let latencies = report
             .latencies
@@ -70,8 +70,7 @@ impl LatencyComparison {
         })
     }
 
-    /// Whether the cluster can do without `spared`: the other serving nodes that pass `is_quick` are a majority of all nodes, and
-    /// of the voters.
+    /// Whether the cluster can do without `spared`: the other serving nodes that pass `is_fast` are a majority of all nodes, and of the voters.
     fn can_spare(&self, spared: &NodeReport, is_fast: impl Fn(&NodeReport) -> bool) -> bool {
         let can_take_over = |other: &NodeReport| {
             other.node != spared.node && other.is_serving && !other.is_demoted && is_fast(other)
@@ -113,7 +112,7 @@ pub(super) struct DemotionChange {
 }
 
 impl OutlierDetector {
-    /// Updates each node's history of slowness, and returns one demotion that is due to begin (with a symptom) or to end (without). Only one, because the next decision has to see its result.
+    /// Updates each node's history of slowness, and returns one demotion that is due to begin (with a symptom) or to end (without). A demoted node loses its leaderships. Only one change is returned, because the next decision has to see its result.
     ///
     /// A demotion ends after a *probation* without symptoms, which doubles with each relapse, or once the cluster needs the node.
     pub(super) fn next_demotion_change(

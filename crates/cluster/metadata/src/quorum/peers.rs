@@ -122,15 +122,15 @@ impl Peers {
         }
     }
 
-    /// Records the addresses of the quorum's members. Also names the *witnesses*, which can tell whether this data directory is an old copy: the other voters, or else all other members.
+    /// Records the addresses of the quorum's members. Also names the nodes that must respond before a copied data directory is trusted, because they can tell whether it is old. Those are the other voters, or else all other members.
     pub(super) fn record_membership(&self, members: &StoredMembership) {
         if let Some(data_dir) = &self.data_dir {
             let is_other = |node: &NodeId| Some(*node) != self.addresses.local.node;
-            let mut witnesses: BTreeSet<NodeId> = members.voter_ids().filter(is_other).collect();
-            if witnesses.is_empty() {
-                witnesses = members.nodes().map(|(node, _)| *node).filter(is_other).collect();
+            let mut verifiers: BTreeSet<NodeId> = members.voter_ids().filter(is_other).collect();
+            if verifiers.is_empty() {
+                verifiers = members.nodes().map(|(node, _)| *node).filter(is_other).collect();
             }
-            data_dir.set_witnesses(witnesses);
+            data_dir.set_witnesses(verifiers);
         }
         self.addresses.set_joined(members);
     }
@@ -186,19 +186,19 @@ impl Peers {
     fn process_response(
         &self,
         node: Option<NodeId>,
-        Response { reply, stamp, levels }: Response,
+        Response { reply, stamp: sender_state, levels }: Response,
         address: impl FnOnce() -> String,
     ) -> Result<Reply, PeerError> {
         if let Reply::Failed { reason } = reply {
             return Err(PeerError::Failed(reason));
         }
 
-        // A node of another cluster rejects without a stamp, which carries its cluster identity.
+        // A node of another cluster rejects without sending its state.
         let is_member =
-            stamp.is_some() || !matches!(reply, Reply::Rejected { .. } | Reply::Stopping);
+            sender_state.is_some() || !matches!(reply, Reply::Rejected { .. } | Reply::Stopping);
         if is_member
             && let Some(data_dir) = &self.data_dir
-            && data_dir.observe_peer(node, stamp.as_ref()) != ClusterMatch::Same
+            && data_dir.observe_peer(node, sender_state.as_ref()) != ClusterMatch::Same
         {
             return Err(PeerError::RejectedByPeer(format!(
                 "{} belongs to another cluster",
@@ -210,7 +210,7 @@ impl Peers {
             let reachability = match &reply {
                 Reply::Stopping => Reachability::Silent,
                 Reply::Rejected { reason } if !is_member => Reachability::Refuses(reason.clone()),
-                _ => Reachability::of(stamp.as_ref()),
+                _ => Reachability::of(sender_state.as_ref()),
             };
             self.record_reachability(node, reachability);
             self.states.lock().entry(node).or_default().level = Some(levels.newest);
@@ -223,7 +223,7 @@ impl Peers {
         }
     }
 
-    /// Wraps a message with its sender, its receiver, and a stamp of the cluster identity and the data directory's state.
+    /// Wraps a message with its sender and its receiver, which is `None` if only the address is known. The sender's state lets the receiver recognize another cluster or an old copy of a data directory.
     fn envelope(&self, to: Option<NodeId>, message: Message) -> Envelope {
         Envelope {
             cluster_id: self.addresses.cluster_id(),

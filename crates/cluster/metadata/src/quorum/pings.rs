@@ -133,8 +133,7 @@ fn is_stalled(node: &Node, peer: NodeId, stall: &mut StallDetector, version: u64
         || (is_stuck && image.is_alive(peer) && has_majority_without(node, peer))
 }
 
-/// Whether the majority depends on `peer` because another voter has lost its data. That voter reports quick disks, but cannot
-/// confirm a leader yet.
+/// Whether the quorum's majority depends on `peer`, because another voter has lost its data. That voter responds and looks healthy, but may not vote until it has caught up.
 fn is_needed_beside_wiped_voter(node: &Node, peer: NodeId) -> bool {
     let responds_without_vote = |other: NodeId| {
         other != peer
@@ -157,7 +156,7 @@ pub(super) fn last_majority_time(node: &Node) -> Option<Duration> {
     last_majority_time_among(node, |_| true)
 }
 
-/// When a majority of the voters last followed this leader, counting only the voters that pass `is_counted`.
+/// The latest time at which a majority of the voters was known to follow this leader, counting only those that pass `is_counted`. `None` if there was none.
 fn last_majority_time_among(node: &Node, is_counted: impl Fn(NodeId) -> bool) -> Option<Duration> {
     let members = node.raft.server_metrics().borrow().membership_config.clone();
     let now = node.contact.now();

@@ -65,6 +65,7 @@ impl Quorum {
         let raft = &self.inner.raft;
         let node = self.inner.node.id;
         let open_error = |error: String| QuorumError::Open { reason: error };
+        // No other node exists that could show the directory to be an old copy, fence this node, or correct its clock.
         self.inner.node.data_dir.accept_copy();
         self.inner.node.data_dir.start_serving();
         self.inner.node.contact.never_expire();
@@ -91,6 +92,7 @@ impl Quorum {
             .map_err(|error| open_error(error.to_string()))?;
         if !stored.is_new {
             // Committing an entry in this term also commits and replays everything before it.
+            // No image has this base version, so replay skips the batch.
             let empty_batch = Batch::new(u64::MAX, Arc::default());
             raft.client_write(empty_batch).await.map_err(|error| open_error(error.to_string()))?;
         }
@@ -105,6 +107,7 @@ impl Quorum {
             env::clock::sleep(SLOW_POLL_INTERVAL).await;
         }
 
+        // The directory counts as `Lost` once a caller has shown it to be an old copy.
         if node.data_dir.trust() != DirectoryTrust::Lost {
             return self.lead_alone(StoredState { is_new: false, was_leader: false }).await;
         }
@@ -137,6 +140,7 @@ impl Quorum {
         if let Some(ready) = env::clock::timeout(START_TIMEOUT, self.wait_until_caught_up()).await {
             return ready;
         }
+        // Some entries have arrived, so the join is only slow.
         if self.inner.node.last_log_id().is_some() {
             return self.wait_until_caught_up().await;
         }
@@ -161,7 +165,7 @@ impl Quorum {
             node.check_running()?;
             let now = node.contact.now();
             if self.image().level() >= Level::OLDEST && join::is_up_to_date(node) {
-                // The others wait for a node that has lost its data to say so.
+                // A node that has lost its data does not wait, because the others wait for it to report the loss.
                 let has_timed_out =
                     now >= *caught_up_at.get_or_insert(now) + PEER_DISCOVERY_TIMEOUT;
                 if has_timed_out

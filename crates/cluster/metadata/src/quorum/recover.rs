@@ -102,6 +102,7 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
         return reject_recovery("other nodes answer now than before; run the command again");
     }
 
+    // The forced entries need a term above all that this node has seen.
     let term = node.leadership().term.max(node.last_log_id().map_or(0, |last| last.term)) + 1;
     // Commit whatever the log holds, so that the recovery is decided on the newest metadata.
     force_append(node, term, vec![EntryPayload::Blank]).await?;

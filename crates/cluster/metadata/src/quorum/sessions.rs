@@ -57,7 +57,7 @@ impl Session {
 }
 
 impl Sessions {
-    /// Forgets all sessions, for a new leader. `old_leader` names the previous one, and when it was last heard.
+    /// Forgets all heartbeat sessions, because this node has just become the quorum's leader. `old_leader` is the previous leader and when it was last heard; its session timeout counts from then.
     pub(super) fn restart(&self, old_leader: Option<(NodeId, Duration)>) {
         let mut sessions = self.by_node.lock();
         sessions.clear();
@@ -148,6 +148,7 @@ impl Sessions {
         }
 
         drop(sessions);
+        // Wake the leader's loop, because this node may complete its majority.
         if is_first && leader_vote.is_some() {
             self.changed.notify_one();
         }

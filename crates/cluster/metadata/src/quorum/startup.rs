@@ -62,9 +62,11 @@ impl StartMode {
         let is_member = files.members.nodes().any(|(member, _)| *member == node);
         let has_address = config.address.is_some();
         match trust {
+            // An empty directory counts as `Lost` if the node is to join a cluster.
             _ if files.members.nodes().next().is_none() && trust == DirectoryTrust::Lost => {
                 Some(StartMode::Join)
             }
+            // Nodes may have joined since the copy was made, so listen for them first.
             DirectoryTrust::Copied if is_alone(node, &files.members) && has_address => {
                 Some(StartMode::Listen)
             }
@@ -79,9 +81,9 @@ impl StartMode {
         }
     }
 
-    /// The monotonic time until which a newly founded cluster stops if another cluster takes its node for a member, because it was then founded by mistake.
+    /// The monotonic time until which this single-node cluster counts as new. If another cluster takes the node for a member before then, this cluster was founded by mistake, and the node halts.
     ///
-    /// `None` unless the cluster is new, or another cluster has stopped the last process.
+    /// `None` if the node has other members, runs from a copied directory, or is past that time.
     fn probation_end(self, env: &Env, data_dir: &DataDirectory) -> Option<Duration> {
         let remaining = match self {
             StartMode::Lead { is_new: true, .. } => NEW_CLUSTER_PROBATION,
@@ -90,7 +92,7 @@ impl StartMode {
             StartMode::Lead { .. } => {
                 NEW_CLUSTER_PROBATION.checked_sub(data_dir.age(env.clock.wall_ms())?)?
             }
-            // A directory that is no copy listens only after `DataDirectory::mark_as_copy`.
+            // The last process was halted by such a call, and marked its directory for listening. The probation starts again.
             StartMode::Listen => NEW_CLUSTER_PROBATION,
         };
         Some(env.clock.monotonic() + remaining)

@@ -121,7 +121,7 @@ impl StateMachine {
         StateMachine { state, published, snapshots }
     }
 
-    /// Applies one committed entry and publishes the new image. Records that were decided against another image are skipped.
+    /// Applies one committed Raft entry and publishes the new image. A batch of records that was decided against another metadata version is skipped as `Outdated`. Every entry advances the version.
     fn replay(&mut self, entry: &Entry) -> Result<Applied, ReplayError> {
         let id = entry.log_id;
         let before = &self.state.image;

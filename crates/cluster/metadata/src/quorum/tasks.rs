@@ -52,6 +52,7 @@ pub(super) async fn run(node: Arc<Node>) {
         () = super::monitor::run(node.clone()) => {}
     }
 
+    // The call does nothing; its error tells why Raft has stopped.
     if let Err(Fatal::Panicked) = node.raft.with_raft_state(|_| ()).await {
         node.env.supervisor.fail("the task of the metadata quorum has panicked".to_owned());
     }

@@ -116,12 +116,12 @@ impl<'a> ArgumentReader<'a> {
         key: &str,
         convert: impl Fn(Value<'a>) -> Option<T>,
     ) -> Result<Option<T>, TopologyError> {
-        let refuse = |value: Value<'_>| {
+        let type_error = |value: Value<'_>| {
             self.invalid(key, format_args!("{{unacceptable_type,{}}}", value.type_name()))
         };
         parse_table(&self.0.arguments)
             .get(key)
-            .map(|value| convert(value).ok_or_else(|| refuse(value)))
+            .map(|value| convert(value).ok_or_else(|| type_error(value)))
             .transpose()
     }
 
@@ -354,7 +354,9 @@ impl EquivalenceCheck<'_> {
 }
 
 impl QueueDeclaration {
-    /// The queue declaration as it is stored: without any internal arguments that the client sent, and with the one that says which priority format the queue uses.
+    /// The queue declaration as it is stored. Internal arguments that the client sent are dropped.
+    ///
+    /// An internal argument is added for a quorum queue without `x-max-priority`, and for a queue with more priorities than earlier releases had. Queues of those releases lack it, and so keep their stored format.
     pub(crate) fn into_stored(self) -> QueueDeclaration {
         let is_internal = |name: &[u8]| {
             INTERNAL_ARGUMENTS.iter().any(|internal_key| internal_key.as_bytes() == name)

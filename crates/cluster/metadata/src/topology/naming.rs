@@ -33,6 +33,7 @@ pub fn escaped_host(host: &str) -> String {
 /// The name of the topic that stores an AMQP queue of the virtual host `host`; that topic's ACLs are the queue's. It is the queue's name where possible, and otherwise an escaped name, shortened with a digest if too long.
 #[must_use]
 pub fn queue_topic_name(host: &str, queue: &str) -> String {
+    // These prefixes belong to escaped names and to the broker's own topics.
     let is_reserved =
         [ESCAPED_TOPIC_PREFIX, "__", "walser-"].iter().any(|prefix| queue.starts_with(prefix));
     if host == DEFAULT_HOST && !is_reserved && check_topic_name(queue).is_ok() {
@@ -41,6 +42,7 @@ pub fn queue_topic_name(host: &str, queue: &str) -> String {
 
     let mut topic = format!("{ESCAPED_TOPIC_PREFIX}{}--{}", escaped_host(host), escaped(queue));
     if topic.len() > ESCAPED_CHARS_MAX {
+        // The digest keeps two long names with the same beginning apart. Its key is no secret.
         let digest = ScramHash::Sha256.sign(&Secret::new(ESCAPED_TOPIC_PREFIX), topic.as_bytes());
         topic.truncate(ESCAPED_CHARS_MAX);
         topic += &hex::encode(&digest.expose()[..16]);

@@ -255,6 +255,7 @@ impl Parameters {
             }
         };
 
+        // Limits and topic permissions have no maximum of their own, and use that of exchanges.
         if is_new && self.limits.len() + self.topic_permissions.len() >= EXCHANGES_MAX {
             return Err(TopologyError::PreconditionFailed(format!(
                 "the cluster has {EXCHANGES_MAX} limits and topic permissions, which is its limit"
@@ -263,7 +264,7 @@ impl Parameters {
         Ok(true)
     }
 
-    /// Sets a description, a limit or a topic permission. `None` or an empty description removes it.
+    /// Stores a RabbitMQ parameter: the description of a virtual host, a limit or a topic permission. `None` or an empty description removes it. A secret that encrypts `BCC` routing keys is only ever added.
     pub(super) fn apply(&mut self, parameter: Parameter) {
         match parameter {
             Parameter::Description(host, description) if description == Description::default() => {

@@ -252,15 +252,16 @@ fn comparable_limit(value: Value<'_>) -> Option<u64> {
 pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Policy>) -> Vec<u8> {
     let policy_keys = policy.map(Policy::keys).unwrap_or_default();
     let operator_keys = operator.map(Policy::keys).unwrap_or_default();
+    // The outer `None` means that the table lacks the key, and the inner one that its value is no number.
     let limit_in = |mut keys: Table<'_>, key: &[u8]| {
         keys.find(|(name, _)| *name == key).map(|(_, value)| comparable_limit(value))
     };
 
-    let is_kept = |(key, value): &(&[u8], Value<'_>)| match limit_in(operator_keys, key) {
+    let is_retained = |(key, value): &(&[u8], Value<'_>)| match limit_in(operator_keys, key) {
         Some(operator_limit) => comparable_limit(*value) < operator_limit,
         None => true,
     };
-    let retained: TableBuilder = policy_keys.filter(is_kept).collect();
+    let retained: TableBuilder = policy_keys.filter(is_retained).collect();
     let rest = operator_keys.filter(|(key, _)| limit_in(retained.table(), key).is_none());
 
     retained.table().chain(rest).collect::<TableBuilder>().table().normalized()
@@ -280,6 +281,7 @@ pub(super) fn effective_arguments(
         .is_some();
 
     let mut merged = TableBuilder::default();
+    // A dead-letter routing key without an exchange would make all arguments invalid.
     for (key, precedence) in supported_keys
         .iter()
         .filter(|(key, _)| has_dead_letter_exchange || *key != "dead-letter-routing-key")

@@ -254,6 +254,7 @@ impl Topology {
         let change = match request {
             TopologyRequest::AddHost(host) => Change::AddHost(host),
             TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
+            // A dry run creates no topic, so the queue gets a made-up topic id.
             TopologyRequest::DeclareQueue { declaration, id, .. } => {
                 Change::SetQueue(Queue::on_topic(
                     TopicId(uuid::Uuid::from_u64_pair(0, id)),
@@ -334,11 +335,13 @@ impl Topology {
         }
 
         self.check_new_object(name, arguments)?;
+        // `alternate` returns `None` for an argument that is no text.
         let has_alternate = parse_table(arguments).get("alternate-exchange").is_some();
         ensure(
             has_alternate == exchange.alternate().is_some(),
             format_args!("invalid arg 'alternate-exchange' for exchange {name}"),
         )?;
+        // The routing type stays `Delayed` only if `x-delayed-type` is missing or invalid.
         ensure(
             exchange.routing_type() != ExchangeType::Delayed,
             format_args!("Invalid argument, 'x-delayed-type' must be an existing exchange type"),

@@ -85,8 +85,9 @@ impl Topology {
         queues
     }
 
-    /// The queues that `amq.topic` of the default virtual host routes a message without properties to. Bindings with arguments,
-    /// such as selectors, never match it.
+    /// The queues that get a message with the routing key `key` and no properties, if it is published to `amq.topic` in the default virtual host. MQTT shares that exchange with AMQP.
+    ///
+    /// Bindings with arguments, such as selectors, never match. No step is followed that `is_allowed` rejects.
     #[must_use]
     pub fn route_shared(
         &self,
@@ -243,6 +244,7 @@ fn rendezvous_score(binding: &Binding, hash: u32) -> f64 {
     let mut bits = u64::from(crc32c_parts(&[name.as_bytes()])) << 32 | u64::from(hash);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    // A number between 0 and 1, both excluded. The formula below makes a binding's chance to win proportional to its weight.
     let fraction = (f64::from((bits >> 32) as u32) + 0.5) / (f64::from(u32::MAX) + 1.0);
     f64::from(weight_of(&binding.key).unwrap_or(0)) / -fraction.ln()
 }
@@ -256,6 +258,7 @@ pub(super) fn weight_of(key: &str) -> Option<u32> {
 /// A void argument asks only for the presence of a header.
 fn matches_headers(arguments: Table<'_>, headers: Table<'_>) -> bool {
     let mode = arguments.get("x-match").and_then(Value::as_text).unwrap_or("all");
+    // As in RabbitMQ, arguments that begin with `x-` count only in the modes `all-with-x` and `any-with-x`.
     let mut conditions = arguments.filter(|(name, _)| {
         *name != b"x-match" && (mode.ends_with("-with-x") || !name.starts_with(b"x-"))
     });

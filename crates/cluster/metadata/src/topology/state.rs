@@ -41,7 +41,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// A queue on an existing topic, which no topology has yet. Its id comes from that of the topic.
+    /// An AMQP queue that reads an existing topic, and is not part of any topology yet. Its id is the lower half of the topic id.
     #[must_use]
     pub fn on_topic(topic: TopicId, declaration: QueueDeclaration) -> Queue {
         let id = topic.0.as_u64_pair().1;
@@ -507,6 +507,7 @@ impl Topology {
         let mut unused = Vec::new();
         for binding in bindings {
             let source = &binding.source;
+            // `authors` has the user who set up each route.
             self.authors.remove(&Route::Binding(Binding::clone(&binding)));
             self.by_target.remove(&(source.host.clone(), binding.target.clone(), binding.clone()));
             if self.bindings.remove(&binding).is_some()

@@ -44,6 +44,7 @@ pub fn parse_age_ms(text: &str) -> Option<i64> {
         "s" => 1,
         _ => return None,
     };
+    // `parse` would accept a plus sign.
     if count.starts_with('+') {
         return None;
     }
