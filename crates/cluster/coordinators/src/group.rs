@@ -324,6 +324,7 @@ impl Group {
             if let Some(token) = member.waiting_join.take() {
                 self.awaiting_join -= 1;
                 let join_error = JoinError { error, member_id: "".into() };
+                // The member is gone, so the error carries no member id.
                 context.reply(token, GroupReply::Join(Err(join_error)));
             }
 

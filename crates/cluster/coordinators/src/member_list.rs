@@ -154,6 +154,7 @@ impl RocketMqMembers {
         {
             return Ok(());
         }
+        // An observer must not replace a regular member with the same id.
         if is_observer && existing.is_some_and(|entry| !entry.is_observer) {
             return Err(GroupError::InconsistentGroupProtocol);
         }
@@ -164,6 +165,7 @@ impl RocketMqMembers {
             return Err(GroupError::GroupMaxSizeReached);
         }
 
+        // Sort, so that another order of the same subscription filters does not count as a change.
         filters.sort_unstable();
         if !is_observer
             && existing.is_none_or(|entry| entry.member != member || entry.filters != filters)

@@ -124,6 +124,7 @@ impl GroupShard {
         }
 
         let group = request.group_id().and_then(|id| self.groups.get_mut(id));
+        // After an unclean election, the members of a classic group may have to rejoin to fetch corrected offsets.
         if let Some(group) =
             group.filter(|group| group.managed.is_none() && !group.has_rocketmq_members_or_locks())
         {
@@ -134,7 +135,7 @@ impl GroupShard {
             group.evict_members_after_recovery(context, &*self.cluster.topics());
         }
 
-        // The members' eviction has written a record. A commit may clear the records of its effects or put them into a transaction, which must not happen to that one.
+        // The eviction has written a record. A commit could clear it, or put it into a transaction. So reject the commit: its sender is no longer a member.
         if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
             effects.replies.push((token, request.error_reply(GroupError::UnknownMemberId)));
             return effects;
@@ -215,6 +216,7 @@ impl GroupShard {
     /// Handles the timers that are due: ends sessions and rebalances, and expires offsets. Stops when the records fill a batch; the rest is due at once.
     pub fn tick(&mut self, now: Duration, wall_time: Timestamp) -> Effects {
         let mut effects = Effects::default();
+        // These tombstones finish group conversions that the previous coordinator left incomplete.
         effects.records.append(&mut self.pending_tombstones);
         let mut bytes = 0;
         while bytes < self.config.records_bytes_max {
@@ -222,6 +224,7 @@ impl GroupShard {
             let records_before = effects.records.len();
             self.dispatch_timer(
                 now,
+                // Records get the latest time that it can be, given the clock's uncertainty.
                 wall_time.plus_ms(self.clock_uncertainty_ms),
                 key,
                 &mut effects,

@@ -116,7 +116,7 @@ impl<M: Machine> Default for ShardState<M> {
 }
 
 impl<M: Machine> Coordinator<M> {
-    /// Creates a coordinator without shards. Its state machines get `config`, and their follow-up work is sent to `tasks`. A reply waits up to `commit_timeout` for replication.
+    /// Creates a coordinator that leads no partition of its internal topic yet. It will run one state machine (a shard) for each, created from `config`. Their follow-up work is sent to `tasks`. A reply waits up to `commit_timeout` for replication.
     pub fn new(
         env: Env,
         config: M::Config,
@@ -337,6 +337,7 @@ impl<M: Machine> Coordinator<M> {
                         "records of a coordinator were not appended"
                     );
                     self.handle_failed_append(state, &mut step);
+                    // The replies are errors now, so they wait for nothing.
                     Offset::ZERO
                 }
             }
@@ -365,6 +366,7 @@ impl<M: Machine> Coordinator<M> {
         if let Some(reply) = request_reply {
             return RequestState::Replied((reply, required_offset));
         }
+        // Without a request, the caller ignores this channel.
         let (sender, receiver) = oneshot::channel();
         if let Some(request_token) = request_token {
             state.parked_requests.insert(request_token, sender);
@@ -446,7 +448,7 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Runs the timers of each shard's state machine whose deadline has passed. Postpones them if the partition could not take the records that they may write.
+    /// Runs the timers of each coordinator state machine whose deadline has passed. Postpones them if its partition could not take the records that they may write, because a rejected append forces a replay.
     fn run_due_timers(&self, now: Duration) {
         for shard in self.shards() {
             let mut state = shard.state.lock();
@@ -505,12 +507,12 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Adds to `report` the offsets that the readers of this shard's state machine have not finished (their claims), so that retention keeps those. Does nothing while the shard is loading.
+    /// Adds to `report` the offsets that retention has to keep, because a reader has not finished them (its claims). The readers are the groups, queues or MQTT sessions of this coordinator partition. Does nothing while its state is loading.
     pub(crate) fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         let state = self.state.lock();
         if let Some(machine) = &state.machine {
             machine.report_claims(report);
-            // A machine that copies records needs the originals until its own log has the copies safely.
+            // MQTT's state machine copies records into its own log. It needs the originals until that log is acknowledged up to here.
             let copied_end = M::COPIES_RECORDS.then_some(state.end_offset);
             report.mark_shard_reported(self.partition.clone(), self.epoch, copied_end);
         }

@@ -80,7 +80,7 @@ impl<M: Machine> AnyCoordinator for Coordinator<M> {
 }
 
 impl Drivers {
-    /// Creates the coordinators of groups, transactions and queues, and the other parts that run on a node's partitions. They lead nothing yet.
+    /// Creates the parts that run on a node's partitions: the coordinators of groups, transactions and queues, delayed delivery, and leases on single records. The claim collector finds out which records readers still need, and deletes the rest. They lead nothing yet.
     #[must_use]
     pub fn new(replicas: Arc<Replicas>) -> Drivers {
         let groups = Arc::new(Groups::new(replicas.clone()));

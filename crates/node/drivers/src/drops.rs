@@ -55,6 +55,8 @@ pub struct DropCounters {
 
 impl DropCounters {
     /// The counts of dropped messages for one kind of consumer, for metrics. Returns the label and the total of each reason that can apply to that kind.
+    ///
+    /// `Queue` is an AMQP or STOMP queue, and `Share` an MQTT shared subscription; neither has a delivery limit. `Timer` stands for delayed messages, which retention never deletes.
     pub fn totals(&self, consumer_kind: ConsumerKind) -> impl Iterator<Item = (&'static str, u64)> {
         let reasons: &[DropReason] = match consumer_kind {
             ConsumerKind::Group => &[
@@ -103,6 +105,7 @@ impl DropCounters {
         let reason = REASON_LABELS[reason as usize];
         let detail = format!("partition {partition}, before its readers had them");
         let details = DropDetails { topic: Some(topic), partition_offset: None, detail: &detail };
+        // The first argument is the protocol, which is not known here.
         activity::drops::record("", reason, message_count.unsigned_abs(), details);
 
         let group = (consumer_kind == ConsumerKind::Group).then_some(group);

@@ -42,6 +42,7 @@ pub fn unhandled_unclean_election(
 ) -> Option<LeaderEpoch> {
     let topic = replicas.topic(TopicRef::Name(topic)).ok()?;
     let election_epoch = unclean_election_epoch(&replicas.node.image(), topic.id, partition_index);
+    // Epoch zero means that the partition has had no unclean election.
     if election_epoch.0 <= 0 {
         return None;
     }

@@ -178,6 +178,7 @@ impl Machine for GroupShard {
                 continue;
             };
             for (committed, commit_epoch) in self.consumer_positions(&topic.name, index) {
+                // The epoch is set only if the partition has lost records since the commit. The group then claims the whole log.
                 let truncated_epoch = commit_epoch_if_truncated(safety, commit_epoch);
                 let unread = [committed..records::Offset::MAX];
                 report.add(
@@ -255,8 +256,8 @@ impl Machine for GroupShard {
 
 impl From<Effects> for Step<GroupShard> {
     fn from(effects: Effects) -> Step<GroupShard> {
-        let Effects { records, transaction, replies, awaits_earlier_appends: barrier } = effects;
-        Step { records, transaction, replies, awaits_earlier_appends: barrier, tasks: Vec::new() }
+        let Effects { records, transaction, replies, awaits_earlier_appends } = effects;
+        Step { records, transaction, replies, awaits_earlier_appends, tasks: Vec::new() }
     }
 }
 
@@ -275,14 +276,14 @@ pub(crate) fn duration_from_ms(ms: i32) -> Duration {
 
 /// Extracts the group coordinator's settings from the broker's. Offsets never expire while `log.retention.hold` is set.
 fn group_config(config: &BrokerConfig) -> GroupConfig {
-    let to_u32 = |to_u32: usize| u32::try_from(to_u32).unwrap_or(u32::MAX);
+    let to_u32 = |value: usize| u32::try_from(value).unwrap_or(u32::MAX);
     GroupConfig {
         session_timeout_min: duration_from_ms(config.group_min_session_timeout_ms),
         session_timeout_max: duration_from_ms(config.group_max_session_timeout_ms),
         initial_rebalance_delay: duration_from_ms(config.group_initial_rebalance_delay_ms),
         group_size_max: to_u32(config.group_max_size),
         metadata_bytes_max: to_u32(config.offset_metadata_max_bytes),
-        // A restored group that lost its offsets would skip the restored records.
+        // The setting is for restored clusters. A restored group that lost its offsets would skip the restored records.
         offsets_retention: if config.remote.holds_retention {
             Duration::MAX
         } else {
@@ -298,7 +299,7 @@ fn commit_epoch_if_truncated(
     safety: &metadata::ElectionState,
     commit_epoch: records::LeaderEpoch,
 ) -> Option<records::LeaderEpoch> {
-    // An earlier release (4a70d7a) stored no epoch with a commit. Such a commit is older than the partition's first loss.
+    // An earlier release (4a70d7a) stored no epoch with a commit. Such a commit counts as older than the partition's first loss of records.
     let epoch = match commit_epoch {
         records::LeaderEpoch::NONE => safety.assumed_offset_epoch()?,
         stored_epoch => stored_epoch,

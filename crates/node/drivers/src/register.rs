@@ -133,9 +133,9 @@ impl ClaimCollector {
         self.review_scheduled.notify_one();
     }
 
-    /// The offset below which retention may delete now: no delayed record waits there, and at the last review no AMQP queue or MQTT session needed it.
+    /// The offset below which retention may delete now. No delayed record waits below it, and no AMQP queue or MQTT session needed it at the last review. A review asks all readers which offsets they have not finished (their claims).
     ///
-    /// If that holds retention back, schedules a review, which asks the readers for their progress again.
+    /// If this limit holds retention back, schedules another review.
     pub(crate) fn retention_limit(
         &self,
         partition: &Partition,
@@ -202,7 +202,7 @@ impl ClaimCollector {
         self.last_reviews.lock().retain(|(id, _), _| *id != topic);
     }
 
-    /// Reviews the partitions that are due, in batches, until the task is aborted. A review deletes the records that no reader needs any more. It has no timer while nothing is scheduled.
+    /// Reviews the partitions that are due, in batches, until the task is aborted. A review asks all readers (groups, queues and MQTT sessions) for their progress, and deletes the records that none needs any more.
     pub(crate) async fn run(self: Arc<ClaimCollector>) {
         loop {
             let next_due = self.scheduled_reviews.lock().values().min().copied();
@@ -239,7 +239,7 @@ impl ClaimCollector {
 
         let deletions = candidates.into_iter().map(|candidate| {
             let policy = candidate.policy;
-            // Consumer groups hold back only the topic of an AMQP queue, and stored queues only a topic without an explicit retention.
+            // Deleting is safe only if all coordinators that matter have responded. Consumer groups matter only in the topic of an AMQP queue, and stored queues only in a topic without an explicit retention.
             let is_complete = !policy.honors_claims()
                 || ((has_all_groups || !policy.is_queue_storage)
                     && (has_all_queues || policy.has_explicit_retention)
@@ -267,6 +267,7 @@ impl ClaimCollector {
     ) -> (BTreeMap<PartitionKey, Claims>, ReportedShards) {
         let node = &self.replicas.node;
         let image = node.image();
+        // Without partitions, no node has to be asked.
         let nodes = image.brokers().filter(|broker| !broker.fenced && !partitions.is_empty());
         let nodes = Vec::from_iter(nodes.map(|broker| broker.id));
         let config = node.config();
@@ -289,7 +290,7 @@ impl ClaimCollector {
         (claims, shards)
     }
 
-    /// Deletes the records of a partition that no reader needs according to `claims`. Moves the log start, and has all replicas rewrite the sealed segments after it that have unneeded records.
+    /// Deletes the records of a partition that no reader needs. `claims` has the offsets that each reader has not finished. First moves the log start. Then has all replicas rewrite the sealed segments that have gaps of unneeded records.
     ///
     /// Returns when to review the partition again, if something holds records back.
     async fn delete_unneeded(
@@ -318,7 +319,7 @@ impl ClaimCollector {
 
         let mut is_done = !is_held_back;
         if let Some(gaps_end) = gaps_end {
-            // Records that consumers are working on are no reason to rewrite a segment, so a gap has to outlast a review.
+            // Records that consumers are working on are no reason to rewrite a segment. So free only the gaps that the previous review has seen too.
             let limit = gaps_end.min(
                 previous_review
                     .map_or(Offset::ZERO, |previous_review| previous_review.needed_tail_start),
@@ -345,7 +346,7 @@ impl ClaimCollector {
         } else {
             (2 * review.retry_delay).min(LONG_RETRY_DELAY)
         };
-        // A topic with a retention gets its next review from that, so its retries end at the longest delay.
+        // Retention schedules further reviews of a topic that has one, so stop at the longest delay. The topic of an AMQP queue has none.
         (!is_done && (policy.is_queue_storage || review.retry_delay < LONG_RETRY_DELAY))
             .then_some(review.retry_delay)
     }
@@ -419,7 +420,9 @@ impl ClaimCollector {
         Ok(TrimOutcome { needed, gaps_end: has_gaps.then_some(sealed.end), is_held_back })
     }
 
-    /// Computes how far back the claims (unfinished offsets) of each kind of reader protect a partition from deletion. Those of groups end with the broker's default retention, and those of MQTT sessions with their maximum queueing time. `queue` is the partition's AMQP queue.
+    /// Computes the offset from which the unfinished records (claims) of each kind of reader are protected from deletion. `Offset::MAX` protects nothing. `queue` is the partition's AMQP queue.
+    ///
+    /// Groups are protected for the broker's default retention, and MQTT sessions for their maximum queueing time. MQTT's search for retained messages has no limit.
     fn claim_bounds(
         &self,
         candidate: &ReviewedPartition,
@@ -446,7 +449,7 @@ impl ClaimCollector {
             sessions_from: Offset::MAX,
             retained_scan_from: Offset::ZERO,
         };
-        // On any other topic than that of an AMQP queue, the retention itself is what groups get.
+        // Groups need protection only in a topic that stores an AMQP queue. Any other topic has a retention of its own.
         if policy.is_queue_storage {
             let defaults = &config.topic_defaults.log;
             let by_size = defaults
@@ -507,6 +510,7 @@ impl ClaimCollector {
         ClaimPolicy {
             epoch: partition.leader_epoch(),
             amqp_queue_id: queue.as_ref().map(|queue| queue.id),
+            // The topic was created for the queue, and keeps only the records that are needed.
             is_queue_storage: queue.is_some_and(|queue| queue.owns_topic) && !has_retention,
             has_mqtt: image.topic(SESSIONS_TOPIC).is_some()
                 && node.config().mqtt.mapping_rules().any(|mapping| mapping.topic == *topic),

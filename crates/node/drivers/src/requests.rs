@@ -57,11 +57,11 @@ impl Request for AccessQueueState {
     const NAME: &'static str = "queues.state";
     type Response = Vec<StateOutcome>;
 
-    /// Tells the link between nodes what a late or repeated delivery of this request could do.
+    /// Tells the link between nodes what a late or repeated delivery of this request could do. The request reads or changes the stored state of share partitions.
     fn effect(&self) -> Effect {
         match self.operation {
             StateOperation::Summarize => Effect::Read,
-            // These name the leader epoch of each queue.
+            // These name the leader epoch of each queue, so the coordinator fences an outdated one.
             StateOperation::Open | StateOperation::Write => Effect::Conditional,
             StateOperation::Reset | StateOperation::Delete => Effect::IdempotentWrite,
         }

@@ -81,6 +81,7 @@ impl Drivers {
         });
         link.serve(driver, async |driver: Arc<Transactions>, request: WriteMarkers, _| {
             let outcomes = driver.write_markers(&request.marker, &request.partitions).await;
+            // A marker that is outdated (fenced) need not be sent again either.
             let needs_no_retry = |outcome: &Result<(), MarkerError>| match outcome {
                 Ok(()) => true,
                 Err(error) => error.is_outdated(),

@@ -56,6 +56,7 @@ pub fn hide_delayed_records(
     let Some(batch) = Batch::parse(bytes).ok().filter(is_single_valid_batch) else {
         return Ok(None);
     };
+    // Only the broker may write a batch with hidden records.
     if has_hidden_records(&batch.header) {
         return Err((0, DelayError::Reserved));
     }
@@ -139,6 +140,7 @@ fn has_id_from_earlier_delivery(record: &Record<'_>, now: Timestamp) -> bool {
         }
         follows_id = name == ORIGINAL_ID_HEADER.as_bytes();
     }
+    // If the last header is an id, no delivery time follows it, so the client has set it.
     is_from_delivery && !follows_id
 }
 

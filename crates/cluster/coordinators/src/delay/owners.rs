@@ -43,7 +43,9 @@ impl<K: Copy + Ord> EntryOwners<K> {
         (self.unread_from, Bound::Unbounded)
     }
 
-    /// Whether the user `owner` may add one more entry while `used` of `max` entries are taken. Near the limit, that depends on how many entries the user has. A new leader does not know that yet, so this first looks up the owners of some `unread_keys` in the log, with `read_owner`. The keys must ascend.
+    /// Whether the user `owner` may add one more entry (an uncommitted transactional message, or a cancellation of a delayed one) while `used` of the partition's `max` entries are taken.
+    ///
+    /// Near the limit, that depends on how many entries the user has. A new leader does not know the owners yet. So this first reads the owners of some `unread_keys` from the log, with `read_owner`. The keys must ascend.
     pub fn is_within_user_limit(
         &mut self,
         owner: &str,
@@ -54,6 +56,7 @@ impl<K: Copy + Ord> EntryOwners<K> {
     ) -> bool {
         let new_entries = 1;
         share::fits_user_limit((used, max), new_entries, || {
+            // Bound the log reads of one request. The next request continues from there.
             for key in unread_keys.take(super::limits::OWNERS_READ_MAX) {
                 self.unread_from = Bound::Excluded(key);
                 if !self.by_key.contains_key(&key)

@@ -51,7 +51,7 @@ pub struct PendingMessages {
 }
 
 impl PendingMessages {
-    /// Applies the change that is stored at `offset`: opens, reschedules or ends a half record (an uncommitted transactional message), or recalls a delayed record.
+    /// Applies the change that is stored at `offset`. It opens or ends a half record (an uncommitted transactional message), or counts one check-back, in which the broker asks the producer for its outcome. Or it recalls a delayed record, which cancels the delivery.
     pub fn apply(&mut self, change: PendingMessageChange, offset: Offset) {
         match change {
             PendingMessageChange::Half(due) => {
@@ -61,6 +61,7 @@ impl PendingMessages {
             PendingMessageChange::Ended(half_offset, outcome) => {
                 self.remove_half_record(half_offset);
                 self.half_owners.remove(half_offset);
+                // Remember the latest outcomes, so that a repeated commit or rollback can be confirmed.
                 self.recent_outcomes.truncate(ENDS_REMEMBERED - 1);
                 self.recent_outcomes.push_front((half_offset, outcome));
             }
@@ -68,7 +69,7 @@ impl PendingMessages {
         }
     }
 
-    /// Whether the partition's limits on half records (uncommitted transactional messages) and recalls allow `change`.
+    /// Whether the partition's limits allow `change`. They cover half records (uncommitted transactional messages) and recalls (cancelled deliveries of delayed records).
     #[must_use]
     pub fn has_capacity_for(&self, change: PendingMessageChange) -> bool {
         match change {
@@ -78,7 +79,9 @@ impl PendingMessages {
         }
     }
 
-    /// Whether `change` keeps the user `owner` within its per-user limit on half records (uncommitted transactional messages) or on recalls of delayed records. `read_owner` finds the owner of the record at an offset.
+    /// Whether `change` keeps the user `owner` within its per-user limit. One limit covers half records (uncommitted transactional messages), the other recalls (cancelled deliveries of delayed records).
+    ///
+    /// A new leader does not know who owns the existing entries. `read_owner` reads the owner of the record at an offset from the log.
     pub fn is_within_user_limit(
         &mut self,
         change: PendingMessageChange,
@@ -116,7 +119,7 @@ impl PendingMessages {
         }
     }
 
-    /// Counts the change that was applied at `offset` against the per-user limit of `owner`, if it added a half record (an uncommitted transactional message) or a recall.
+    /// Counts the change at `offset` against the per-user limit of `owner`, if it added a half record (an uncommitted transactional message) or a recall (the cancelled delivery of a delayed record).
     pub fn charge_to_user(&mut self, change: PendingMessageChange, offset: Offset, owner: &str) {
         match change {
             PendingMessageChange::Half(_) => self.half_owners.insert(offset, owner),
@@ -192,7 +195,9 @@ impl PendingMessages {
         }
     }
 
-    /// Encodes the state as the last part of a snapshot: each key, followed by its number of checks, or by -1 for a recall.
+    /// Encodes the half records (uncommitted transactional messages) and the recalls (cancelled deliveries of delayed records) for a snapshot.
+    ///
+    /// Each entry has a due time, an offset, and how often the broker has asked the producer for the outcome. A count of -1 marks a recall.
     pub(super) fn snapshot_fields(&self) -> impl Iterator<Item = i64> {
         let halves = self
             .half_records
@@ -203,7 +208,9 @@ impl PendingMessages {
             .flatten()
     }
 
-    /// Decodes the half records (uncommitted transactional messages) and recalls at the end of a snapshot that is stored at `snapshot_offset`. Each entry is a key and a number of checks, which is negative for a recall. `None` if an entry is malformed.
+    /// Decodes the half records (uncommitted transactional messages) and the recalls (cancelled deliveries of delayed records) at the end of the snapshot at `snapshot_offset`. `None` if an entry is malformed.
+    ///
+    /// Each entry has a due time, an offset, and how often the broker has asked the producer for the outcome. A negative count marks a recall.
     pub(super) fn decode(
         reader: &mut Reader<'_>,
         snapshot_offset: Offset,

@@ -67,7 +67,9 @@ impl TimerAction {
 }
 
 impl<'a, T> TimerSelection<'a, T> {
-    /// Begins to select the delayed records that `action` applies to: those that are due, or those that have to move to the end of the log. The selection takes at most `memory_bytes_max`, or a single timer. It visits the spans (offset ranges with timers) in the order of their lowest rank.
+    /// Begins to select the delayed records that `action` applies to: those that are due (`Fire`), or those below an offset, which have to be copied to the end of the log (`Move`). The selection takes at most `memory_bytes_max`, or a single record.
+    ///
+    /// A rank is the sort key of the selection: the due time for `Fire`, the offset for `Move`. Only ranks below `rank_limit` qualify. A span is an offset range with delayed records.
     pub fn new(
         timers: &'a mut DelayTimers,
         action: TimerAction,
@@ -80,6 +82,7 @@ impl<'a, T> TimerSelection<'a, T> {
         let ranks = timers.spans.iter().map(|span| action.rank(span.earliest_key, span.start));
         let mut unvisited_spans: Vec<_> =
             ranks.zip(0..).filter(|(rank, _)| *rank < rank_limit).collect();
+        // Spans are popped from the end, so the lowest rank goes last.
         unvisited_spans.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
         let candidates = BTreeMap::new();
         TimerSelection {
@@ -94,7 +97,7 @@ impl<'a, T> TimerSelection<'a, T> {
         }
     }
 
-    /// The offsets whose timers the caller has to offer next. `None` once no span can add to the selection.
+    /// The next offset range of the log whose delayed records the caller has to read and pass to `offer`. `None` once no remaining span (offset range with delayed records) sorts before `rank_limit`.
     pub fn next_range(&mut self) -> Option<Range<Offset>> {
         (_, self.current_span_index) =
             self.unvisited_spans.pop().filter(|(rank, _)| *rank < self.rank_limit)?;
@@ -112,7 +115,9 @@ impl<'a, T> TimerSelection<'a, T> {
         self.timers.pending.is_recalled(timer.key)
     }
 
-    /// Offers the timer of a delayed record in the current offset range for selection. `load` returns the record's content and its size in bytes. While the selection exceeds its memory limit, the timers that sort last are put back.
+    /// Considers one delayed record (`timer`) for the next batch to deliver or to move. `load` returns the record's content and its size in bytes.
+    ///
+    /// The batch takes the records that sort first, up to its memory limit. Any other record is put back into its span (offset range with waiting records) for a later batch.
     pub fn offer(&mut self, timer: DelayTimer, load: impl FnOnce() -> (T, usize)) {
         if self.timers.is_done(timer) {
             return;
@@ -148,7 +153,9 @@ impl<'a, T> TimerSelection<'a, T> {
         }
     }
 
-    /// Returns the selected timers of delayed records in order, each with a checkpoint that covers it and those before it. From now on, [`DelayTimers`] counts them as done.
+    /// Ends the selection, and returns the selected delayed records in order. From now on, [`DelayTimers`] counts them as done.
+    ///
+    /// Each comes with the checkpoint to store with its copy. That checkpoint says that this record and all earlier ones of the selection are done. For delivery (`Fire`) it names the last due time, and for a `Move` the last offset.
     #[must_use]
     pub fn finish(self) -> Vec<SelectedTimer<T>> {
         let TimerSelection { timers, action, candidates, .. } = self;

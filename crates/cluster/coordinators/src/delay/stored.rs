@@ -72,7 +72,7 @@ pub struct RecordContent {
     codec: Codec,
     /// What follows the numbers in the label of a delayed record: nothing, or one byte that counts
     /// how often the record was postponed, and then its author.
-    author_trailer: Vec<u8>,
+    #[deprecated = "RN:own:5248879:author_trailer:postponements_and_author"] author_trailer: Vec<u8>,
     /// The record waits until this time instead of being delivered.
     postponed_until: Option<Timestamp>,
 }
@@ -107,15 +107,15 @@ impl RecordContent {
         let content =
             RecordContent::with_message_id(record, &[HIDDEN_HEADER], message_id.as_deref());
 
-        // In the hiding header's value, the author follows the kind, the due time and, once the record was moved, its original offset.
-        let trailer = match hidden_label(record).and_then(<[u8]>::split_first) {
+        // The hiding header's value has the kind, the due time and, once the record was moved, its original offset. After them come the number of postponed deliveries and the user that produced the record.
+        let author_fields = match hidden_label(record).and_then(<[u8]>::split_first) {
             Some((&KIND_WAITING, rest)) => rest.get(size_of::<i64>()..),
             Some((&KIND_MOVED, rest)) => rest.get(2 * size_of::<i64>()..),
             _ => None,
         };
-        let trailer = trailer.unwrap_or_default().to_vec();
-        let size = content.bytes.capacity() + trailer.len();
-        (RecordContent { codec: batch.codec(), author_trailer: trailer, ..content }, size)
+        let author_fields = author_fields.unwrap_or_default().to_vec();
+        let size = content.bytes.capacity() + author_fields.len();
+        (RecordContent { codec: batch.codec(), author_trailer: author_fields, ..content }, size)
     }
 
     /// The encoded author of a delayed record, if it has one.
@@ -273,7 +273,7 @@ pub(super) fn records_with_bytes<'a>(
     })
 }
 
-/// Calls `visit` for each record of the batch that is hidden from consumers: delayed records, and the broker's bookkeeping about them.
+/// Calls `visit` for each record of the batch that is hidden from consumers. These are delayed records, and the broker's bookkeeping about them. A record of an unknown kind is skipped.
 pub fn for_each_hidden_record(
     batch: &Batch<'_>,
     mut visit: impl FnMut(HiddenRecord<'_>),
@@ -294,7 +294,9 @@ pub fn for_each_hidden_record(
     Ok(())
 }
 
-/// Decodes a record that a header hides from consumers: a delayed record, or the broker's bookkeeping about such records. `stored_bytes` is about what the record takes in the log. `None` if the record is visible, malformed or of an unknown kind.
+/// Decodes a record that a header hides from consumers. The header's value begins with the kind of the record. `None` if the record is visible, malformed or of an unknown kind.
+///
+/// It is a delayed record, a checkpoint that says which of those are delivered, a snapshot of all that wait, or a change to a transactional or cancelled message. `stored_bytes` is about what the record takes in the log.
 fn parse_hidden_record(
     record: Record<'_>,
     offset: Offset,
@@ -305,6 +307,7 @@ fn parse_hidden_record(
     match kind {
         KIND_WAITING | KIND_MOVED => {
             let due = Timestamp(reader.i64().ok()?);
+            // A record that was copied to the end of the log keeps its original offset, which orders records with equal due times.
             let original_offset =
                 if kind == KIND_MOVED { Offset(reader.i64().ok()?) } else { offset };
             Some(HiddenRecord::Waiting(
@@ -326,7 +329,7 @@ fn parse_hidden_record(
     }
 }
 
-/// Parses a stored change to a half record (an uncommitted transactional message), or the recall of a delayed record. `None` if `kind` is unknown or the fields are malformed.
+/// Parses a stored change to a half record (an uncommitted transactional message): its creation, a check-back with its producer, or its outcome. Also parses a recall, which cancels the delivery of a delayed record. `None` if `kind` is unknown or the fields are malformed.
 fn parse_pending_change(kind: u8, reader: &mut Reader<'_>) -> Option<PendingMessageChange> {
     match kind {
         KIND_HALF => Some(PendingMessageChange::Half(Timestamp(reader.i64().ok()?))),
@@ -354,7 +357,9 @@ pub fn is_delayed_until(record: &Record<'_>, due: Timestamp) -> bool {
         .is_some_and(|stored_label| stored_label.starts_with(&encode_label(KIND_WAITING, &[due.0])))
 }
 
-/// Builds a batch that begins with a hidden record for `change`, which concerns a half record (an uncommitted transactional message) or recalls a delayed record. For [`PendingMessageChange::Half`], `record` is the half record, and is itself that hidden record. After any other change, `record` follows as a visible copy.
+/// Builds a batch that stores `change` in a record that is hidden from consumers. The change concerns a half record (an uncommitted transactional message), or cancels the delivery of a delayed record.
+///
+/// For a new half record, `record` is the message, and is itself the hidden record. For any other change, `record` is a message to deliver now, and follows as a visible copy.
 pub fn build_change_batch(
     change: PendingMessageChange,
     record: Option<&Record<'_>>,
@@ -454,9 +459,9 @@ pub fn build_placeholder_batch(hidden_header: &BatchHeader) -> Result<Vec<u8>, B
     )
 }
 
-/// Builds one batch with copies of the first delayed records in `selected_timers`, and removes them from that slice. `None` if it is empty.
+/// Builds one batch with copies of the first delayed records in `selected_timers`, and removes them from that slice. `None` if the slice is empty.
 ///
-/// A record that fires becomes visible, unless it was postponed. One that moves stays hidden. A hidden checkpoint in the same batch says that the originals are done.
+/// With `Fire`, the records are due, so the copies are visible. A record whose delivery was postponed stays hidden, with its new due time. With `Move`, the copies only move to the end of the log, and stay hidden. A hidden checkpoint in the same batch says that the originals are done.
 pub fn build_next_batch(
     selected_timers: &mut &[SelectedTimer<RecordContent>],
     action: TimerAction,
@@ -480,7 +485,7 @@ pub fn build_next_batch(
         records.iter().map(|selected| selected.content.bytes.len() + RECORD_OVERHEAD_MAX).sum(),
     );
     let mut last_offset_delta = 0;
-    // A recalled record has no content, and gets no copy.
+    // A record whose delivery was cancelled has no content, and gets no copy.
     for SelectedTimer { timer, content, .. } in
         records.iter().filter(|selected| !selected.content.bytes.is_empty())
     {
@@ -498,6 +503,7 @@ pub fn build_next_batch(
         content.write_with_header(&mut section, 0, last_offset_delta, name, &value);
     }
 
+    // Compress the batch if any of the originals was compressed.
     let codec =
         records.iter().map(|selected| selected.content.codec).find(|codec| *codec != Codec::None);
     Some(assemble_batch(
@@ -534,7 +540,7 @@ fn encode_hidden_record(label: &[u8], value: Option<&[u8]>) -> Vec<u8> {
     section
 }
 
-/// The header of a batch that the broker writes itself, without a producer.
+/// The header of a batch that the broker writes itself, without a producer. The offset, the leader epoch, the length and the checksum are filled in later.
 fn broker_batch_header(codec: Codec, last_offset_delta: i32, now: Timestamp) -> BatchHeader {
     BatchHeader {
         base_offset: Offset::ZERO,

@@ -95,6 +95,7 @@ impl TimerSpan {
         timer_count: Some(0),
     };
 
+    /// Extends this offset range with delayed records to include the record of `timer`.
     pub fn add(&mut self, timer: DelayTimer) {
         let DelayTimer { key, offset, bytes } = timer;
         let bytes = bytes.into();
@@ -134,7 +135,9 @@ impl DelayTimers {
         self.scanned_end
     }
 
-    /// Adds the next delayed record of the log to the spans, which are the offset ranges where such records wait. Ignores a record that was added before or is done. The timers of one batch share a span, because they are read together.
+    /// Adds the next delayed record of the log to the spans, which are the offset ranges where such records wait. The records of one batch share a span, because they are read together.
+    ///
+    /// Ignores a record that is already delivered, or that is below `scanned_end`, up to which the log was read before.
     pub fn add(&mut self, timer: DelayTimer, batch_base_offset: Offset) {
         if timer.offset < self.scanned_end || self.is_done(timer) {
             return;
@@ -158,7 +161,7 @@ impl DelayTimers {
         self.scanned_end = self.scanned_end.max(end);
     }
 
-    /// Applies a checkpoint, which says that the delayed records below an offset and up to a due time are done.
+    /// Applies a checkpoint, which says that the delayed records below an offset and up to a due time are done. One checkpoint covers another if it includes all of its records. Only those that no other covers are kept.
     pub fn apply_checkpoint(&mut self, checkpoint: TimerCheckpoint) {
         if self.checkpoints.iter().any(|applied| applied.covers(checkpoint)) {
             return;
@@ -193,9 +196,10 @@ impl DelayTimers {
         self.spans.iter().map(|span| span.start..span.end)
     }
 
-    /// Whether a timer with this key has yet to fire, also by the clocks of earlier leaders.
+    /// Whether the delayed record with this due time and offset can still be waiting for its delivery. An earlier leader's clock may have been ahead, so this also checks the stored delivery checkpoints.
     #[must_use]
     pub fn has_yet_to_fire(&self, key: FiringKey, now: Timestamp) -> bool {
+        // A checkpoint with `FiringKey::MAX` stands for moved or deleted records, not for delivered ones.
         let has_fired = |checkpoint: &TimerCheckpoint| {
             key.original_offset < checkpoint.end_offset
                 && (key..FiringKey::MAX).contains(&checkpoint.last_key)
@@ -205,7 +209,7 @@ impl DelayTimers {
             && !self.checkpoints.iter().any(has_fired)
     }
 
-    /// Forgets the recalls of timers that are done. The machine must have scanned all moved timers.
+    /// Forgets the recalls (cancelled deliveries) of delayed records that no longer wait. The caller must have added all records that were moved to the end of the log.
     pub fn forget_recalls(&mut self) {
         let earliest_key =
             std::cell::LazyCell::new(|| self.spans.iter().map(|span| span.earliest_key).min());
@@ -273,7 +277,9 @@ impl DelayTimers {
         });
     }
 
-    /// Encodes the state of the partition's delayed records as big-endian `i64`s, so that the next leader need not read the whole log: the checkpoints that say which are done, the spans (offset ranges) where the others wait, and the pending transactional messages and recalls.
+    /// Encodes the state of the partition's delayed records as big-endian `i64`s, so that the next leader need not read the whole log.
+    ///
+    /// First come the offset up to which the log was read, and two counts. Then come the checkpoints that say which records are done, and the spans (offset ranges) where the others wait. Last come the uncommitted transactional messages and the cancelled deliveries.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         let count = |len: usize| i64::try_from(len).unwrap_or(i64::MAX);
@@ -293,7 +299,9 @@ impl DelayTimers {
         fields.into_iter().flat_map(i64::to_be_bytes).collect()
     }
 
-    /// Decodes the state of a partition's delayed records from a snapshot that is stored at `snapshot_offset`: the checkpoints that say which are done, and the spans (offset ranges) where the others wait. `None` if the snapshot is malformed, refers to offsets after itself, or has spans out of order.
+    /// Decodes the state of a partition's delayed records from the snapshot at `snapshot_offset`. `None` if it is malformed, refers to offsets after itself, or has spans out of order.
+    ///
+    /// `scanned_end` is the offset up to which the log was read. The checkpoints say which records are done, and the spans are the offset ranges where the others wait. `pending` has the uncommitted transactional messages and the cancelled deliveries.
     #[must_use]
     pub fn from_snapshot(snapshot: &[u8], snapshot_offset: Offset) -> Option<DelayTimers> {
         let mut reader = Reader::new(snapshot);
@@ -301,6 +309,7 @@ impl DelayTimers {
             .filter(|scanned_end| *scanned_end <= snapshot_offset)?;
         let mut read_count =
             |max| usize::try_from(reader.i64().ok()?).ok().filter(|len| *len <= max);
+        // `MARKS_MAX` is the limit on checkpoints.
         let checkpoint_count = read_count(MARKS_MAX)?;
         let span_count = read_count(SPANS_MAX)?;
         let mut timers = DelayTimers { scanned_end, ..DelayTimers::default() };

@@ -32,6 +32,7 @@ impl Context<'_> {
         self.now.saturating_add(delay)
     }
 
+    /// Starts or restarts the member's session timeout.
     pub(super) fn arm_session_timer(
         &mut self,
         group: &Arc<str>,

@@ -278,6 +278,7 @@ impl Group {
         member.is_new = false;
         self.members.insert(Arc::clone(new_id), member);
         let supports_skip_assignment = request.supports_skip_assignment;
+        // Store the member's new protocols and timeouts. Its request now waits in `waiting_join`.
         self.rejoin(context, token, JoinRequest { member_id: new_id.to_string(), ..request });
         self.restart_session(context, new_id);
 

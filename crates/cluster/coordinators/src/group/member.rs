@@ -62,6 +62,7 @@ pub(crate) fn new_member_id(prefix: &str, random: u128) -> String {
     id.push_str(prefix);
 
     for (index, digit) in hex.chars().enumerate() {
+        // A dash follows the prefix, and separates the groups of the UUID (8-4-4-4-12 digits).
         if matches!(index, 0 | 8 | 12 | 16 | 20) {
             id.push('-');
         }

@@ -131,6 +131,7 @@ impl Group {
         self.subscribed_topics = self.compute_subscribed_topics();
         self.transition_to(GroupState::Empty, context.wall_time);
         self.pending_sync.clear();
+        // The record of an empty group is small, so it needs no size limit.
         if let Some(record) = self.to_record(usize::MAX) {
             context.append_record(record);
         }

@@ -53,6 +53,7 @@ impl Group {
         if generation != self.generation {
             return Err(GroupError::IllegalGeneration);
         }
+        // The member has the new generation, but not yet its assignment. As in Kafka, transactional commits are exempt.
         if self.state == GroupState::CompletingRebalance && !is_transactional {
             return Err(GroupError::RebalanceInProgress);
         }

@@ -110,8 +110,9 @@ impl StreamsApplication {
         Some(EndpointPartitions { endpoint, active, standby })
     }
 
-    /// Filters the task offsets that a member has reported: drops those of unknown subtopologies, and keeps at most the member's
-    /// part of the group's limit. To save memory, the result shares its subtopology ids with the topology.
+    /// Filters the changelog offsets that a Kafka Streams member has reported for its tasks. Drops those of unknown subtopologies. Keeps at most an equal part of the group's limit, which `member_count` members share.
+    ///
+    /// To save memory, the result shares its subtopology ids with the topology.
     pub(super) fn filter_task_offsets(
         &self,
         offsets: &TaskOffsets,

@@ -21,6 +21,7 @@ pub(super) fn assign_uniform(
     pools: &[TopicPool],
 ) -> Vec<AssignmentUnits> {
     let previous_targets = index_previous_targets(members);
+    // `loads` counts the partitions of each member. `owners` has the index of each partition's member.
     let mut loads = vec![0; members.len()];
     let mut plans = Vec::new();
     for pool in pools {
@@ -78,6 +79,7 @@ pub(super) fn assign_simple(
         let partitions = pool.units();
         if partitions.len() >= pool.member_indexes.len() {
             let mut owners = pool.previous_owners(&partitions, &previous);
+            // Each pool is balanced by itself, so the loads from earlier pools do not count.
             pool.member_indexes.iter().for_each(|&member_index| loads[member_index] = 0);
             add_loads(&mut loads, &owners);
             balance(&pool.member_indexes, &mut owners, &mut loads);

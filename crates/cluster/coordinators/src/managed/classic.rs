@@ -92,6 +92,7 @@ impl ManagedGroup {
         let join_error = |error| JoinError { error, member_id: Arc::clone(&requested_id) };
         keep_first_of_each_name(&mut request.protocols);
         let protocol_name = request.protocols.first().map(|protocol| Arc::clone(&protocol.name));
+        // If the migration policy allows neither direction, only a group that already has classic members takes another one.
         if self.group_type != GroupType::Consumer
             || request.protocol_type != CONSUMER_PROTOCOL_TYPE
             || request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
@@ -214,6 +215,7 @@ impl ManagedGroup {
         let is_behind = member.current.epoch < self.target_epoch && !is_revoking;
         let response = SyncResponse {
             protocol_type: Some(CONSUMER_PROTOCOL_TYPE.into()),
+            // Any protocol that the member offers will do, because the coordinator computes the assignment.
             protocol_name: protocol.map(|protocol| Arc::clone(&protocol.name)),
             assignment: member.classic_assignment(view),
         };

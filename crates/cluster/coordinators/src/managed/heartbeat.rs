@@ -63,6 +63,7 @@ impl ManagedGroup {
             || owned.is_some_and(|owned| !owned.iter().eq(assigned()));
         let assignment =
             (is_reassigned || may_lack_assignment).then(|| assigned().cloned().collect());
+        // The records with the assignment must be durable before the member sees it.
         context.effects.awaits_earlier_appends |= assignment.is_some();
         let expects_work = member.current.has_unreleased_units || self.epoch > self.target_epoch;
         let mut interval = view.group_config.heartbeat_interval;
@@ -100,6 +101,7 @@ impl ManagedGroup {
         let CurrentAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
         let owns_no_more = || match &request.owned {
             Some(owned) => owned.iter().all(|unit| assigned.contains_key(unit)),
+            // Share group members never report what they own, and need not give it up first.
             None => self.group_type == GroupType::Share,
         };
         // A member that missed the last reply still has its previous epoch. That is safe if it owns nothing beyond its assignment.
@@ -187,6 +189,7 @@ impl ManagedGroup {
             Some(topic) => {
                 view.topics.topic_name(topic).is_some_and(|name| self.subscribes_to(profile, &name))
             }
+            // A Kafka Streams task stays only if the member is still in the same process.
             None => !has_changed_process,
         });
         context.append_record(self.member_record(RecordType::Profile, &member));

@@ -100,6 +100,7 @@ impl Membership {
             let standby = process.as_ref().and_then(|_| unit.in_role(UnitSource::Standby));
             let claims_by_member =
                 usize::from(holds(claimed_unit) || standby.as_ref().is_some_and(holds));
+            // The member's own claim does not block it.
             self.index.claims.get(&claim).is_none_or(|&claim_count| claim_count <= claims_by_member)
         })
     }
@@ -144,6 +145,7 @@ impl MemberIndex {
         self.count_claims(profile, &member.current, delta);
     }
 
+    /// Adds `delta` (1 or -1) to the count of each claim that a member makes with `assignment`. A claim is a partition or task that only one member may hold, in the whole group or in one Kafka Streams process.
     fn count_claims(
         &mut self,
         profile: &MemberProfile,
@@ -157,8 +159,9 @@ impl MemberIndex {
     }
 }
 
-/// The claims that a member makes by holding `unit`: one in the group if the unit is exclusive, and one in its process if it is a
-/// task.
+/// The exclusive claims that a member makes by holding `unit`, a partition or task. No other member may make the same claim.
+///
+/// A claim with `None` is for the whole group. Partitions of share groups and standby tasks make none. A task is also claimed within the member's Kafka Streams process, in any role.
 fn claims_for_unit(
     group_type: GroupType,
     profile: &MemberProfile,

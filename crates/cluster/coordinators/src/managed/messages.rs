@@ -173,6 +173,7 @@ impl Heartbeat {
             subscription.names = sorted_names(topics.iter().cloned());
         }
 
+        // An empty expression removes the subscription by regular expression.
         subscription.regex =
             self.regex.clone().or(subscription.regex).filter(|regex| !regex.is_empty());
         if let Some(topology) = &self.streams.topology {

@@ -44,6 +44,7 @@ impl ManagedGroup {
         let current_epoch = member.current.epoch;
         if (0..=current_epoch).contains(&epoch) && (epoch == current_epoch || has_owned_all()) {
             Ok(())
+        // Classic members and older clients do not know `StaleMemberEpoch`.
         } else if is_classic || !request.knows_member_epochs {
             Err(GroupError::IllegalGeneration)
         } else {

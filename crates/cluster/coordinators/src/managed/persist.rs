@@ -29,7 +29,7 @@ impl ManagedGroup {
         CoordinatorRecord { key, value }
     }
 
-    /// Encodes the group's current record of `record_type`, which is one of [`RecordType::OF_GROUP`].
+    /// Encodes one of the group's own records for `__consumer_offsets`: its group epoch, its target assignment epoch, or its topics. The topics are the topology of a streams group, or those that a share group has used.
     pub(super) fn group_record(&self, record_type: RecordType) -> CoordinatorRecord {
         let validated_topology_epoch: TaggedField<_> =
             TaggedField(self.streams.is_ready.then_some(self.streams.topology.epoch));
@@ -52,7 +52,7 @@ impl ManagedGroup {
         self.build_record(record_type, "", Some(value))
     }
 
-    /// Encodes a member's current record of `record_type`, which is one of [`RecordType::OF_MEMBER`].
+    /// Encodes one of a member's three records for `__consumer_offsets`: its metadata and subscription (`Profile`), its target assignment, or its current assignment.
     pub(super) fn member_record(
         &self,
         record_type: RecordType,
@@ -73,7 +73,7 @@ impl ManagedGroup {
             .map(move |record_type| self.build_record(record_type, id, None))
     }
 
-    /// The records that create the group as it is. A consumer group has no record of its topics.
+    /// The records for `__consumer_offsets` that create the group and its members as they are now. Only share and streams groups have a record of their topics.
     pub(crate) fn to_records(&self) -> Vec<CoordinatorRecord> {
         let group_record_types = RecordType::OF_GROUP.into_iter().filter(|record_type| {
             (*record_type, self.group_type) != (RecordType::Topics, GroupType::Consumer)
@@ -87,7 +87,7 @@ impl ManagedGroup {
             .collect()
     }
 
-    /// Ends the group, and cancels its timers. Returns the records that delete it.
+    /// Cancels the members' timers, and returns the tombstones that delete the group from `__consumer_offsets`. They are in the reverse order of creation, because the tombstone of the group epoch removes the whole group in a replay.
     pub(crate) fn into_tombstones(mut self, timers: &mut Timers) -> Vec<CoordinatorRecord> {
         self.membership.members.values_mut().for_each(|member| member.cancel_timers(timers));
         let members = self.membership.iter().flat_map(|member| self.member_tombstones(&member.id));
@@ -121,12 +121,13 @@ impl ManagedGroup {
         Ok(())
     }
 
-    /// Decodes a replayed record, and stores its value in the group or in one of its members.
+    /// Decodes a replayed record of `__consumer_offsets`, and stores its value in the group or in one of its members. A member has three records: its metadata and subscription (`Profile`), its target assignment, and its current assignment (`Progress`).
     fn replay_value(&mut self, key: &RecordKey<'_>, value: &[u8]) -> Result<(), MalformedRecord> {
         let group_type = self.group_type;
         let reader = &mut schema::value_reader(value)?;
         match (key.record_type, group_type) {
             (RecordType::Epoch, GroupType::Streams) => {
+                // The skipped field is Kafka's hash of the subscribed topics.
                 let (epoch, _, TaggedField(validated_topology_epoch)): (
                     i32,
                     i64,
@@ -141,6 +142,7 @@ impl ManagedGroup {
                 self.target_epoch = epoch;
                 self.target_time = assignment_time.map_or(Timestamp::NONE, Timestamp);
             }
+            // Only Kafka 4.0 wrote this record. Its content can be computed from the metadata.
             (RecordType::Topics, GroupType::Consumer) => {}
             (RecordType::Topics, GroupType::Share) => {
                 self.share_topics = schema::decode_share_topics(reader)?
@@ -170,7 +172,7 @@ impl ManagedGroup {
         entry.or_insert_with_key(|id| Box::new(ManagedMember::new(Arc::clone(id))))
     }
 
-    /// Applies a replayed tombstone: clears the part of the group or of the member that `key` names.
+    /// Applies a replayed tombstone. That of a member's metadata (`Profile`) removes the member. The others clear its target assignment, its current assignment (`Progress`), or the group's share topics and streams topology.
     fn replay_tombstone(&mut self, key: &RecordKey<'_>) {
         match (key.record_type, self.membership.members.get_mut(key.member)) {
             (RecordType::Profile, _) => drop(self.membership.members.remove(key.member)),
@@ -188,7 +190,7 @@ impl ManagedGroup {
         group_config: &ManagedGroupConfig,
     ) {
         self.membership.index = self.membership.build_index();
-        // Damaged records may have been skipped. The order of the epochs has to hold anyway.
+        // Damaged records may have been skipped. Restore the order: member epoch <= target epoch <= group epoch. Epochs start at 1.
         self.target_epoch = self
             .membership
             .iter()

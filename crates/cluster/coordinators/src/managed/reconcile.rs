@@ -44,6 +44,7 @@ impl ManagedGroup {
         self.set_current_assignment(
             context,
             id,
+            // If the reply is lost, the member comes back with the epoch that it has just sent.
             CurrentAssignment { previous_epoch: reported_epoch, ..next },
         );
         is_reassigned
@@ -108,6 +109,7 @@ impl ManagedGroup {
         if !assignment.revoking.is_empty() {
             self.start_rebalance_timeout(context, id);
         }
+        // The endpoints for Kafka Streams' interactive queries list the member's partitions.
         if let Some(member) =
             self.membership.get(id).filter(|member| member.current.assigned != assignment.assigned)
         {

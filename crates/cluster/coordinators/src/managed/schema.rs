@@ -35,7 +35,7 @@ impl RecordType {
     pub(super) const OF_GROUP: [Self; 3] = [Self::Epoch, Self::TargetEpoch, Self::Topics];
     pub(super) const OF_MEMBER: [Self; 3] = [Self::Profile, Self::Target, Self::Progress];
 
-    /// The number with which Kafka begins the key of this record in `__consumer_offsets`. It differs by group type.
+    /// The number with which Kafka begins the key of this record in `__consumer_offsets`. It differs by group type. `Profile` is a member's metadata, `Target` its target assignment, and `Progress` its current assignment.
     fn key_version(self, group_type: GroupType) -> i16 {
         let (consumer, share, streams) = match self {
             Self::Epoch => (3, 11, 17),
@@ -83,6 +83,7 @@ impl<'a> RecordKey<'a> {
         Ok(Some(Self { group_type, record_type, group, member }))
     }
 
+    /// Encodes the key of a record in `__consumer_offsets`: the number of its type, the group id and, in a record about a member, the member id.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = self.record_type.key_version(self.group_type).to_be_bytes().to_vec();
         put_string(&mut out, self.group);
@@ -221,6 +222,7 @@ fn get_units(
 ) -> Result<UnitEpochs, MalformedRecord> {
     let mut unit_epochs = UnitEpochs::new();
     let mut add = |source: UnitSource, partitions: Vec<i32>, epochs: TaggedField<Vec<i32>>| {
+        // Only partitions and tasks whose offsets are committed have an assignment epoch. The others get 0.
         let default_epochs = std::iter::repeat(if group_type.commits_offsets_for(&source) {
             default_epoch.max(0)
         } else {
@@ -298,6 +300,7 @@ pub(super) fn decode_current_assignment(
         get_units(reader, group_type, epoch)?
     };
     let [stable, ..] = member_state_codes(group_type);
+    // A member that is neither stable nor revoking waits for other members to release partitions or tasks.
     let has_unreleased_units = state != stable && revoking.is_empty();
     Ok(CurrentAssignment { epoch, previous_epoch, assigned, revoking, has_unreleased_units })
 }
@@ -309,7 +312,9 @@ pub(super) fn encode_topology(topology: &Topology) -> Vec<u8> {
 /// The tagged field is our own, and Kafka skips it: [`ShareTopic::state_recovery_epoch`].
 type UsedTopics = Vec<([u8; 16], Arc<str>, Vec<i32>, TaggedField<i32, 100>)>;
 
-/// Writes all topics as initialized, and none as initializing or deleting.
+/// Encodes Kafka's record of the topics that a share group has used. All are written as initialized, and none as initializing or deleting.
+///
+/// A tagged field has the leader epoch of the last unclean election of the group's state partition before it used the topic. It is left out if there was none.
 pub(super) fn encode_share_topics<'a>(topics: impl Iterator<Item = &'a ShareTopic>) -> Vec<u8> {
     let recovery = |topic: &ShareTopic| {
         TaggedField(Some(topic.state_recovery_epoch.0).filter(|epoch| *epoch > 0))
@@ -322,7 +327,9 @@ pub(super) fn encode_share_topics<'a>(topics: impl Iterator<Item = &'a ShareTopi
     encode_value(|out| put!(out; UsedTopics::new(), topics, UsedTopics::new(), NO_TAGS))
 }
 
-/// Decodes the topics that a share group has used. A topic that is gaining partitions appears twice, the larger entry last.
+/// Decodes Kafka's record of the topics that a share group has used. A topic that is gaining partitions appears twice, the larger entry last.
+///
+/// The tagged field has the leader epoch of the last unclean election of the group's state partition before it used the topic, or zero if absent.
 pub(super) fn decode_share_topics(
     reader: &mut Reader<'_>,
 ) -> Result<Vec<ShareTopic>, MalformedRecord> {
@@ -330,6 +337,7 @@ pub(super) fn decode_share_topics(
     let topics = initialized.into_iter().chain(initializing).map(|(id, name, partitions, tag)| {
         let state_recovery = records::LeaderEpoch(tag.0.unwrap_or(0));
         let last_partition = partitions.into_iter().max().unwrap_or(-1);
+        // No record can list more partitions, so a higher index means that this one is damaged.
         let is_plausible = last_partition < crate::limits::SHARE_PARTITIONS_MAX;
         is_plausible
             .then(|| ShareTopic {

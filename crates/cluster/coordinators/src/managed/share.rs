@@ -64,6 +64,7 @@ impl ManagedGroup {
     ) -> Result<(), DetailedGroupError> {
         let mut share_topics = self.share_topics.clone();
         share_topics.retain(|id, _| view.topics.topic_name(*id).is_some());
+        // Remember the last unclean election of the group's state partition. After a later one, missing state may have been lost.
         let state_recovery_epoch = view.topics.last_share_state_recovery_epoch(&self.id);
         for topic @ ShareTopic { partitions, .. } in topics {
             let entry = share_topics

@@ -56,6 +56,7 @@ impl ManagedGroup {
         let layout = streams.topology.layout(&*view.topics);
         if layout != streams.layout {
             streams.layout = layout;
+            // The endpoints for interactive queries list partitions, so the members have to get them again.
             streams.bump_endpoints_epoch();
         }
         if streams.is_ready != streams.layout.blocking_status.is_none() {

@@ -154,6 +154,7 @@ impl ManagedGroup {
                 .filter(|member| member.profile.assignor.as_deref() == name)
                 .count()
         };
+        // `max_by_key` returns the last maximum, so reverse the list to prefer the first.
         group_config.assignors.iter().copied().rev().max_by_key(votes).unwrap_or(Assignor::Uniform)
     }
 

@@ -184,7 +184,7 @@ impl Topology {
         Ok(())
     }
 
-    /// The subtopologies that read each topic, by position.
+    /// Maps each input topic to the indexes of the subtopologies that read it.
     pub(super) fn subtopologies_by_topic(&self) -> BTreeMap<Arc<str>, Vec<usize>> {
         let mut readers: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (index, subtopology) in self.subtopologies.iter().enumerate() {
@@ -303,9 +303,9 @@ fn select_by_index<'a, T>(items: &'a [T], indexes: &[i16]) -> impl Iterator<Item
 
 /// The first few items, for a message.
 fn join_first_items(mut items: impl Iterator<Item = impl ToString>) -> String {
-    let mut shown: Vec<String> = items.by_ref().take(10).map(|item| item.to_string()).collect();
-    shown.extend(items.next().map(|_| "and more".to_owned()));
-    shown.join(", ")
+    let mut texts: Vec<String> = items.by_ref().take(10).map(|item| item.to_string()).collect();
+    texts.extend(items.next().map(|_| "and more".to_owned()));
+    texts.join(", ")
 }
 
 /// A condition that members are told about. The numbers are those of the protocol.

@@ -14,7 +14,7 @@ pub fn queue_name(id: u64, start: i64) -> Arc<str> {
     format!("{PREFIX}{id:016x}/{start}").into()
 }
 
-/// Where a queue begins, if it is anchored.
+/// Parses the start offset out of the name of an anchored queue, which has the form `{PREFIX}{id}/{start}`. `None` for the name of any other queue.
 #[must_use]
 pub fn start_offset_of(name: &str) -> Option<Offset> {
     name.strip_prefix(PREFIX)?

@@ -33,7 +33,7 @@ pub struct DeadLetterBatch {
     /// The group, the topic and the partition.
     source: (Arc<str>, Arc<str>, i32),
     topic_id: Option<String>,
-    is_stamped: bool,
+    #[deprecated = "RN:own:2102880:is_stamped:adds_source_topics"] is_stamped: bool,
     remaining: VecDeque<DeadRange>,
     written: Vec<DeadRange>,
     batch: BatchBuilder,
@@ -42,7 +42,7 @@ pub struct DeadLetterBatch {
 }
 
 impl DeadLetterBatch {
-    /// Starts an empty batch for a dead-letter topic. `source` is the group, the topic and the partition of the records in `dead_ranges`, which are in offset order.
+    /// Starts an empty batch of at most `bytes_max` for a dead-letter topic. `source` is the group, the topic and the partition of the records to dead-letter. `dead_ranges` has their offsets, in order.
     #[must_use]
     pub fn new(
         source: (Arc<str>, Arc<str>, i32),
@@ -86,10 +86,13 @@ impl DeadLetterBatch {
         self.add(None);
     }
 
-    /// Adds dead letters with copies for the next dead record, and for all others up to the end of the batch in `bytes`. That must be the first batch that the log has at or after the next dead record. A record that the batch lacks gets a dead letter without a copy.
+    /// Adds dead letters with copies of the original records, taken from the log batch in `bytes`. It handles the next record that needs a dead letter, and all further ones up to the end of that batch.
+    ///
+    /// The batch must be the first that the log has at or after that record. A record that the batch lacks gets a dead letter without a copy.
     pub fn add_copies(&mut self, bytes: &[u8]) -> Result<(), BatchError> {
         let batch = Batch::parse(bytes)?;
         batch.check_crc()?;
+        // If the batch cannot be decompressed, its records get dead letters without copies.
         let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).unwrap_or_default();
         let offset_of =
             |record: &Record<'_>| batch.header.base_offset + i64::from(record.offset_delta);
@@ -151,7 +154,7 @@ impl DeadLetterBatch {
         ];
 
         let copied = original.into_iter().flat_map(|record| record.headers);
-        // The broker's stamp lists the topics from which the record was dead-lettered.
+        // One header lists the topics from which the record was dead-lettered.
         let sources = self.is_stamped.then(|| dead_letter_sources(topic, copied.clone()));
         let copied: Vec<_> = copied
             .filter(|(name, _)| {

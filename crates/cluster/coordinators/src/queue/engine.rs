@@ -58,11 +58,12 @@ impl SharePartition {
             end_offset = end_offset.max(offsets.end);
             let (deliveries, phase) = match range.progress {
                 RecordDeliveryState::Done => continue,
-                // No queue holds more, and each leased record takes memory.
+                // Keep the holds only up to the limit on in-flight records, because each leased record takes memory.
                 RecordDeliveryState::Failed(count, Some(hold))
                     if offsets.end - offsets.start
                         <= OPEN_RECORDS_MAX - in_flight.acquired_count() =>
                 {
+                    // The clock that set the deadline may have been wrong, so limit the wait.
                     let until = config.deadline_of(hold).min(now.saturating_add(HOLD_MAX));
                     if hold.token == RELEASED_TOKEN && until <= now {
                         (count, DeliveryState::Available)
@@ -172,13 +173,15 @@ impl SharePartition {
     }
 
     /// The first records at or after `from` that one fetch can acquire together: a range that is available for redelivery, or else new records. `None` if the limits on in-flight records allow none.
+    ///
+    /// A strict `budget` limits the records exactly. Otherwise the response may take the rest of its last batch.
     fn next_delivery(
         &self,
         from: Offset,
         budget: &FetchBudget,
         config: &QueueConfig,
     ) -> Option<Delivery> {
-        // A record's last retry must be alone in its response, so that its failure does not count against other records.
+        // A record's last retry must be alone in its response, so that its failure does not count against other records. So it only fits while the response is empty.
         let fits = |range: &&InFlightRange| {
             budget.is_unused || !is_last_retry(range.delivery_count.saturating_add(1), config)
         };
@@ -230,6 +233,7 @@ impl SharePartition {
                 until: now.saturating_add(config.lock_duration),
             };
             self.in_flight.take(&offsets);
+            // The stored count stays below the limit if this consumer may not cause dead letters.
             let stored_count = budget.last_attempt.stored_delivery_count(delivery_count, config);
             self.in_flight.insert(InFlightRange {
                 offsets: offsets.clone(),
@@ -258,6 +262,7 @@ impl SharePartition {
 
     /// Marks offsets as done because the log has nothing to deliver at them. Records that a consumer has acquired stay with it. Returns how many offsets became done.
     pub fn skip(&mut self, offsets: Range<Offset>) -> i64 {
+        // These records will not be delivered, so their ordering keys need not be read any more.
         self.key_order.forget_unknown_keys(&offsets);
         let mut skipped = 0;
         while !offsets.is_empty() {
@@ -274,6 +279,7 @@ impl SharePartition {
             self.record_progress(overlap, RecordDeliveryState::Done);
         }
 
+        // Skip the records that were never delivered too, if the range continues where the delivered ones end.
         if offsets.contains(&self.end_offset) {
             skipped += offsets.end - self.end_offset;
             self.record_progress(self.end_offset..offsets.end, RecordDeliveryState::Done);
@@ -352,6 +358,7 @@ impl SharePartition {
             for range in self.in_flight.take(&offsets) {
                 match range.state {
                     DeliveryState::Acquired { .. } => self.fail_delivery(range, now, config),
+                    // The other records with a timer have waited for a retry.
                     _ => self
                         .in_flight
                         .insert(InFlightRange { state: DeliveryState::Available, ..range }),

@@ -83,6 +83,7 @@ impl InFlightRecords {
         let has_same_state = |other: &InFlightRange| {
             other.delivery_count == range.delivery_count && other.state == range.state
         };
+        // Ranges are keyed by their end, so this finds the one that ends where the new one starts.
         if self.ranges.get(&range.offsets.start).is_some_and(has_same_state)
             && let Some(previous) = self.remove(range.offsets.start)
         {

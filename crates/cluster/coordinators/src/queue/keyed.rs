@@ -55,7 +55,7 @@ impl KeyIndex {
         self.covered.end
     }
 
-    /// Indexes `records`, which are the offsets and keys of all keyed records from [`KeyIndex::end`] up to `end`. Consecutive offsets with one key share a range.
+    /// Extends the index from record keys to offset ranges. `records` has the offset and key of each keyed record from the current end of the index up to the offset `end`. Consecutive offsets with one key share a range.
     pub fn extend<'a>(&mut self, records: impl Iterator<Item = (Offset, &'a [u8])>, end: Offset) {
         for (offset, key) in records {
             let ranges =
@@ -88,6 +88,7 @@ impl KeyIndex {
             return;
         }
 
+        // Half of the limit is for one merged range per key. A quarter is for the ranges of the latest offsets, which stay exact.
         let recent_start = self.covered.end - i64::try_from(ranges_max / 4).unwrap_or(0);
         let mut ends: Vec<_> = self
             .ranges_by_key
@@ -96,6 +97,7 @@ impl KeyIndex {
             .collect();
         // Keep the keys with the latest ends, at most half of the limit.
         if let Some(last_forgotten) = ends.len().checked_sub(ranges_max / 2 + 1) {
+            // The index no longer covers the offsets of the forgotten keys, so any key may occur there.
             self.covered.start = *ends.select_nth_unstable(last_forgotten).1;
         }
 

@@ -54,11 +54,12 @@ impl ProgressRanges {
         self.ranges.iter().map(range).collect()
     }
 
-    /// Raises the start offset to `start`, dropping the progress below it, and then adds the progress of `ranges`.
+    /// Merges stored delivery states into these. First raises the start offset to `start`, and drops the ranges below it. Then each offset of `ranges` keeps the more advanced of its two states.
     pub(super) fn merge(&mut self, start: Option<Offset>, ranges: &[StateRange]) {
         self.start = self.start.max(start);
         if let Some(start) = self.start {
             while let Some((offsets, progress)) = self.take_last_overlapping(Offset::ZERO..start) {
+                // Put back the part from `start` on. An empty range is ignored.
                 self.insert_range(start..offsets.end, progress);
             }
         }
@@ -67,7 +68,7 @@ impl ProgressRanges {
         }
     }
 
-    /// Raises the progress of `offsets` to at least `progress`. Splits the ranges that overlap only in part.
+    /// Advances the delivery state (`progress`) of `offsets`. An offset whose state is further advanced keeps it. Ranges that overlap only in part are split.
     pub(super) fn add(&mut self, offsets: Range<Offset>, progress: RecordDeliveryState) {
         let mut cursor = offsets.start.max(self.start.unwrap_or_default());
         let end = offsets.end;
@@ -75,6 +76,7 @@ impl ProgressRanges {
             std::iter::from_fn(|| self.take_last_overlapping(cursor..end)).collect();
         for (old_range, old_progress) in overlapping.into_iter().rev() {
             let overlap = old_range.start.max(cursor)..old_range.end.min(end);
+            // Insert the old part before the overlap, the gap before it, the overlap, and the old part after it. Empty ranges are ignored.
             self.insert_range(old_range.start..cursor, old_progress);
             self.insert_range(cursor..old_range.start, progress);
             cursor = overlap.end;
@@ -84,7 +86,7 @@ impl ProgressRanges {
         self.insert_range(cursor..end, progress);
     }
 
-    /// Removes and returns the last range that overlaps `offsets`.
+    /// Removes and returns the last range that overlaps `offsets`, with its delivery state. Updates the counts of done records and of holds (leases or retry delays).
     fn take_last_overlapping(
         &mut self,
         offsets: Range<Offset>,
@@ -101,7 +103,7 @@ impl ProgressRanges {
         Some((first..end, progress))
     }
 
-    /// Inserts a range that overlaps no other, and merges it with neighbours that have the same progress.
+    /// Inserts a range that overlaps no other, and merges it with neighbours that have the same delivery state (`progress`). Updates the counts of done records and of holds (leases or retry delays).
     fn insert_range(&mut self, mut offsets: Range<Offset>, progress: RecordDeliveryState) {
         if offsets.is_empty() {
             return;

@@ -109,7 +109,7 @@ impl ShareStateShard {
         let Some(StateRecordValue { snapshot_epoch, state, .. }) = value else { return };
         let mut stored = match kind {
             StateRecordType::Snapshot => {
-                // Updates continue a full snapshot. If a crash has lost those updates, the earlier records still have their ranges.
+                // A snapshot with `RANGES_MAX` ranges is continued by update records. A crash may have lost those, so keep the ranges from the earlier records.
                 let is_first_part = state.ranges.len() == RANGES_MAX;
                 let retained = previous
                     .filter(|queue| is_first_part && queue.state_epoch == state.state_epoch);
@@ -169,7 +169,7 @@ impl ShareStateShard {
         effects
     }
 
-    /// Deletes the state of topics that no longer exist. Also writes a checkpoint at a lower threshold than requests do, so that a quiet log can shrink.
+    /// Deletes the share state of topics that no longer exist. May also write a checkpoint: a snapshot of all state, after which the log before it can be deleted. The threshold is lower than for requests, so that a quiet log can shrink.
     pub fn sweep(
         &mut self,
         wall_time: Timestamp,
@@ -181,6 +181,7 @@ impl ShareStateShard {
         deleted.iter().for_each(|key| self.delete(key, &mut effects.records));
 
         self.bytes_since_checkpoint += records_size(&effects.records);
+        // The last checkpoint may share a segment with many records that it has replaced. Only another checkpoint frees that segment.
         if self.is_checkpoint_due(SWEPT_BYTES_MIN) || self.checkpoint_keeps_segment {
             self.write_checkpoint(wall_time, &mut effects);
         }
@@ -212,7 +213,7 @@ impl ShareStateShard {
         })
     }
 
-    /// Appends a snapshot of every queue to `effects`, so that the log before them can be deleted.
+    /// Writes a checkpoint: appends a snapshot of every share partition (queue) to `effects`, so that the log before them can be deleted.
     fn write_checkpoint(&mut self, wall_time: Timestamp, effects: &mut StateEffects) {
         let records_before = effects.records.len();
         effects
@@ -220,6 +221,7 @@ impl ShareStateShard {
             .extend(self.queues.iter_mut().flat_map(|(key, queue)| queue.snapshot(key, wall_time)));
         effects.checkpoint = Some(effects.records.len() - records_before);
 
+        // If much was written since the last checkpoint, this one shares its segment with many obsolete records. Then the next sweep writes another.
         self.checkpoint_keeps_segment = self.is_checkpoint_due(SWEPT_BYTES_MIN);
         self.bytes_since_checkpoint = 0;
     }
@@ -244,7 +246,7 @@ impl ShareStateShard {
         })
     }
 
-    /// Discards a queue's progress and sets its start offset to the `requested` one, under a new state epoch. Creates the queue if necessary. The requested leader epoch says which leader's log the new start refers to.
+    /// Discards the stored delivery state of a queue (a group's share partition), and sets its start offset to the `requested` one, under a new state epoch. Creates the queue if necessary. The requested leader epoch says which leader's log the new start refers to.
     fn reset(
         &mut self,
         key: QueueKey,
@@ -253,7 +255,7 @@ impl ShareStateShard {
         wall_time: Timestamp,
         records: &mut Vec<CoordinatorRecord>,
     ) -> StateOutcome {
-        // The queue with the empty key tracks the log start for the group's per-key queues. Those that end before it are obsolete.
+        // A group can have one queue for each record key. Its queue with the empty key tracks the start of the log. The per-key queues that end before that start are obsolete.
         if keyed::key_of(&key.0) == Some("")
             && let Some(log_start @ Offset(1..)) = requested.start
         {
@@ -282,7 +284,7 @@ impl ShareStateShard {
         Ok(state)
     }
 
-    /// Returns a queue's whole delivery state to the partition's leader, and fences earlier leaders by storing the new leader epoch. Creates the queue if necessary.
+    /// Returns the whole delivery state of a queue (a group's share partition) to the partition's leader. Fences earlier leaders by storing the new leader epoch. Creates the queue if necessary.
     fn open(
         &mut self,
         key: &QueueKey,
@@ -361,7 +363,7 @@ impl ShareStateShard {
                 _ => (key.1.partition..key.1.partition + 1, Some(Offset::ZERO)),
             };
 
-        // The epoch differs from those of a deleted queue of this name, which a leader may still run.
+        // Derive the state epoch from the time. It has to differ from that of a deleted queue of this name, which a leader may still run. The arithmetic only scatters the value over the lower half of the positive `i32`s.
         self.sequence += 1;
         let fresh_epoch =
             wall_time.0.wrapping_add(self.sequence).wrapping_mul(1_021).rem_euclid(1 << 30);
@@ -389,7 +391,7 @@ impl ShareStateShard {
         Ok(())
     }
 
-    /// Whether the queue `name` may add `added_bytes` to the shard. Near `bytes_max`, the groups that one ACL allows get only a part of the capacity.
+    /// Whether the queue `name` (a group's share partition) may add `added_bytes` to the shard, whose state now takes `checkpoint_bytes`. Near `bytes_max`, the groups that one ACL allows get only a part of the capacity.
     fn has_capacity(&self, name: &str, added_bytes: usize, bytes_max: usize) -> bool {
         // If even a user that owned the whole shard would be admitted, the ACLs do not matter.
         if share::fits_user_limit((self.checkpoint_bytes, bytes_max), added_bytes, || {
@@ -407,7 +409,7 @@ impl ShareStateShard {
             return self.checkpoint_bytes + added_bytes <= bytes_max;
         };
 
-        // The limit also applies to a group that has an ACL of its own, because it can have very many keyed queues.
+        // Count all groups under the ACL's prefix. Without a prefix, count this group alone, because it can have a queue for each of very many record keys.
         let scope = acls.longest_allowed_prefix(resource);
         let prefix = scope.unwrap_or(group);
         let first_key = (Arc::from(prefix), QueueId { topic: [0; 16], partition: i32::MIN });
@@ -420,7 +422,7 @@ impl ShareStateShard {
         })
     }
 
-    /// Deletes a group's keyed queues (one for each record key) on one partition whose progress ends below `end_offset`. `marker` is the group's queue with the empty key, whose name is the prefix of their names.
+    /// Deletes a group's keyed queues on one partition if their delivery state ends below `end_offset`. A keyed queue delivers only the records with one key. `marker` is the group's queue with the empty key, whose name is the prefix of their names.
     fn delete_keyed_queues(
         &mut self,
         marker: &QueueKey,
@@ -506,7 +508,7 @@ impl StoredQueue {
         self.to_records(key, StateRecordType::Snapshot, written, &self.progress.ranges())
     }
 
-    /// Encodes `ranges` as one record of `first_type`, followed by updates for the ranges that do not fit into it. No ranges still make one record.
+    /// Encodes the delivery state `ranges` as records for `__share_group_state`. The first record has `first_type`. Updates follow for the ranges that do not fit into it. Without ranges, there is still one record.
     fn to_records(
         &self,
         key: &QueueKey,

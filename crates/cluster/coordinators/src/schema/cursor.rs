@@ -147,8 +147,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u32) {
     out.push(u8::try_from(value).unwrap_or(0));
 }
 
-/// Appends a string with a length of two bytes. Requests use the same length, so strings fit. A longer
-/// one is cut between two characters.
+/// Appends a string with a length of two bytes. Requests use the same length, so strings fit. A longer one is truncated at a character boundary.
 pub(crate) fn put_string(out: &mut Vec<u8>, text: &str) {
     let text = truncate_string(text);
     out.extend_from_slice(&i16::try_from(text.len()).unwrap_or(i16::MAX).to_be_bytes());

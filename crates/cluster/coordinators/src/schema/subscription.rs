@@ -91,6 +91,7 @@ fn read_user_data<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], MalformedReco
     reader.take(len)
 }
 
+/// Reads a list of topics, each with its partition indexes, from a classic consumer's subscription or assignment.
 fn read_partitions(reader: &mut Reader<'_>) -> Result<PartitionsByTopic, MalformedRecord> {
     let topics = (0..reader.len()?).map(|_| {
         let name = reader.string()?.into();

@@ -13,7 +13,7 @@ impl GroupShard {
             })
     }
 
-    /// Whether the group may add `added_count` offsets to the shard. Near the limit, the groups that one ACL allows share a part of it.
+    /// Whether the group may add `added_count` committed offsets to the shard. Near the shard's limit, the groups whose ids one prefix ACL allows (a scope) get only a part of it together.
     pub(super) fn has_capacity_for_offsets(&self, group_id: &str, added_count: usize) -> bool {
         let used = self.offset_count + self.pending_offsets.len();
         match (added_count > 0).then(|| self.cluster.acl_scope(group_id)).flatten() {

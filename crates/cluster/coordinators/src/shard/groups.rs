@@ -230,7 +230,7 @@ impl GroupShard {
     /// Removes a group that has neither members nor offsets, and adds the tombstones for all its records.
     pub(super) fn delete_empty_group(&mut self, group_id: &str, effects: &mut Effects) {
         if let Some(mut group) = self.groups.remove(group_id) {
-            // Write the tombstones of unfinished group conversions first. Once the classic record is deleted, a replay would take the records that they delete for a live group.
+            // Write the tombstones of unfinished conversions between group types first. A replay ignores the leftovers of such a conversion only while the classic record exists.
             effects.records.append(&mut self.pending_tombstones);
             if let Some(mut member_list) = group.rocketmq_members.take() {
                 // At the largest time, every RocketMQ member and lock has expired.

@@ -62,8 +62,7 @@ impl GroupShard {
 
                 let mut offset =
                     to_committed_offset(requested, topic.topic_id, wall_time, expire_timestamp);
-                // A consumer that repeats its commit has read nothing since, and may have missed a recovery. So the offset keeps
-                // the epoch of its first commit.
+                // Store the partition's leader epoch, to tell later whether an unclean election came after the commit. A repeated commit keeps the first epoch, because its consumer has read nothing since and may have missed such an election.
                 let previous =
                     existing.and_then(|group| group.offsets.get(&topic.topic, partition));
                 offset.commit_leader_epoch = previous
@@ -137,7 +136,7 @@ impl GroupShard {
         }
     }
 
-    /// Replaces a committed offset that is `outdated`, because its partition has lost records in a recovery. Does nothing if the group has committed another offset since.
+    /// Replaces the committed offset `outdated` with `corrected`, because its partition has lost records in an unclean election. Does nothing if the group has committed another offset since, or an open transaction has one for the partition.
     pub fn correct_offset(
         &mut self,
         group_id: &str,
@@ -318,6 +317,7 @@ impl GroupShard {
             let topics = self.cluster.topics();
             let (removed, reached_limit) = offsets.remove_where(
                 group_id,
+                // Fill at most half of a batch, because the records of other timers share it.
                 self.config.records_bytes_max / 2,
                 &mut effects.records,
                 |topic, offset| {
@@ -417,6 +417,7 @@ fn to_committed_offset(
     CommittedOffset {
         offset: partition.offset,
         leader_epoch: if has_default_expiry { partition.leader_epoch } else { LeaderEpoch::NONE },
+        // The caller fills this in.
         commit_leader_epoch: LeaderEpoch::NONE,
         metadata: partition.metadata.as_str().into(),
         commit_timestamp: wall_time,

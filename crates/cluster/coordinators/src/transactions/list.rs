@@ -74,7 +74,7 @@ impl TransactionShard {
     }
 }
 
-/// The producer id and epoch that the partitions know: those of the markers while a transaction is ending.
+/// The producer id and epoch to show in DescribeTransactions and ListTransactions. While a transaction is being committed or aborted, they are those of its markers, whose epoch may be bumped.
 fn visible_producer(entry: &TransactionEntry) -> Producer {
     match entry.state.phase {
         TransactionPhase::Ending { marker, .. } => marker,

@@ -42,7 +42,9 @@ pub(super) enum Decision {
     Retry(TransactionMetadata),
 }
 
-/// The first state of a transactional id, which gets the producer id `unused_id`. The client may have sent an older producer id, as transactional ids expire.
+/// The first state of a new transactional id, which gets the producer id `unused_id`. Fails if the caller has not supplied one.
+///
+/// `client_producer` is what the client had before its transactional id expired. It is kept as the previous producer, so that a retry of the request is recognized.
 pub(super) fn initial_state(
     client_producer: Option<Producer>,
     timeout_ms: i32,
@@ -240,16 +242,18 @@ impl TransactionMetadata {
         }
     }
 
-    /// Returns the state in which the coordinator aborts the open transaction under a bumped epoch, without a request of its producer. `owner` is that producer if it may continue afterwards.
+    /// Returns the state in which the coordinator aborts the open transaction under a bumped epoch, without a request of its producer. `owner` is that producer if it may continue afterwards, and `None` if it is fenced.
     pub(super) fn force_abort(&self, owner: Option<Producer>, wall_time: Timestamp) -> Self {
         let marker = self.producer.with_next_epoch();
-        // Kafka may leave a transaction with the largest epoch. Partitions take an equal one in version 1.
+        // Markers of transaction version 2 need a higher epoch. If the epoch is already the largest, use version 1, in which partitions accept an equal one.
         let version = if marker == self.producer { 1 } else { 2 };
         let state = self.prepare_end(Outcome::Abort, marker, version, wall_time);
         Self { producer: marker, previous_producer: owner, ..state }
     }
 
-    /// Returns the state to continue with after an unclean election has lost later states. Their epochs are unknown, so this takes the largest epoch: every client is fenced, and the next one gets a new producer id. An open transaction may lack partitions, and is aborted.
+    /// Fences every producer of this transactional id, after an unclean election has lost its latest states. Returns the new state.
+    ///
+    /// The lost epochs are unknown, so this takes the largest epoch. The next client then gets a new producer id. An open transaction may lack some of its partitions, so it is aborted.
     pub(super) fn fence_all(&self, wall_time: Timestamp) -> Self {
         let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..self.producer };
         let state = match self.phase {
@@ -264,7 +268,7 @@ impl TransactionMetadata {
         Self { producer, previous_producer: None, ..state }
     }
 
-    /// A copy of this state that also knows where the transaction that it commits starts in each partition.
+    /// Returns a copy of this state with the transaction's first offset in each of its partitions. That offset tells it from later transactions of the same producer epoch. Only a transaction that is being committed stores them.
     pub(super) fn with_starts(&self, mut known_starts: TransactionStarts) -> Self {
         let mut state = self.clone();
         if let TransactionPhase::Ending { committed: true, partitions, starts, .. } =
@@ -305,7 +309,7 @@ impl TransactionMetadata {
         Self { version, ..state }
     }
 
-    /// A copy of this transaction state in another phase, updated at `wall_time`. The checksum of unclean elections is reset.
+    /// A copy of this transaction state in another phase, updated at `wall_time`. It resets `election_checksum`, with which an open transaction detects unclean elections in its partitions. A caller that adds partitions sets it again.
     fn with_phase(&self, phase: TransactionPhase, wall_time: Timestamp) -> Self {
         Self {
             producer: self.producer,
@@ -319,7 +323,7 @@ impl TransactionMetadata {
         }
     }
 
-    /// Checks that a request has the current producer id and epoch. An exhausted epoch belongs to no client.
+    /// Checks that a request has the current producer id and epoch. The largest epoch (an exhausted one) is reserved for fencing, so no client may use it.
     fn check_sender(&self, sender: Producer) -> Result<(), TransactionError> {
         if sender.id != self.producer.id {
             Err(TransactionError::InvalidProducerIdMapping)

@@ -90,7 +90,7 @@ impl TransactionEntry {
         self.write_sequence = *last_sequence;
         self.partitions_without_marker.clone_from(partitions);
         Some(MarkerWrite {
-            // Before version 2, only a recovery moves the producer past the marker.
+            // Before transaction version 2, the producer differs from that of the markers only after an unclean election has fenced it. That election may have lost the record that says that the markers were written.
             may_be_complete: self.state.version < 2 && *marker != self.state.producer,
             starts: starts.clone(),
             sequence: self.write_sequence,
@@ -256,7 +256,9 @@ impl TransactionShard {
         Ok(Vec::new())
     }
 
-    /// Handles EndTxn. Before a commit, the caller checks the open transaction with its partitions. The client has to retry if another transaction has begun since that check.
+    /// Handles EndTxn. Before a commit, the caller checks the open transaction with the leaders of its partitions. `checked_transaction` identifies the transaction that it checked. If another has begun since, the client has to retry.
+    ///
+    /// `starts` has the transaction's first offset in each partition.
     fn end(
         &mut self,
         context: &mut Context<'_>,
@@ -455,6 +457,7 @@ impl TransactionShard {
     pub fn has_capacity_for(&self, id: &str, scope: Option<&str>) -> bool {
         let count_in_scope = || {
             let in_scope = access::share::values_with_prefix(&self.entries, scope);
+            // Reserved producer ids belong to the broker, not to a client.
             in_scope.filter(|entry| !entry.state.producer.id.is_reserved()).count()
         };
         is_gateway_id(id)

@@ -25,7 +25,9 @@ pub(crate) struct ClaimBounds {
     pub retained_scan_from: Offset,
 }
 
-/// Computes the offsets of a partition that must be retained: the union of its readers' claims, which are the offsets that each has not finished. `bounds` says how far back the claims of each kind of reader count.
+/// Computes the offsets of a partition that must be retained: the union of its readers' claims. A claim is the set of offsets that one reader has not finished. `bounds` says how far back the claims of each kind of reader count.
+///
+/// The readers are AMQP queues (one for each priority level), consumer and share groups, MQTT sessions and shared subscriptions, and MQTT's search for retained messages.
 pub(crate) fn needed_offsets(claims: &Claims, bounds: &ClaimBounds) -> OffsetSet {
     let mut needed = OffsetSet::new();
     let mut add_from = |offsets: &OffsetSet, from: Offset| {
@@ -46,7 +48,7 @@ pub(crate) fn needed_offsets(claims: &Claims, bounds: &ClaimBounds) -> OffsetSet
                 // An MQTT shared subscription claims everything from its start, until its queue has stored progress.
                 add_from(progress_of(name).unwrap_or(offsets), bounds.sessions_from);
             }
-            // This is the progress of an AMQP queue or a shared subscription. It was counted above, unless its owner is deleted.
+            // A name with a start offset is that of an AMQP queue or a shared subscription. Its progress was counted above, unless its owner is deleted.
             Claimant::Queue(name) if anchored::start_offset_of(name).is_some() => {}
             Claimant::Queue(_) | Claimant::Groups => add_from(offsets, bounds.groups_from),
         }

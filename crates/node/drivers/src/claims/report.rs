@@ -145,7 +145,7 @@ impl ClaimsReport {
 
     /// Builds the response to the leader that has requested the claims (the offsets that readers have not finished).
     ///
-    /// It also lists the coordinator shards that it covers, because the leader deletes nothing while one is missing. A shard that copies records is listed only if the copies are acknowledged in time.
+    /// It also lists the coordinator shards (partitions of internal topics) that it covers, because the leader deletes nothing while one is missing. MQTT's shards copy records into their own log. Such a shard is listed only if its replicas acknowledge the copies in time.
     pub(crate) async fn into_response(self) -> NodeClaims {
         let deadline = Deadline::after(ACKNOWLEDGEMENT_TIMEOUT);
         let has_mqtt = !self.requested_mqtt_partitions().is_empty();

@@ -16,7 +16,9 @@ pub(super) enum LargeRecord {
     JoinsBatch,
 }
 
-/// Splits a coordinator's `records` into batches of about `BATCH_BYTES`. Two neighbours are never split if `belong_together` returns true for their keys, because a crash could keep one batch and lose the next.
+/// Splits a coordinator's `records` into batches of about `BATCH_BYTES`. `large_record` says whether the record that fills a batch still joins it, or begins the next one.
+///
+/// Two neighbours stay in one batch if `belong_together` returns true for their keys. A crash could keep one batch and lose the next.
 pub(super) fn split_into_batches(
     records: &[CoordinatorRecord],
     large_record: LargeRecord,

@@ -60,7 +60,7 @@ impl<M: Machine> Coordinator<M> {
         self.leadership_changed.notify_one();
     }
 
-    /// Loads the shards of newly led partitions in the background, once the other nodes have heard of the metadata change. The old coordinators could respond with outdated state otherwise.
+    /// Loads the coordinator state (shards) of newly led partitions in the background. It first waits until the other nodes have heard of the new metadata version. Otherwise the old coordinators could still respond with outdated state.
     fn load_after_handover(self: &Arc<Self>, shards: Vec<Arc<Shard<M>>>) {
         if shards.is_empty() {
             return;

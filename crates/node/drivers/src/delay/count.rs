@@ -39,7 +39,7 @@ impl Delays {
         bytes_left: &mut usize,
     ) -> HiddenCount {
         let mut count = HiddenCount::default();
-        // `at_rest` has the offsets of a closed log, so an empty one need not be opened.
+        // A closed log that is empty need not be opened.
         if partition.delays_delivery()
             && partition.closed_log_offsets().is_none_or(|(start, end)| start < end)
         {
@@ -67,7 +67,7 @@ impl Delays {
             let mut waiting = 0;
             let result = self.count_waiting(&partition, &mut bytes_left, &mut waiting);
             if let Some(DelaySchedule { timers, .. }) = &*worker.schedule.lock() {
-                // The count is incomplete, for example because a closed log cannot be opened any more. Each batch with waiting records has at least one.
+                // The count can be incomplete, for example because a closed log cannot be opened any more. Then use the number of batches with delayed records as a lower bound.
                 if result.is_err() || bytes_left == 0 {
                     waiting = waiting.max(timers.waiting_batch_count().try_into().unwrap_or(0));
                 }
@@ -78,6 +78,7 @@ impl Delays {
             let index = partition.id().index;
             self.drops.report(
                 ConsumerKind::Timer,
+                // No group was waiting for these records.
                 "",
                 &topic.name,
                 index,
@@ -98,7 +99,7 @@ impl Delays {
         let timers = worker.schedule.lock().as_ref().map(|schedule| schedule.timers.clone());
         let timers = timers.ok_or(ScheduleError::Interrupted)?;
 
-        // The schedule may not have read the newest records yet.
+        // The schedule knows the ranges with delayed records only up to `scanned_end`. Everything after that has to be read too.
         let unread = timers.scanned_end()..partition.high_watermark();
         let scanned_ranges =
             timers.waiting_ranges().map(|range| range.start..range.end.min(unread.start));

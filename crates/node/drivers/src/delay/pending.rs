@@ -39,9 +39,9 @@ struct UncommittedOutcome<T> {
     epoch: LeaderEpoch,
 }
 
-/// Appends a change record that takes up memory in the schedule, such as for a new half record (an uncommitted transactional message) or a recall. Charges it to the per-user limit of `owner`, and returns its offset.
+/// Appends a change that takes up memory in the partition's delivery schedule: a new half record (an uncommitted transactional message), or a recall (which cancels a delayed record). Charges it to the per-user limit of `owner`, and returns its offset.
 ///
-/// `owner_of` finds the users of earlier entries from their records.
+/// `record` is the message of a half record. `owner_of` reads the user from the record of an earlier entry.
 fn append_change_for_user(
     schedule: &mut DelaySchedule,
     partition: &Arc<Partition>,
@@ -82,6 +82,7 @@ impl Delays {
         is_same: Option<impl Fn(&Record<'_>, &Record<'_>) -> bool + Send + 'static>,
     ) -> Result<Offset, PendingMessageError> {
         self.with_schedule(partition, move |schedule, partition| {
+            // The batch is not in the log yet, so its first record has offset zero.
             let entry =
                 scan::extract_entry(&batch, Offset::ZERO).ok_or(PendingMessageError::NotWaiting)?;
             if let Some(is_same) = is_same {
@@ -124,6 +125,7 @@ impl Delays {
                 .filter(|entry| is_requested_record(&entry.record()));
             let entry = entry.ok_or(PendingMessageError::NotWaiting)?;
             let pending = &schedule.timers.pending;
+            // Only a half record without an outcome has a count of check-backs.
             let is_open = pending.check_count(offset).is_some();
             if is_open {
                 // A commit appends a copy that consumers can see.
@@ -143,7 +145,7 @@ impl Delays {
 
     /// Cancels a delayed record that is not due yet. `key` has its due time and its original offset, and `is_requested_record` confirms that the record there is the one that the client means.
     ///
-    /// The recall counts against the per-user limit of `owner`. A repeated request succeeds.
+    /// The cancellation (a recall) counts against the per-user limit of `owner`. `owner_of` reads the user from the record of an earlier one. A repeated request succeeds.
     pub async fn recall(
         &self,
         partition: &Arc<Partition>,
@@ -264,7 +266,7 @@ impl Delays {
         .await
     }
 
-    /// Stores that the producer of each of these half records (uncommitted transactional messages) was asked for the outcome once more. Each key has the record's offset and the time of its next check.
+    /// Stores that the broker has asked the producer of each of these half records (uncommitted transactional messages) for the outcome once more. Each key has the record's offset and the time at which to ask again.
     #[env::boxed]
     pub async fn record_checks(
         &self,
@@ -315,6 +317,7 @@ impl Delays {
         self.replicas.node.protect_copies(&id.topic, &topic.name).await.map_err(unavailable)?;
         // An earlier attempt may have written this dead letter, so the topic's leader looks for a duplicate.
         let duplicates = replicas::DuplicateSearch::Recent;
+        // All these dead letters go to partition 0 of the topic.
         self.replicas
             .write_dead_letters(&topic, 0, batch, duplicates)
             .await
@@ -322,7 +325,7 @@ impl Delays {
         self.end_half_record(partition, entry.offset, HalfOutcome::DeadLettered, |_| true).await
     }
 
-    /// Runs `work` on a partition's schedule of delayed records. Then waits until the replicas have every change that it has seen or made, so that a failover cannot undo its outcome.
+    /// Runs `work` on a partition's schedule of delayed and transactional messages. Then waits until the replicas have acknowledged all changes to that schedule, so that a failover cannot undo the outcome.
     async fn with_schedule<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,

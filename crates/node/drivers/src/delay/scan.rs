@@ -63,7 +63,7 @@ pub(super) fn read_entry(
     }
     // Reads exactly one batch.
     let slice = log.read(offset, Offset::MAX, 0);
-    // `awaits_repair` also reports damage, which starts the repair.
+    // Report any damage, which starts its repair.
     let batch_bytes = slice.inspect_err(|error| _ = partition.report_read_error(error))?.load()?;
     Batch::parse(&batch_bytes)
         .and_then(|batch| batch.check_crc())
@@ -143,7 +143,7 @@ pub(super) fn for_each_hidden_batch_limited(
             other => other,
         };
         let slice = match read_result {
-            // Fail for now. A later attempt finds the records repaired.
+            // The damage may still be repaired from another replica. Fail for now, so that a later attempt reads the records.
             Err(error) if partition.report_read_error(&error) => {
                 return Err(error.into());
             }

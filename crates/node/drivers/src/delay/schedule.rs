@@ -65,7 +65,9 @@ pub(super) struct DelaySchedule {
     snapshot: Option<(DelayTimers, Offset)>,
 }
 
-/// Finds the last snapshot of the delivery timers among `offsets` of a log. Returns the restored timers, and the snapshot's offset. Calls `visit` for the broker's other hidden records from at least there on, in no fixed order.
+/// Finds the last snapshot of the delayed records' timers in the range `offsets` of a log. Returns the restored timers, and the snapshot's offset.
+///
+/// The broker also writes other bookkeeping records that consumers do not see. This calls `visit` for all of those after the snapshot, and perhaps some before it, in no fixed order.
 fn find_last_snapshot(
     partition: &Arc<Partition>,
     offsets: std::ops::Range<Offset>,
@@ -92,7 +94,7 @@ fn find_last_snapshot(
     Ok(restored)
 }
 
-/// The offset ranges that `timers` has scanned, and that have neither a waiting delayed record nor an open half record (an uncommitted transactional message).
+/// The offset ranges that delayed delivery no longer needs. They are in the part of the log that `timers` has read. They have neither a waiting delayed record nor an open half record (an uncommitted transactional message).
 fn unneeded_ranges_of(timers: &DelayTimers) -> Vec<std::ops::Range<Offset>> {
     let halves = timers.pending.half_offsets_newest_first().map(|offset| offset..offset.next());
     let waiting = log::OffsetSet::from_iter(
@@ -105,7 +107,7 @@ fn unneeded_ranges_of(timers: &DelayTimers) -> Vec<std::ops::Range<Offset>> {
 impl DelaySchedule {
     /// Rebuilds a partition's schedule of delayed records, by reading the log from the last snapshot of its timers on.
     ///
-    /// Besides delayed records and snapshots, the log has two kinds of hidden records: checkpoints, which say which timers have fired, and changes, which concern RocketMQ's transactional messages and recalls.
+    /// The log has two more kinds of bookkeeping records. Checkpoints say which delayed records are delivered. Changes open or end RocketMQ's transactional messages, or cancel delayed ones.
     pub fn load(
         partition: Arc<Partition>,
         epoch: LeaderEpoch,
@@ -136,6 +138,7 @@ impl DelaySchedule {
         }
 
         timers.copy_checkpoints_from(&checkpoints);
+        // Nothing is known to be acknowledged yet. So all offsets from `start` on count as needed, until the replicas have the log up to `end`.
         let mut schedule = DelaySchedule {
             partition,
             epoch,
@@ -180,7 +183,9 @@ impl DelaySchedule {
         Ok(restored.map_or_else(Vec::new, |(timers, _)| unneeded_ranges_of(&timers)))
     }
 
-    /// Makes the next step write a snapshot of the timers, if that may let records below `end` be deleted: a waiting record holds the log start back, and the last snapshot does not cover them. Returns whether it will.
+    /// Makes the next step write a snapshot of the delayed records' timers, if that may let retention delete records below `end`. Returns whether it will.
+    ///
+    /// That is so if a waiting record holds the log start back, and the last snapshot does not reach `end`. A snapshot shows the gaps between waiting records, which can be deleted.
     pub fn plan_snapshot(&mut self, end: Offset) -> bool {
         let snapshot_end =
             self.snapshot.as_ref().map_or(Offset::ZERO, |(timers, _)| timers.scanned_end());
@@ -197,7 +202,9 @@ impl DelaySchedule {
         self.changes_end
     }
 
-    /// Appends a hidden record that stores a change to a half record (an uncommitted transactional message) or a recall, and applies it to the timers. `record` is the message that goes with it, if any. Returns its offset.
+    /// Appends a record that stores `change`, and applies the change to the schedule. Returns the record's offset.
+    ///
+    /// The change opens, updates or ends a half record (an uncommitted transactional message), or cancels a delayed record. `record` is the message that goes with it, if any.
     pub fn append_change(
         &mut self,
         change: PendingMessageChange,
@@ -226,7 +233,7 @@ impl DelaySchedule {
         Ok(appended.info.first_offset)
     }
 
-    /// Adds timers for the delayed records up to the last stable offset, and advances the offsets below which no record waits any more.
+    /// Reads the new part of the log up to the last stable offset, and adds a timer for each delayed record. Then advances the offsets below which retention may delete, as far as the replicas have acknowledged.
     ///
     /// Returns whether the replicas have acknowledged all checkpoints, which are the hidden records that say which timers have fired.
     pub fn catch_up(&mut self) -> Result<bool, ScheduleError> {
@@ -245,12 +252,12 @@ impl DelaySchedule {
             self.first_delayed_offset = timers.first_waiting_offset();
             self.in_flight = 0;
         }
-        // Only now have all moved copies of recalled records been scanned.
+        // A cancelled (recalled) record may have been moved to the end of the log. Keep its recall until all such copies have been read.
         if last_stable >= self.checkpoints_end {
             timers.forget_recalls();
         }
 
-        // The offset of the first open half record (uncommitted transactional message) counts only once the changes that led to it are acknowledged. Under load the latest change never is, so the previous value is tried too.
+        // The offset of the first open half record (uncommitted transactional message) may advance only once the changes that led to it are acknowledged. Under load, the latest change never is. So first try the value from an earlier call.
         let latest = (
             timers.pending.oldest_half_offset().unwrap_or(last_stable).min(last_stable),
             self.changes_end,
@@ -307,7 +314,7 @@ impl DelaySchedule {
         self.timers.first_waiting_offset() < self.move_below
     }
 
-    /// Delivers some of the delayed records that are due, and moves some that block an upload to the end of the log. Also writes a snapshot of the timers when enough was scanned.
+    /// Delivers some of the delayed records that are due. Moves those that block an upload to tiered storage to the end of the log. Also writes a snapshot of the timers once the log has grown enough.
     ///
     /// Returns when to call again if the high watermark does not move before. `None` means only when it moves.
     pub fn step(
@@ -321,7 +328,7 @@ impl DelaySchedule {
         }
 
         let checkpoints_end_before = self.checkpoints_end;
-        // A simulation may choose the tiny limit.
+        // Simulation tests may use the second, tiny interval.
         if self.bytes_since_snapshot
             >= env::scheduler::limit_or_tiny(SNAPSHOT_INTERVAL_BYTES, 2 << 10)
         {
@@ -339,7 +346,7 @@ impl DelaySchedule {
             return Ok(None);
         }
 
-        // The passes above may have dropped offset ranges of an old snapshot in which nothing waits any more.
+        // The calls above may have found that nothing waits any more in some offset ranges from an old snapshot.
         self.first_delayed_offset = self.timers.first_waiting_offset();
         Ok(self.timers.next_due())
     }
@@ -352,7 +359,7 @@ impl DelaySchedule {
         while let Some(range) = selection.next_range() {
             scan::for_each_delayed_record(&self.partition, range, |timer, record, batch| {
                 if selection.is_recalled(timer) {
-                    // A recalled record gets no copy, but its timer still has to be checkpointed.
+                    // The record's delivery was cancelled. It gets no copy, but the checkpoint still has to mark it as done.
                     selection.offer(timer, || (RecordContent::RECALLED, 0));
                 } else {
                     selection.offer(timer, || {

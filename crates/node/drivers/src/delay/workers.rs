@@ -111,6 +111,7 @@ impl Delays {
                     schedule: Mutex::default(),
                     wakeup: Notify::new(),
                     request_lock: Arc::default(),
+                    // No transactional message is due for a check with its producer yet.
                     next_check_ms: i64::MAX.into(),
                 });
                 let mut task = JoinSet::supervised(&self.context.env.supervisor);
@@ -171,9 +172,9 @@ impl Delays {
         first_waiting.map_or(log.log_start(), |first_waiting| first_waiting.min(high_watermark))
     }
 
-    /// The offsets of a partition that delayed delivery still needs: everything from the first waiting record on, except the gaps without waiting records that the last acknowledged snapshot of the timers shows.
+    /// The offsets of a partition that delayed delivery still needs, so that retention has to keep them. That is everything from the first waiting record on, except for some gaps. Those are the ranges without waiting records in the last acknowledged snapshot of the timers.
     ///
-    /// If the result keeps a segment below `deletable_end`, asks for a new snapshot, so that a later call returns less.
+    /// Retention would like to delete up to `deletable_end`. If the result prevents that, this asks for a new snapshot, so that a later call returns less.
     pub(crate) fn claimed_offsets(
         &self,
         partition: &Arc<Partition>,
@@ -219,6 +220,7 @@ impl Delays {
             && log.config().tiering.is_some_and(|tiering| tiering.is_uploading);
 
         if let Some(worker) = self.worker_of(partition).filter(|_| may_move) {
+            // The upload would take the sealed segments, and also the active one if retention has expired it.
             let uploadable_end =
                 log.active_base_offset().max(log.preview_retention(partition.high_watermark())?.0);
             let blocked_bytes = log.size_of_segments(first_waiting..uploadable_end);

@@ -71,11 +71,13 @@ impl Groups {
 
                 let corrected = CommittedOffset {
                     offset: valid_offset,
+                    // The stored leader epoch is that of the last record read, so it does not fit a lowered offset.
                     leader_epoch: if valid_offset < stored.offset {
                         LeaderEpoch::NONE
                     } else {
                         stored.leader_epoch
                     },
+                    // The offset is valid as of this epoch, so it need not be validated again.
                     commit_leader_epoch: last_truncation_epoch(&image, topic_id, index),
                     ..stored.clone()
                 };
@@ -100,6 +102,7 @@ impl Groups {
         let node = &self.replicas.node;
         let image = self.replicas.node.image();
         let recovery_epoch = share_state_election_epoch(&image, group).0;
+        // Epoch zero means that there was no unclean election.
         if recovery_epoch <= 0 {
             return Ok(false);
         }
@@ -125,6 +128,7 @@ impl Groups {
             Err(GroupError::GroupIdNotFound | GroupError::InvalidGroupId) => return Ok(false),
             result => result.map_err(|error| error.to_string())?.topics,
         };
+        // The group has stored the epoch of the last such election at the time when it began to use the topic.
         Ok(used_topics.iter().any(|used_topic| {
             used_topic.id == topic.0.into_bytes()
                 && used_topic.state_recovery_epoch.0 < recovery_epoch

@@ -26,7 +26,7 @@ const TRIM_CHECK_DELAY: Duration = Duration::from_secs(1);
 const TRIM_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_TRIM_CHECKS: usize = 16;
 
-/// The names under which an AMQP queue's progress is stored, one for each priority level. A stream queue has none.
+/// The names under which an AMQP queue's delivery state is stored, one for each priority level. Each name has an id and the start offset 0. A stream queue stores none.
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
     let level_count = if queue.arguments.is_stream() {
         0
@@ -67,8 +67,9 @@ impl Queues {
             let mut states = self
                 .call_coordinator_with_retries(&name, StateOperation::Summarize, &request)
                 .await?;
-            // Only a summary brings the leader epoch from another broker.
+            // Take the leader epoch from the summary. The full state from another broker does not include it.
             let leader_epoch = states.first().map(|state| state.leader_epoch).unwrap_or_default();
+            // The summary has no ranges. Read them only if records after the start offset are done.
             if states.iter().any(|state| state.done > 0) {
                 // An open without a leader epoch only reads the state, and does not fence the queue's leader.
                 states = self
@@ -97,15 +98,16 @@ impl Queues {
         Ok(done_in_all)
     }
 
-    /// Counts the messages that an AMQP queue loses whenever the log start offset of its partition moves, as long as the broker runs. The queue is opened for that, because it may have no consumer.
+    /// Counts the undelivered messages that an AMQP queue loses when the log start offset of its partition moves. Runs as long as the broker does. It opens the queue for that, because the queue may have no consumer.
     pub(super) async fn watch_trimmed_partitions(self: Arc<Queues>) {
         loop {
             let partitions = self.delays.drops.take_trimmed_partitions().await;
-            // Retention announces a deletion before it happens.
+            // Retention announces a deletion before it happens, so give it time to finish.
             env::clock::sleep(TRIM_CHECK_DELAY).await;
             let checks = partitions.into_iter().map(|partition| {
                 let driver = self.clone();
                 async move {
+                    // After a timeout, the next cycle of retention tries again.
                     _ = env::clock::timeout(
                         TRIM_CHECK_TIMEOUT,
                         driver.count_trimmed_records(partition),

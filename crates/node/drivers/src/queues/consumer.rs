@@ -93,7 +93,7 @@ impl QueueConsumer {
         &self.group
     }
 
-    /// Adds a queue (a share partition) to those that the consumer reads. It is opened by the next fetch. Fails if the broker's limit on subscriptions is reached.
+    /// Adds a queue (a share partition) to those that the consumer reads. The next fetch opens it. Fails if the broker's limit on subscriptions is reached.
     pub fn subscribe(&self, id: QueueId) -> Result<(), TooManyQueues> {
         match self.slots.lock().entry(id) {
             Entry::Occupied(slot) => slot.into_mut().is_subscribed = true,
@@ -207,7 +207,9 @@ impl QueueConsumer {
         }
     }
 
-    /// Adds this consumer to a queue (a share partition), which opens it if necessary. Returns the queue once a write has proved that its stored state was not reset, and `None` until then.
+    /// Adds this consumer to a queue (a share partition), which opens the queue if necessary. `slot` is the consumer's entry for it.
+    ///
+    /// The queue's stored state may have been reset, which only a write to its coordinator reveals. So this forces one write, and returns `None` until that is stored.
     fn open_queue(&self, id: QueueId, slot: &mut QueueSlot) -> OpenOutcome {
         self.leave_if_closed(slot);
         let partition = self.leader_partition(id)?;

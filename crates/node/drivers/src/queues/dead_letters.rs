@@ -167,7 +167,7 @@ impl QueueGroup {
             for range in &dead_ranges {
                 machine.mark_dead_lettered(&range.offsets);
             }
-            // The search for duplicates ends with a successful write. But an earlier leader may have written any of the dead letters that this one has found waiting, so for those it goes on until none is left.
+            // After a successful write, the next one need not look for duplicates. The exception is records that already waited when this leader took over. An earlier leader may have written any of those, so keep looking until none is left.
             let is_drained = machine.dead_ranges().next().is_none();
             queue
                 .possible_dead_letters
@@ -206,6 +206,7 @@ fn build_dead_letter_batch(
             DiskWait::Allowed,
             Isolation::Uncommitted,
         ) {
+            // The record is deleted, so there is nothing to copy.
             Err(PartitionReadError::OutOfRange { start, .. }) if offset < start => {
                 builder.add_reference();
             }

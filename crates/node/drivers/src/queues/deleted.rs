@@ -30,6 +30,7 @@ impl Queues {
             (
                 partition.id().index,
                 partition.log_start().0,
+                // The high watermark to checkpoint is valid even if the log is not open.
                 partition.high_watermark().max(partition.high_watermark_to_checkpoint()).0,
             )
         });
@@ -142,7 +143,7 @@ impl Queues {
             self.delays.drops.report(consumer_kind, group, &deleted.name, partition, reason, count);
         };
 
-        // An exclusive or auto-delete queue, whose topic ends with it.
+        // An exclusive queue (it has an owner) or an auto-delete one that was consumed. Its topic ends with it.
         let is_temporary = amqp_queue.as_deref().is_some_and(|amqp_queue| {
             amqp_queue.owns_topic
                 && (amqp_queue.declaration.owner.is_some() || amqp_queue.was_consumed)

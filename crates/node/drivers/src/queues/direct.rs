@@ -23,7 +23,7 @@ pub struct DirectQueue {
 }
 
 impl DirectQueue {
-    /// Opens a queue (a share partition) for a caller that delivers its records itself, as AMQP does, and waits until its state is loaded. `name` has to contain the queue's first start offset.
+    /// Opens a queue (a share partition) for a caller that delivers its records itself, as AMQP does. Waits until its state is loaded. `name` has to encode the offset at which a new queue starts, as `anchored::queue_name` does.
     ///
     /// Fails with `NotLeader` if this node does not lead the partition, or has too many queues.
     #[env::boxed]

@@ -183,12 +183,13 @@ impl FetchAttempt<'_> {
         fetched
     }
 
-    /// Acquires records of one queue (share partition) for the consumer, until the fetch's limits are reached, the queue has no more, or `SCANS_MAX` scans are done.
+    /// Acquires records of one queue (share partition) for the consumer, until the fetch's limits are reached or the queue has no more. It reads the log at most `SCANS_MAX` times, because other connections need the worker thread.
     async fn acquire_from_queue(
         &mut self,
         queue: &LeaderQueue,
         acquired: &mut AcquiredBatches,
     ) -> Result<(), PartitionReadError> {
+        // One consumer reads at a time, so that the others do not read the same batches in vain.
         let read_guard = queue.read_lock.lock().await;
         let mut cursor = Offset::ZERO;
         for _ in 0..SCANS_MAX {
@@ -253,7 +254,7 @@ impl FetchAttempt<'_> {
         }
     }
 
-    /// Acquires the available records of `batches`, which a scan from `offset` has found, and adds the batches that have any to the response. `machine` is the state of `queue` (a share partition).
+    /// Acquires the available records of `batches`, and adds the batches that have any to the response. `offset` is where the read of the log began. `machine` is the delivery state of `queue` (a share partition).
     ///
     /// Also skips what cannot be delivered, and counts the records that compaction has removed as dropped.
     fn acquire_batches(

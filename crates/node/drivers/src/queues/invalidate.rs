@@ -41,7 +41,7 @@ impl Queues {
 
     /// Drops a group's queues (share partitions) from the memory of this node, because their stored state was reset or deleted. Their consumers open them anew.
     ///
-    /// With `includes_keyed`, that covers the group's queues for single record keys too.
+    /// A group can have a queue for each record key. With `includes_keyed`, this drops those too.
     pub(crate) fn invalidate_queues(&self, request: &InvalidateQueues) {
         let InvalidateQueues { group, queues, includes_keyed } = request;
         let is_affected =
@@ -64,6 +64,7 @@ impl Queues {
         if *includes_keyed {
             self.key_indexes.forget_group(group, &ids);
         }
+        // Front ends watch this count to learn of resets.
         self.invalidation_count.fetch_add(1, Ordering::Release);
     }
 

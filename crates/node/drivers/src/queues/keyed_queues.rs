@@ -33,6 +33,7 @@ impl Queues {
         let (index, index_count) = self.update_key_index(group, partition).await?;
         let mut groups = index.groups.lock();
         let key_index = index.keys.lock();
+        // All indexes and their groups share the limit on this cache. It has, for each key, the offset below which the group has finished.
         let finished_max = FINISHED_KEYS_MAX / index_count / groups.len().max(1);
         let finished_keys = &mut groups.entry(group.clone()).or_default().finished_keys;
         if finished_keys.len() > finished_max {
@@ -63,7 +64,7 @@ impl Queues {
         Ok(unfinished.into_iter().map(|(_, name)| name).collect())
     }
 
-    /// The offset at which the last `count` records with this key begin in a partition. It is the last stable offset if there are none.
+    /// The offset of the first of the last `count` records with this key in a partition. It is the last stable offset if there are none. `group` is recorded as a user of the partition's key index, which keeps that index alive.
     #[env::boxed]
     pub async fn offset_of_last_records(
         &self,
@@ -111,12 +112,13 @@ impl Queues {
 
         let (index, _) = self.key_indexes.get_or_create(partition);
         if let Some(progress) = index.groups.lock().get_mut(group) {
+            // Otherwise the cache would still say that the group has finished this key.
             progress.finished_keys.remove(key);
         }
         outcome
     }
 
-    /// Stores that a group reads a topic by key. The marker is the state of a queue with an empty key.
+    /// Stores that a group reads a topic by key, with one queue for each record key. That is stored as the state of a marker queue with an empty key.
     pub async fn mark_keyed(&self, group: &str, topic: TopicId) -> Result<(), GroupError> {
         self.reset_start_offset(
             &keyed::queue_name(group, ""),

@@ -257,7 +257,7 @@ impl LeaderQueue {
         }
     }
 
-    /// Takes the progress of the queue (share partition) that has to be written to its coordinator, with the version that this write stores. `None` if there is nothing new, or the queue is loading.
+    /// Takes the delivery state of the queue (share partition) that has changed since the last write to its coordinator. Also returns the version of the state that this write stores. `None` if there is nothing new, or the queue is loading.
     pub(super) fn take_changes(&self) -> Option<(QueueState, u64)> {
         let mut state = self.state.lock();
         let state_epoch = state.state_epoch;
@@ -267,12 +267,14 @@ impl LeaderQueue {
         }
 
         let (start, ranges) = machine.take_changes();
+        // Count the records that were discarded at the delivery limit, to report them as dropped.
         self.drop_counts.lock().over_delivery_limit += machine.take_exhausted_count();
         let changes = QueueState {
             id: self.id,
             state_epoch,
             leader_epoch: self.epoch,
             start: Some(start),
+            // The coordinator counts the done records itself.
             done: 0,
             ranges,
         };

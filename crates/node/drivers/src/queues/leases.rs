@@ -102,6 +102,7 @@ struct LeaseBatch<'a> {
 }
 
 impl Leases {
+    /// Creates the table of subscriptions whose consumers lease single records, as in RocketMQ. Their cache of decoded records takes at most a quarter of the memory budget.
     pub(crate) fn new(queues: Arc<Queues>) -> Leases {
         let bytes =
             CACHE_BYTES.min(usize::try_from(queues.replicas.budget.total() / 4).unwrap_or(0));
@@ -118,7 +119,7 @@ impl Leases {
         self.cache_permits.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
-    /// Returns the subscription that all consumers of a group share for leasing a topic's records, with these partitions added. Creates it if necessary, and restarts its idle time. A new one without partitions is not kept.
+    /// Returns the subscription through which all consumers of a group lease (lock) single records of a topic. Adds these partitions to it, and restarts its idle time. Creates it if necessary, but does not keep a new one without partitions.
     pub fn subscribe(
         &self,
         group: &Arc<str>,
@@ -199,6 +200,7 @@ impl Leases {
         {
             outcome.map(|version| (queue, version)).map_err(SettleError::from)
         } else {
+            // The queue is still loading, or cannot be opened here.
             Err(PartitionError::NotLeader.into())
         };
         self.queues.await_stored(applied)
@@ -215,7 +217,7 @@ pub enum PartitionOrder {
 }
 
 impl LeaseSubscription {
-    /// Leases up to `records_max` records to a consumer, from the partitions in their order. `selector` filters the records and finds their ordering keys. Does not wait for records.
+    /// Leases up to `records_max` records to a consumer, from the partitions in their order. `lease` has the token and the deadline of their locks. `selector` filters the records and finds their ordering keys. Does not wait for new records.
     ///
     /// With [`PartitionOrder::Strict`], a partition that is still loading or downloading holds back the partitions after it. The result is `None` if that happens before any record is leased.
     #[env::boxed]
@@ -246,7 +248,7 @@ impl LeaseSubscription {
         }
     }
 
-    /// Makes one pass over the partitions, in their order, and leases up to `records_max` records. Does not wait for a download from tiered storage.
+    /// Makes one pass over the partitions, in their order, and leases (locks for one consumer) up to `records_max` records. Does not wait for a download from tiered storage.
     ///
     /// With [`PartitionOrder::Strict`], stops at a partition that is still loading or downloading. Returns `None` if a loading one comes before any record.
     async fn try_lease(
@@ -371,7 +373,9 @@ impl LeaseSubscription {
         }
     }
 
-    /// Leases records of one queue (share partition) until `batch` is full, the queue has none, or `READS_MAX` reads are done. Keeps the window of records that it has read last for the next call, if the cache has space.
+    /// Leases (locks for one consumer) records of one queue (share partition), until `batch` is full or the queue has none. It reads at most `READS_MAX` times, because a filter may match nothing.
+    ///
+    /// The window is the range of decoded records that was read last. It is kept for the next call, if the cache has space.
     async fn lease_from_queue(
         &self,
         queue: &LeaderQueue,
@@ -410,7 +414,9 @@ impl LeaseSubscription {
         Ok(())
     }
 
-    /// The next offset that a queue (share partition) would lease, if the log has reached it. A queue that takes only the records of one key first skips those of other keys.
+    /// The next offset that a queue (share partition) would deliver under a lease. `None` if there is none, or the log has no readable record there yet.
+    ///
+    /// A queue that takes only the records of one key first skips those of other keys. It counts the deleted ones among them as dropped.
     fn next_leasable_offset(
         &self,
         queue: &LeaderQueue,

@@ -45,10 +45,13 @@ impl QueueGroup {
         }
     }
 
-    /// Loads some queues (share partitions) from their coordinator, which also fences their earlier leaders. If a log may have been truncated, first discards the stored progress beyond the truncation, because opening replaces the leader epoch that shows it.
+    /// Loads some queues (share partitions) from their coordinator, which also fences their earlier leaders.
+    ///
+    /// A log may have been truncated since the progress was stored. The stored leader epoch tells where, but opening a queue overwrites that epoch. So this first discards the progress beyond the truncation.
     ///
     /// Returns an error message if a queue has to be opened again.
     async fn open_queues(&self, driver: &Queues, queues: &[Arc<LeaderQueue>]) -> Option<String> {
+        // Epoch zero selects every partition that may ever have lost records. Only those need a look at their stored epoch.
         let (suspect, intact): (Vec<_>, Vec<_>) = queues
             .iter()
             .partition(|queue| may_have_lost_records(driver, queue, LeaderEpoch::ZERO));
@@ -86,7 +89,7 @@ impl QueueGroup {
         failure
     }
 
-    /// If a queue's partition has lost records since its progress was stored, truncates that progress at the end of the leader epoch in which it was stored. Later offsets may belong to other records now.
+    /// Truncates the stored progress of a queue (share partition) if its partition has lost records since. `summary` has the leader epoch in which the progress was stored. Offsets after the end of that epoch may belong to other records now.
     ///
     /// Returns that end offset, or `Offset::MAX` if all progress is valid.
     async fn truncate_invalid_progress(
@@ -175,7 +178,7 @@ impl QueueGroup {
 
     /// Corrects the `start` offset of a queue that has no stored state yet.
     ///
-    /// An AMQP queue or an MQTT shared subscription has that offset in its name, without a leader epoch. So an unclean election may have truncated the log below it, and the queue then starts where that happened.
+    /// The name of an AMQP queue or an MQTT shared subscription contains that offset, but no leader epoch. An unclean election may since have truncated the log below it. The queue then starts where the epoch before that election ended.
     async fn initial_start_offset(
         &self,
         driver: &Queues,
@@ -203,7 +206,7 @@ impl QueueGroup {
         Ok(if ignores_deleted_records { start.max(queue.partition.log_start()) } else { start })
     }
 
-    /// If this is an AMQP queue that has taken over the topic of a deleted one, the offset after that one's messages. Zero for any other queue.
+    /// If this is an AMQP queue that has taken over the topic of a deleted queue, returns the offset after the deleted queue's messages. It must not deliver those. Zero for any other queue.
     fn end_of_deleted_queue(&self, image: &metadata::Image, queue: &LeaderQueue) -> Offset {
         let topic = topic_id(queue.id.topic);
         let topology = image.topology();
@@ -307,7 +310,7 @@ async fn find_start_and_log_end(
         }
     };
 
-    // `at_rest` has the offsets of a closed log, which then need not be opened.
+    // A closed log knows its offsets, and need not be opened.
     let lookup = replicas.cold_reads.run(move || match partition.closed_log_offsets() {
         Some((_, end)) => Ok((start, end)),
         None => Ok((start, partition.log()?.log_end())),

@@ -92,7 +92,9 @@ impl Machine for ShareStateShard {
     }
 }
 
-/// Converts the effects of the state machine into a step for the coordinator. With `token`, the outcomes are the reply to that request.
+/// Converts the effects of the share coordinator's state machine into a step: the records to append, and what follows their commit. With `token`, the outcomes are the reply to that request.
+///
+/// A checkpoint is a run of records that repeats all state. It becomes a task, which deletes the log before it.
 pub(super) fn to_step(effects: StateEffects, token: Option<RequestToken>) -> Step<ShareStateShard> {
     let StateEffects { records, outcomes, checkpoint, .. } = effects;
     let checkpoint = checkpoint.and_then(|count| i64::try_from(count).ok()).map(Checkpoint);
@@ -101,6 +103,7 @@ pub(super) fn to_step(effects: StateEffects, token: Option<RequestToken>) -> Ste
         records,
         transaction: None,
         replies,
+        // An outcome may show state whose records are not committed yet.
         awaits_earlier_appends: true,
         tasks: Vec::from_iter(checkpoint),
     }

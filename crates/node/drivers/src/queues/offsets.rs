@@ -70,7 +70,7 @@ impl Queues {
         Ok(states.into_iter().map(with_lag).collect())
     }
 
-    /// Sets the start offsets of a share group's queues (share partitions), and forgets their progress. Creates the group if necessary. It must have no members.
+    /// Sets the start offsets of a share group's queues (share partitions) to those in `starts`, and forgets their progress. Creates the group if necessary. It must have no members.
     #[env::boxed]
     pub async fn reset_queues(&self, group: &str, starts: &[QueueState]) -> Result<(), GroupError> {
         let image = self.node.image();

@@ -90,9 +90,11 @@ impl QueueGroup {
                         Err(error) => failure = Some(error),
                     }
                 }
+                // Another leader has the queue, its state was reset, or the write is not acceptable. Its consumers open it anew.
                 Err(StateError::FencedLeader | StateError::FencedState | StateError::Invalid) => {
                     queue.close();
                 }
+                // The write may have failed. Put the changes back, so that the next write repeats them.
                 Err(error) => {
                     let config = driver.queue_config(&self.id, self.consumer_style());
                     queue

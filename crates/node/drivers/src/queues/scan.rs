@@ -77,6 +77,7 @@ impl BatchScan {
             );
             let fetched = match outcome {
                 Ok(fetched) => fetched,
+                // The caller repeats the whole scan on a thread that may wait for the disk.
                 Err(PartitionReadError::NotInMemory) => {
                     return Err(PartitionReadError::NotInMemory);
                 }
@@ -142,6 +143,7 @@ impl BatchScan {
                 }
 
                 let region = has_records.then(|| remaining.prefix(len));
+                // Offsets without a record, such as those that compaction has removed.
                 let missing_records =
                     header.next_offset() - header.base_offset - i64::from(header.record_count);
                 batches.push(ScannedBatch {

@@ -73,6 +73,7 @@ impl Queues {
         ranges_max: usize,
     ) -> Result<Option<InFlightSnapshot>, GroupError> {
         if let snapshot @ Some(_) = self.describe_open_queue(name, id, from, ranges_max) {
+            // The open queue is newer than its stored state.
             return Ok(snapshot);
         }
 

@@ -95,7 +95,7 @@ impl Queues {
             .state_partition_of(group)
             .and_then(|index| self.node.image().topic(SHARE_STATE_TOPIC)?.partition(index)?.leader);
         let response = match leader {
-            // A local write skips the link between nodes, because it is the path of every acknowledgement. It needs no protection against lateness, since it names its leader epoch.
+            // A local write skips the link between nodes, because every acknowledgement takes this path. A late write does no harm, since it names its leader epoch.
             Some(leader) if leader == self.node.id && operation == StateOperation::Write => {
                 return self.call_local_coordinator(group, operation, queues).await;
             }
@@ -138,7 +138,7 @@ impl Queues {
         outcomes
     }
 
-    /// How many of `offsets`, which begin at the queue's first offset, the queue `name` has not finished according to its stored state. `None` if its coordinator does not respond.
+    /// Counts the `offsets` that the queue `name` (a share partition) has not finished, according to its stored state. `offsets` must begin where the queue first started. `None` if its coordinator does not respond.
     #[env::boxed]
     pub async fn count_unfinished(
         &self,
@@ -149,6 +149,7 @@ impl Queues {
         let mut outcomes =
             self.call_coordinator(name, StateOperation::Summarize, &[QueueState::empty(id)]).await;
         let summary = outcomes.pop()?.ok()?;
+        // `done` counts the finished records after the start offset. Only their number matters, so treat them as adjacent.
         let finished_end =
             summary.start.map_or(offsets.start, |start| start.0 + i64::from(summary.done));
         Some((offsets.end - finished_end).try_into().unwrap_or(0))
@@ -182,6 +183,7 @@ impl Queues {
     pub(super) async fn sweep_deleted_topics(&self) {
         loop {
             let period = Duration::from_millis(self.node.config().log_retention_check_interval_ms);
+            // The extra delay lets retention roll the segment between two of the checkpoints that sweeps write.
             env::clock::sleep(period.min(SWEEP_PERIOD_MAX) + SWEEP_DELAY).await;
 
             for shard in self.coordinator.shards() {

@@ -71,7 +71,7 @@ impl Queues {
         let (new_groups_sender, new_groups_receiver) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             env,
-            // A simulation may choose the tiny limit.
+            // The least bytes between two checkpoints of all state. Simulation tests may use the second, tiny value.
             (env::scheduler::limit_or_tiny(CHECKPOINT_BYTES_MIN, 2 << 10), node.clone()),
             commit_timeout,
             quorum,
@@ -94,12 +94,13 @@ impl Queues {
         }
     }
 
-    /// Builds the configuration of a group's queues (share partitions), from the group's settings and the way in which its consumers take records.
+    /// Builds the configuration of a group's queues (share partitions) from the group's settings. `style` is how its consumers take records: in batches as in Kafka, under leases on single records as in RocketMQ, or directly as in AMQP.
     pub(super) fn queue_config(&self, group: &str, style: ConsumerStyle) -> QueueConfig {
         let settings = self.node.group_settings(group);
         let settings = style.settings(&settings);
         let uptime_ms = i64::try_from(self.node.env.clock.monotonic().as_millis()).unwrap_or(0);
         let config = QueueConfig {
+            // The wall time at which the monotonic clock was zero, to convert deadlines for storage.
             clock_origin: Timestamp(self.node.env.clock.wall_ms() - uptime_ms),
             lock_duration: settings.record_lock_duration,
             deliveries_max: settings.delivery_count_limit,
@@ -115,7 +116,7 @@ impl Queues {
         let deliveries_max = if is_anchored { i16::MAX } else { config.deliveries_max };
         match style {
             ConsumerStyle::Batches => config,
-            // No backoff, because a lease already includes the wait before the retry.
+            // No backoff, because a lease already includes the wait before the retry. A group without a dead-letter topic gets a default one.
             ConsumerStyle::Leases | ConsumerStyle::Direct => QueueConfig {
                 backoff: Duration::ZERO,
                 deliveries_max,

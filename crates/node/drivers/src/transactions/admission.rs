@@ -108,7 +108,7 @@ impl Transactions {
 
     /// Makes one attempt to verify that partitions belong to a producer's transaction. Asks the coordinator only about those in which the transaction is not open yet.
     ///
-    /// Returns for each partition the verification that its first batch needs, or `None` if it needs none.
+    /// Returns for each partition the verification guard that its first batch needs, or `None` if it needs none. As in Kafka, the log accepts the batch only with that guard.
     async fn try_to_join(
         &self,
         txn_producer: &TransactionalProducer,
@@ -116,14 +116,14 @@ impl Transactions {
     ) -> Vec<Result<TransactionVerification, VerificationError>> {
         let Producer { id, epoch } = txn_producer.producer;
         // The verifications are taken before the coordinator is asked, so that a marker in between invalidates them.
-        let admissions: Vec<_> = partitions
+        let guards: Vec<_> = partitions
             .iter()
             .map(|partition| match partition.required_verification(id, epoch) {
                 // The transaction was open during an unclean election, and may have lost records. This error makes its client abort it.
                 Ok(None) if self.spans_unclean_election(partition, id) => {
                     Err(VerificationError::Missing)
                 }
-                Ok(admission) => Ok(admission),
+                Ok(guard) => Ok(guard),
                 Err(PartitionAppendError::Log(AppendError::ConcurrentTransactions { .. })) => {
                     Err(VerificationError::Concurrent)
                 }
@@ -135,18 +135,18 @@ impl Transactions {
             })
             .collect();
 
-        let with_admissions = partitions.iter().zip(&admissions);
-        let unverified: Vec<TopicPartition> = with_admissions
-            .filter(|(_, admission)| matches!(admission, Ok(Some(_))))
+        let with_guards = partitions.iter().zip(&guards);
+        let unverified: Vec<TopicPartition> = with_guards
+            .filter(|(_, guard)| matches!(guard, Ok(Some(_))))
             .map(|(partition, _)| (partition.id().topic.clone(), partition.id().index))
             .collect();
         if unverified.is_empty() {
-            return admissions;
+            return guards;
         }
 
         let mut results = self.verify_at_coordinator(txn_producer, &unverified).await.into_iter();
         let combine =
-            |admission: Result<TransactionVerification, VerificationError>| match admission {
+            |guard: Result<TransactionVerification, VerificationError>| match guard {
                 Ok(Some(verification)) => {
                     let result = results.next().unwrap_or(Err(VerificationError::Refused));
                     result
@@ -154,7 +154,7 @@ impl Transactions {
                 }
                 other => other,
             };
-        admissions.into_iter().map(combine).collect()
+        guards.into_iter().map(combine).collect()
     }
 
     /// Asks the transaction's coordinator, here or on another node, to add `partitions`. For a client that adds them itself, the
@@ -194,6 +194,7 @@ impl Transactions {
             partitions: partitions.clone(),
             version,
             verify_only,
+            // `handle_request` fills this in.
             unclean_elections: Vec::new(),
         });
 
@@ -226,8 +227,8 @@ impl Transactions {
             return Ok(request.error_reply(GroupError::NotCoordinator));
         };
         let outcomes = self.join_transaction(txn_producer, &[replica]).await;
-        let admission = outcomes.into_iter().next().unwrap_or(Err(VerificationError::Refused))?;
-        Ok(self.groups.request_in_transaction(request, admission).await)
+        let guard = outcomes.into_iter().next().unwrap_or(Err(VerificationError::Refused))?;
+        Ok(self.groups.request_in_transaction(request, guard).await)
     }
 }
 

@@ -92,7 +92,7 @@ impl Transactions {
         Ok(list)
     }
 
-    /// Tells the coordinator's state machine for a partition of the state topic (a shard) that some partitions have their end marker, and wakes those who wait for that. A shard that is loading misses this, and has the markers written again.
+    /// Tells the transaction coordinator that some partitions have their end marker, and wakes the tasks that wait for that. `shard` is the partition of `__transaction_state`. If it is still loading, it misses this report, and has the markers written again.
     pub(super) fn report_markers_written(&self, shard: i32, written: MarkersWritten) {
         if let Some(shard) = self.coordinator.shard(shard) {
             self.coordinator.update_machine(&shard, |machine, now, wall_time| {
@@ -200,7 +200,7 @@ impl Machine for TransactionMachine {
         shard.finish_loading(now);
     }
 
-    /// Handles a request. Rejects a new transactional id if the coordinator has too many, in total or within the scope of the ACL that allows it.
+    /// Handles a request to the transaction coordinator. Rejects a new transactional id if the coordinator has too many: in total, or among the ids that the same prefix ACL allows. Kafka has no error code for that limit.
     fn handle_request(
         &mut self,
         now: Duration,
@@ -263,19 +263,9 @@ impl Machine for TransactionMachine {
 
 impl From<TransactionEffects> for Step<TransactionMachine> {
     fn from(effects: TransactionEffects) -> Step<TransactionMachine> {
-        let TransactionEffects {
-            records,
-            replies,
-            awaits_earlier_appends: barrier,
-            marker_writes: endings,
-        } = effects;
-        Step {
-            records,
-            transaction: None,
-            replies,
-            awaits_earlier_appends: barrier,
-            tasks: endings,
-        }
+        let TransactionEffects { records, replies, awaits_earlier_appends, marker_writes } =
+            effects;
+        Step { records, transaction: None, replies, awaits_earlier_appends, tasks: marker_writes }
     }
 }
 

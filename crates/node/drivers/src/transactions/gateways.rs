@@ -43,7 +43,7 @@ impl Transactions {
             let init = InitRequest {
                 transactional_id: transactional_id_of(producer.id),
                 timeout_ms: timeout_ms.min(self.timeout_max_ms),
-                // Name a previous epoch that never existed, so that a late repetition of this call cannot take the id over.
+                // Claim a current epoch that no client can have. A late repetition of this call then counts as a retry or is fenced, and cannot take the id over.
                 current_producer: Some(Producer { epoch: ProducerEpoch(i16::MAX), ..producer }),
                 unused_producer_id: Some(producer.id),
             };
@@ -120,6 +120,7 @@ impl Transactions {
         &self.markers_written[shard.unsigned_abs() as usize % self.markers_written.len()]
     }
 
+    /// Passes a request about a transaction that the broker runs for an AMQP or STOMP client to the coordinator. Returns only whether it succeeded, because the gateway computes its epochs itself.
     async fn submit_for_gateway(
         &self,
         request: TransactionRequest,

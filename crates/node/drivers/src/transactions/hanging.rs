@@ -64,7 +64,9 @@ impl Transactions {
         }
     }
 
-    /// The open transactions in the partitions that this node leads that could be hanging: all if an unclean election may have lost their marker or their coordinator's state, and otherwise only those that the broker runs itself for AMQP and STOMP.
+    /// Finds the open transactions that could be hanging, in the partitions that this node leads.
+    ///
+    /// If an unclean election may have lost a marker or a coordinator's state, all are suspect. Otherwise only those with a reserved producer id are. The broker runs those itself for AMQP and STOMP, and their batches can arrive after the end.
     fn find_suspect_transactions(&self, image: &Image) -> Vec<(Arc<Partition>, ProducerEntry)> {
         let Some(state_topic) = image.topic(TRANSACTION_STATE_TOPIC) else {
             return Vec::new();

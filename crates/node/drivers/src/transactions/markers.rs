@@ -144,9 +144,11 @@ impl Transactions {
         }
     }
 
-    /// Writes the markers of one decided transaction to all its partitions, once the decision is committed, and reports them to the coordinator's state machine. Retries until all are written, or this broker no longer coordinates that partition of the state topic (the shard).
+    /// Writes the markers of one decided transaction to all its partitions, and reports them to the coordinator's state machine. It first waits until the decision is committed in `shard`, the partition of `__transaction_state`.
+    ///
+    /// Retries until all markers are written, or this broker no longer leads that partition.
     async fn write_transaction_markers(self: Arc<Transactions>, task: DueTask<MarkerWrite>) {
-        let DueTask { shard, epoch, after_offset: decision_end, task: mut ending } = task;
+        let DueTask { shard, epoch, after_offset: decision_end, task: mut marker_write } = task;
         let coordinator_shard = self.coordinator.shard(shard);
         let Some(coordinator_shard) = coordinator_shard.filter(|shard| shard.epoch() == epoch)
         else {
@@ -158,21 +160,21 @@ impl Transactions {
 
         drop(coordinator_shard);
         let marker = TransactionMarker {
-            producer_id: ending.producer_id,
-            epoch: ending.epoch,
-            committed: ending.committed,
+            producer_id: marker_write.producer_id,
+            epoch: marker_write.epoch,
+            committed: marker_write.committed,
             coordinator_epoch: epoch.0,
-            version: ending.version,
+            version: marker_write.version,
         };
 
-        let mut pending = std::mem::take(&mut ending.partitions);
+        let mut pending = std::mem::take(&mut marker_write.partitions);
         let mut failures = 0;
         while self.is_coordinator(shard, epoch) {
             let mut written = Vec::new();
             let mut to_end = Vec::new();
             let mut to_abort = Vec::new();
             for topic_partition in std::mem::take(&mut pending) {
-                match self.would_commit_other_transaction(&ending, &topic_partition).await {
+                match self.would_commit_other_transaction(&marker_write, &topic_partition).await {
                     Some(false) => to_end.push(topic_partition),
                     // A different transaction is open there, whose own outcome was lost.
                     Some(true) => to_abort.push(topic_partition),
@@ -191,8 +193,8 @@ impl Transactions {
 
             if !written.is_empty() {
                 let report = MarkersWritten {
-                    transactional_id: ending.transactional_id.clone(),
-                    write_sequence: ending.sequence,
+                    transactional_id: marker_write.transactional_id.clone(),
+                    write_sequence: marker_write.sequence,
                     partitions: written,
                 };
                 self.report_markers_written(shard, report);

@@ -35,10 +35,12 @@ impl Transactions {
         producer: ProducerId,
     ) -> bool {
         let election_epoch = self.election_epoch_of(partition);
+        // Epoch zero means that the partition has had no unclean election.
         if election_epoch <= LeaderEpoch::ZERO {
             return false;
         }
 
+        // An open transaction keeps its log open.
         let Some(log) = partition.log_if_open() else { return false };
         open_transaction_in(&log, producer, election_epoch)
             .is_some_and(|transaction| transaction.spans_unclean_election)
@@ -106,12 +108,14 @@ impl Transactions {
         Ok(())
     }
 
-    /// Whether the commit marker of `ending` would commit a different transaction of the same producer in a partition. That can happen after an unclean election has lost the end of either one. The other transaction then gets an abort marker instead.
+    /// Whether the commit marker of `marker_write` would commit a different transaction of the same producer in a partition. The other transaction then gets an abort marker instead.
+    ///
+    /// That can happen in two ways. An unclean election of the partition has lost the end of the other transaction. Or the coordinator has lost the record that this one's markers were written (`may_be_complete`).
     ///
     /// Returns `None` if the partition's leader cannot tell yet.
     pub(super) async fn would_commit_other_transaction(
         &self,
-        ending: &MarkerWrite,
+        marker_write: &MarkerWrite,
         topic_partition: &TopicPartition,
     ) -> Option<bool> {
         let image = self.node.image();
@@ -121,23 +125,23 @@ impl Transactions {
         let may_have_lost = metadata.is_some_and(|partition| {
             partition.leader.is_none() || partition.safety.unclean_epoch().0 > 0
         });
-        if !ending.committed || !(may_have_lost || ending.may_be_complete) {
+        if !marker_write.committed || !(may_have_lost || marker_write.may_be_complete) {
             return Some(false);
         }
 
         let partitions = std::slice::from_ref(topic_partition);
         let transactions =
-            Box::pin(self.fetch_open_transactions(ending.producer_id, partitions)).await?;
+            Box::pin(self.fetch_open_transactions(marker_write.producer_id, partitions)).await?;
         Some(transactions.first().is_some_and(|(_, open)| {
             // Before transaction version 2, only the start tells transactions apart. From then on, each has its own epoch, which the marker raises by one.
-            let is_same_transaction = match ending.version {
-                ..2 => ending
+            let is_same_transaction = match marker_write.version {
+                ..2 => marker_write
                     .starts
                     .get(topic_partition)
                     .is_some_and(|start| start.is_same_record(open.start())),
-                _ => open.producer_epoch >= ending.epoch.0 - 1,
+                _ => open.producer_epoch >= marker_write.epoch.0 - 1,
             };
-            !is_same_transaction && (open.spans_unclean_election || ending.may_be_complete)
+            !is_same_transaction && (open.spans_unclean_election || marker_write.may_be_complete)
         }))
     }
 
@@ -200,7 +204,9 @@ impl Transactions {
         Ok(transactions)
     }
 
-    /// Those of `partitions` that have had an unclean election, each with a checksum of its last one. A transaction stores their sum, to notice a further election before its commit. Unlike with plain epochs, a change in one partition cannot cancel out a change in another.
+    /// Those of `partitions` that have had an unclean election, each with a checksum of the last one.
+    ///
+    /// A transaction stores the sum of these checksums. If the sum differs at its commit, there was another election. In a sum of plain epochs, a change in one partition could cancel out a change in another.
     pub(super) fn election_checksums(
         &self,
         partitions: &[TopicPartition],

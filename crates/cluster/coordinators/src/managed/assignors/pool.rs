@@ -41,6 +41,7 @@ impl TopicPool {
 /// The indexes of the members that have each unit in their previous target.
 pub(super) type PreviousTargets<'a> = BTreeMap<&'a AssignmentUnit, Vec<usize>>;
 
+/// Maps each partition or task to the indexes of the `members` that have it in their target assignment so far.
 pub(super) fn index_previous_targets<'a>(members: &[&'a ManagedMember]) -> PreviousTargets<'a> {
     let mut previous = PreviousTargets::new();
     for (member_index, member) in members.iter().enumerate() {

@@ -62,7 +62,7 @@ impl<'a> StickyAssignment<'a> {
         &self.members[member_index].profile.process.id
     }
 
-    /// The indexes of the members that have local state of a task, the best candidate first.
+    /// The indexes of the members that have local state of a task, the best candidate first: those that had it as a standby, its previous owner, and then those that report changelog offsets for it.
     fn members_with_state(&self, task: &AssignmentUnit) -> Vec<usize> {
         let roles = [task.in_role(UnitSource::Standby), Some(task.clone())];
         let previous_holders =

@@ -14,8 +14,7 @@ use super::super::terms::ConsumerId;
 use super::{SharePartition, is_acquired_by};
 
 impl SharePartition {
-    /// The first record at or after `from` that nobody has and that is not done, with its deliveries so far. The log may
-    /// not have it yet.
+    /// The first record at or after `from` that no consumer has acquired and that is not done, with its delivery count. If no in-flight record is available, it is one that was never delivered, which the log may not have yet.
     #[must_use]
     pub fn first_available(&self, from: Offset) -> (Offset, i16) {
         let ready = self.in_flight.available_from(from).next();

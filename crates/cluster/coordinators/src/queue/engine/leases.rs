@@ -25,7 +25,9 @@ impl SharePartition {
         Some(self.key_order.unknown_keys.first().map_or(next, |unread| next.min(*unread)))
     }
 
-    /// Leases the [`SharePartition::next_lease_candidate`] to a consumer, and returns its delivery count. `key_hash` is the hash of its ordering key. `None` if the record has to wait for an earlier one with that key, or if an earlier leader leased it and only its key was missing.
+    /// Leases (locks until a deadline) the [`SharePartition::next_lease_candidate`] to a consumer, and returns its delivery count. `key_hash` is the hash of the record's ordering key.
+    ///
+    /// `None` if the record has to wait for an earlier one with that key. Also `None` if an earlier leader leased it: then this only learns its key, which is not stored.
     pub fn lease(
         &mut self,
         key_hash: Option<OrderingKeyHash>,
@@ -75,6 +77,7 @@ impl SharePartition {
             self.unblock(next);
         }
 
+        // The lease is stored as a failed delivery with a deadline, so the next leader waits for it to end.
         let stored_lease = config.stored_hold(lease.token, lease.until);
         self.unstored_changes.add(
             range.offsets.clone(),
@@ -84,7 +87,9 @@ impl SharePartition {
         Some(delivery_count)
     }
 
-    /// Gives the record that is leased under `token` the new deadline `until`. Every extension except a renewal increments the token. The call may be repeated, because its response can get lost.
+    /// Gives a leased record the new deadline `until`. A lease is a consumer's lock on one record, and `token` identifies it. Fails if the record is not leased under that token.
+    ///
+    /// Every extension except a renewal increments the token, so that a late renewal cannot undo it. The call may be repeated, because its response can get lost.
     pub fn extend_lease(
         &mut self,
         (offset, token): (Offset, i64),
@@ -104,11 +109,12 @@ impl SharePartition {
 
         let offsets = offset..offset.next();
         let mut deliveries = range.delivery_count;
+        // A lease is stored as a failed delivery with its token and deadline.
         self.record_progress(
             offsets.clone(),
             RecordDeliveryState::Failed(deliveries, Some(config.stored_hold(next_token, until))),
         );
-        // A suspended delivery does not count under this leader.
+        // Take a suspended delivery off the count. The stored count only advances, so this lasts only under this leader.
         if extension == LeaseExtension::Suspend {
             deliveries = (deliveries - 1).max(0);
         }
@@ -122,7 +128,7 @@ impl SharePartition {
         Ok(())
     }
 
-    /// Acknowledges the record that is leased under `token`. If it is to be delivered again, also stores that the lease has ended.
+    /// Acknowledges a leased record. A lease is a consumer's lock on one record, and `token` identifies it. If the record is to be delivered again, this also stores that the lease has ended, and when the retry is due.
     pub fn acknowledge_lease(
         &mut self,
         (offset, token): (Offset, i64),
@@ -145,7 +151,7 @@ impl SharePartition {
             }) => (deliveries, until),
             _ => return Ok(()),
         };
-        // Stored progress only advances, so a wait without this token would not replace the stored lease.
+        // Of two stored entries with the same delivery count, the higher token wins. `RELEASED_TOKEN` is the highest, so this replaces the stored lease.
         self.record_progress(
             offsets,
             RecordDeliveryState::Failed(

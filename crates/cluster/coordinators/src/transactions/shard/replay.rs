@@ -110,6 +110,7 @@ impl TransactionShard {
                         .effects
                         .marker_writes
                         .extend(entry.start_marker_write(id, &mut self.last_write_sequence));
+                    // The markers may only be written once the records before them are committed.
                     context.effects.awaits_earlier_appends = true;
                     continue;
                 }
