@@ -171,7 +171,9 @@ impl Cluster {
             .collect()
     }
 
-    /// Fetches the disk usage of all nodes, and plans up to `moves_max` moves of replicas: off dead, leaving or full nodes. With `rebalance`, the plan also evens out the nodes' loads to that tolerance. `None` if the process is ending.
+    /// Plans up to `moves_max` moves of replicas off dead, leaving or full nodes, after fetching the disk usage of all nodes.
+    ///
+    /// With `rebalance`, the plan also evens out the nodes' loads to that tolerance. Returns `None` if the process is ending.
     pub(crate) async fn make_plan(
         &self,
         rebalance: Option<Tolerance>,
@@ -190,6 +192,7 @@ impl Cluster {
 
         let compute_plan = move || {
             // An upgraded cluster keeps its placement until a node has joined or an operator has requested balancing.
+            // `is_activated` records that one of the two has happened.
             let relieves_full_disks = config.is_enabled && image.balancer_state().is_activated;
             let plan = plan(
                 &image,
@@ -207,17 +210,21 @@ impl Cluster {
         env::blocking(compute_plan).await.ok()
     }
 
-    /// Describes the placement of replicas, with the running and planned moves. With `as_if_asked`, these include what a requested rebalance would add, even if none is under way.
+    /// Describes the placement of replicas, with the running and planned moves.
+    ///
+    /// With `previews_rebalance`, the planned moves include those of a rebalance, even if none is under way.
     #[env::boxed]
-    pub async fn balance_overview(&self, as_if_asked: bool) -> BalanceOverview {
-        let rebalance = (as_if_asked || self.node.image().balancer_state().rebalance.is_some())
-            .then_some(Tolerance::TIGHT);
+    pub async fn balance_overview(&self, previews_rebalance: bool) -> BalanceOverview {
+        let rebalance = (previews_rebalance
+            || self.node.image().balancer_state().rebalance.is_some())
+        .then_some(Tolerance::TIGHT);
         let snapshot = self.make_plan(rebalance, PLANNED_MOVES_MAX).await;
         let is_enabled = self.node.config().balance.is_enabled;
         let describe = move || {
             snapshot
                 .map(|snapshot| BalanceOverview { is_enabled, ..snapshot.to_overview(rebalance) })
         };
+        // The overview is empty only if the process is ending.
         env::blocking(describe).await.ok().flatten().unwrap_or_default()
     }
 }

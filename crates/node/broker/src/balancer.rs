@@ -56,10 +56,12 @@ struct Balancer {
     integrity_checks: IntegrityChecks,
 }
 
-/// Runs the balancer, which moves replicas between nodes, until the task is aborted. Every node tracks which others are down. Only the controller of a cluster of several nodes plans moves; any other node sleeps until the metadata changes.
+/// Runs the balancer, which moves replicas between nodes, until the task is aborted.
+///
+/// Every node tracks which others are down. Only the controller of a cluster of several nodes plans moves. Any other node sleeps until the metadata changes.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let node = cluster.node.clone();
-    let mut applied = cluster.node.applied_version.subscribe();
+    let mut metadata_version = cluster.node.applied_version.subscribe();
     let planned_at = node.env.clock.monotonic();
     let mut balancer = Balancer {
         integrity_checks: IntegrityChecks::new(cluster.replicas.clone()),
@@ -79,20 +81,22 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             if !node.is_cut_off_from_quorum() {
                 Box::pin(balancer.run_pass(&image)).await;
             }
+            // Pause in proportion to the pass, so that planning takes only a small part of a large cluster's CPU time.
             let duration = node.env.clock.monotonic().saturating_sub(start_time);
             env::clock::sleep(
                 (duration * PLANNING_PAUSE_FACTOR).clamp(PLANNING_PAUSE_MIN, IDLE_REPLAN_INTERVAL),
             )
             .await;
+            // The end of a check for damaged records changes no metadata, so do not wait for a change while one runs.
             if !balancer.integrity_checks.is_busy() {
-                env::clock::timeout(IDLE_CHECK_INTERVAL, applied.changed()).await;
+                env::clock::timeout(IDLE_CHECK_INTERVAL, metadata_version.changed()).await;
             }
         } else {
             // A node that becomes the controller later starts afresh.
             balancer.is_rebalance_due = false;
             balancer.integrity_checks = IntegrityChecks::new(balancer.cluster.replicas.clone());
             // The sender lives as long as the node.
-            let _ = applied.changed().await;
+            let _ = metadata_version.changed().await;
         }
     }
 }
@@ -147,7 +151,9 @@ impl Balancer {
         is_accepted
     }
 
-    /// Whether the balancer should plan moves of replicas now, which costs a request to all nodes for their sizes. It does after a finished integrity check or the death of a node, periodically to compare the loads, and while there is a reason to move replicas.
+    /// Whether the balancer should plan moves of replicas now. Planning is costly, because it requests the replica sizes from all nodes.
+    ///
+    /// A plan is due at once when a check of a replica for damage has finished, a node has died, or it is time to compare the nodes' loads. Otherwise it needs a reason to move replicas, such as a dead or leaving node or a full disk.
     async fn is_plan_due(&mut self, image: &Image, auto_rebalance: AutoRebalance) -> bool {
         let may_rebalance = auto_rebalance == AutoRebalance::Allowed;
         let plan_age = self.now().saturating_sub(self.planned_at);
@@ -161,6 +167,7 @@ impl Balancer {
         {
             return true;
         }
+        // Nothing has changed since a recent plan, so a new one would be the same.
         if plan_age < IDLE_REPLAN_INTERVAL && image.version() == self.planned_version {
             return false;
         }
@@ -263,7 +270,9 @@ impl Balancer {
         self.integrity_checks.forget_unused();
     }
 
-    /// Unregisters the nodes that an operator is removing, once they are no longer needed. A live node stays until each of its partitions has a verified replica on a node that is not leaving.
+    /// Unregisters the nodes that an operator is removing, once they are no longer needed.
+    ///
+    /// A live node may have the last intact copy of a partition. So it stays until, for each of its partitions, a replica on a remaining node has been read without damage.
     async fn remove_departed_nodes(&mut self, image: &Image) {
         let node = self.cluster.node.clone();
         let controller_defaults = to_controller_defaults(&node.config_at_start, node.id);
@@ -280,6 +289,7 @@ impl Balancer {
         let staying = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(is_staying));
         for broker_id in leaving {
             let mut has_verified_copies = true;
+            // Nothing can be saved from a node that is down, so it needs no checks.
             for topic in image.topics().filter(|_| image.is_alive(broker_id)) {
                 for (partition_index, _) in (0..)
                     .zip(&topic.partitions)

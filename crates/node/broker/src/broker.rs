@@ -81,6 +81,7 @@ impl Broker {
         let mut probes =
             crate::disk_probes::spawn_while_starting(&opened.env, &opened.quorum, &opened.config);
         let result = Broker::register_and_open(opened).await;
+        // After a failure, wait until the probes have stopped. After a success, dropping them is enough.
         if result.is_err() {
             probes.shutdown().await;
         }
@@ -305,8 +306,9 @@ impl Broker {
         }
     }
 
-    /// Stops the node: syncs and closes all logs, and marks the log directories as cleanly closed.
-    /// Front ends must be stopped first.
+    /// Stops the node: ends its background work, syncs and closes all logs, and marks the log directories as cleanly closed.
+    ///
+    /// The protocol listeners must be stopped first.
     pub fn stop(self: Arc<Broker>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut tasks = std::mem::take(&mut *self.tasks.lock());

@@ -41,7 +41,9 @@ pub(crate) struct StartReport {
 }
 
 impl StartSnapshot {
-    /// Records which replicas are not known to have all committed records, and the epoch of each broker, according to the metadata that a starting node has seen at `seen_at`. `is_intact` is set later, once the disks are checked.
+    /// Takes a snapshot of the metadata that a starting node has read at `seen_at`.
+    ///
+    /// It records each broker's epoch, and the replicas that may lack committed records: those in neither the ISR nor the ELR (eligible leader replicas). After a crash, the controller uses it to find replicas whose logs it can trust. The caller sets `is_intact` once the disks are checked.
     pub(crate) fn new(started_at: Duration, seen_at: Duration, image: &Image) -> StartSnapshot {
         let mut incomplete = BTreeSet::new();
         for topic in image.topics() {
@@ -62,26 +64,30 @@ impl StartSnapshot {
     }
 }
 
-/// Whether the replica of `partition` on node `second` can show that the disk of node `first` was not rolled back during a crash. It can if it had all committed records at some time since the process of `first` started, and its disk has been intact since. `reports` has what each node saw in the metadata at its own start.
+/// Whether the replica of `partition` on `witness` can show that the disk of `candidate` was not rolled back to an older state during a crash.
+///
+/// It can if two things hold. It had all committed records at some time since the process of `candidate` started. And its own disk has been intact since then.
+///
+/// `reports` has what each node saw in the metadata at its own start.
 pub(crate) fn was_complete_since_start(
     reports: &BTreeMap<NodeId, StartReport>,
     partition: PartitionKey,
-    first: NodeId,
-    second: NodeId,
+    candidate: NodeId,
+    witness: NodeId,
 ) -> bool {
-    let Some(first_report) = reports.get(&first) else { return false };
-    let uptime = first_report.now.saturating_sub(first_report.start.started_at);
+    let Some(candidate_report) = reports.get(&candidate) else { return false };
+    let candidate_uptime = candidate_report.now.saturating_sub(candidate_report.start.started_at);
 
-    // `is_intact` covers only the last restart. The disk that a node saw before an earlier restart may be gone.
-    let Some(second_report) = reports.get(&second) else { return false };
-    let intact_since_epoch = second_report.start.broker_epochs.get(&second);
+    // The check of the disks covers only the last restart. So what counts is only the process before that restart, which has this broker epoch.
+    let Some(witness_report) = reports.get(&witness) else { return false };
+    let intact_since_epoch = witness_report.start.broker_epochs.get(&witness);
 
-    second_report.start.is_intact
-        // Some node must have seen the replica complete, not before `first` started, and not before the process whose disk `second` still has.
+    witness_report.start.is_intact
+        // Some node must have seen the replica with all committed records. That must have been after `candidate` started, with a margin for delayed reports, and in that broker epoch or a later one.
         && reports.values().any(|StartReport { start, now }| {
-            now.saturating_sub(start.seen_at) <= uptime + ROLLBACK_TIME_MIN
-                && start.broker_epochs.get(&second) >= intact_since_epoch
-                && !start.incomplete.contains(&(partition, second))
+            now.saturating_sub(start.seen_at) <= candidate_uptime + ROLLBACK_TIME_MIN
+                && start.broker_epochs.get(&witness) >= intact_since_epoch
+                && !start.incomplete.contains(&(partition, witness))
         })
 }
 

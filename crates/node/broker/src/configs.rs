@@ -131,6 +131,7 @@ impl Settings {
         }
 
         let operation = Operation::AlterConfigs { alterations };
+        // `submit_error` is given to each request for which the controller has returned no result.
         let (controller_results, submit_error) = match self.node.submit(mode.wrap(operation)).await
         {
             Ok(Outcome::ConfigsAltered(controller_results)) => {
@@ -332,6 +333,7 @@ impl Settings {
         let image = self.node.image();
         let overrides = image.config(&ConfigResource::Topic(topic.to_owned())).cloned();
         let mut configs = self.node.config().describe_topic(&overrides.unwrap_or_default());
+        // Partition 0 stands for the whole topic.
         let replication_factor = image.topic(topic).map_or(0, |topic| topic.replication_factor(0));
         let min_in_sync = configs.iter_mut().find(|config| config.name == "min.insync.replicas");
         if let Some(config) = min_in_sync.filter(|config| config.source == Source::Default) {
@@ -386,7 +388,9 @@ fn should_store(resource: &ConfigResource, key: &str, value: Option<&str>) -> bo
     !matches!(resource, ConfigResource::Topic(_)) || !is_from_other_kafka_release(key, value)
 }
 
-/// Applies one incremental edit to `overrides`, so that the result can be validated as a whole. `validate` checks the new value, and returns its normal form.
+/// Applies one incremental edit to `overrides`, the settings that differ from the defaults. `validate` checks the new value, and returns its normal form.
+///
+/// For an edit of a list, the caller has put the list's current value into the edit's `default`.
 fn apply_edit(
     overrides: &mut BTreeMap<String, String>,
     key: &str,

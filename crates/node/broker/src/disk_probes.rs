@@ -46,7 +46,9 @@ pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: A
     tasks.spawn(disconnect_clients_when_hung(node.clone(), connections));
 }
 
-/// Measures the latency of a starting node's disks until the result is dropped. Such a node may lead the quorum already, and the metadata still has the roles of its previous process, so a hung disk matters. The probes create no file, because nobody has checked the directories yet.
+/// Measures the latency of a starting node's disks until the returned tasks are dropped.
+///
+/// A hung disk matters already: the node may lead the metadata quorum, and the metadata still lists it as a leader from before its restart.
 pub(crate) fn spawn_while_starting(
     env: &Env,
     quorum: &Quorum,
@@ -59,10 +61,12 @@ pub(crate) fn spawn_while_starting(
         let probe = DiskProbe {
             env: env.clone(),
             path: dir.join(log::PROBE),
+            // This mode creates no file. Nobody has checked yet that the directory belongs to this node.
             mode: OpenMode::Write,
             latency: Arc::default(),
         };
-        tasks.spawn(probe.run_periodically(quorum.clone(), || false));
+        let should_stop = || false;
+        tasks.spawn(probe.run_periodically(quorum.clone(), should_stop));
     }
     tasks
 }
@@ -77,7 +81,9 @@ struct DiskProbe {
 }
 
 impl DiskProbe {
-    /// Probes the disk at intervals and records each latency for the quorum, until `should_stop` returns true. Waits while the cluster has only this node.
+    /// Times a small write and read on the disk at intervals, until `should_stop` returns true. The metadata quorum uses these latencies to detect slow and hung nodes.
+    ///
+    /// Probing begins only once the cluster has other nodes, which could take over.
     async fn run_periodically(self, quorum: Quorum, should_stop: impl Fn() -> bool) {
         quorum.monitor_disk(self.latency.clone());
         quorum.until_in_cluster().await;

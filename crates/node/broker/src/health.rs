@@ -264,10 +264,10 @@ impl ClusterHealth {
 fn no_majority_problem(status: &QuorumStatus) -> HealthProblem {
     let mut summary =
         "This node cannot reach a majority of the cluster, and takes no records.".to_owned();
-    for PeerStatus { node, address, reachability: reach, .. } in &status.peers {
+    for PeerStatus { node, address, reachability, .. } in &status.peers {
         let peer_name =
             format!(" Node {node} at {}", address.as_deref().unwrap_or("an unknown address"));
-        summary += &match reach {
+        summary += &match reachability {
             Reachability::Answers => continue,
             Reachability::CatchesUp => {
                 format!(
@@ -326,8 +326,7 @@ struct LeaderlessPartitions {
 }
 
 impl LeaderlessPartitions {
-    /// Counts the partitions without a leader: those that wait for nodes to return, and those that have no replica with all committed
-    /// records left. Also collects the absent nodes that they wait for.
+    /// Counts the partitions without a leader, in two groups. Some wait for nodes to return, and those nodes are collected too. The others are unrecoverable: no node of the cluster is left in their ISR or ELR (eligible leader replicas).
     fn from_image(image: &Image) -> LeaderlessPartitions {
         let mut leaderless = LeaderlessPartitions::default();
         for partition in image
@@ -435,6 +434,7 @@ fn disk_problems(image: &Image, local_node: Option<NodeId>) -> impl Iterator<Ite
 fn clock_problems(status: &QuorumStatus, quorum: &Quorum) -> impl Iterator<Item = HealthProblem> {
     let is_disputed = quorum.is_time_disputed();
     status.clock_skews.iter().map(move |(node, ahead_ms)| {
+        // Rounded to the nearest second.
         let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1_000;
 let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
         if is_disputed {
@@ -453,7 +453,7 @@ let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
     })
 }
 
-/// A warning for each setting that must be equal on all nodes, and that some nodes were started with a different value of.
+/// A warning for each setting that must be equal on all nodes, but differs in the start configuration of some. It names those nodes, and the cluster's value if that is safe to show.
 fn setting_problems(image: &Image) -> impl Iterator<Item = HealthProblem> {
     image.differing_settings().into_iter().map(|(key, nodes)| {
         let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();

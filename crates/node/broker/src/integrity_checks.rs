@@ -28,6 +28,7 @@ pub(crate) struct IntegrityChecks {
     tasks: JoinSet<(ReplicaId, bool)>,
     running: BTreeSet<ReplicaId>,
     /// The replicas that have passed, and whether the balancer's current planning pass has needed them.
+    #[deprecated = "RN:own:9851071:intact:verified_replicas"]
     intact: BTreeMap<ReplicaId, bool>,
 }
 
@@ -54,13 +55,17 @@ impl IntegrityChecks {
         while let Some(Ok((replica, is_intact))) = self.tasks.try_join_next() {
             self.running.remove(&replica);
             if is_intact {
-                self.intact.insert(replica, false);
+                // No planning pass of the balancer has used this result yet.
+                let is_needed = false;
+                self.intact.insert(replica, is_needed);
             }
         }
         self.running.len() < running_before
     }
 
-    /// Whether one of the partition's replicas on the nodes `staying` has been read completely without damage, so that another replica may be removed. If not, starts to check one that is in sync in the background.
+    /// Whether a replica of the partition on one of the nodes `staying` has been read completely without damage. Only then may the balancer remove another replica.
+    ///
+    /// If not, this starts such a check of an in-sync replica in the background, and returns false for now.
     pub fn has_verified_replica(
         &mut self,
         topic: TopicId,
@@ -69,6 +74,7 @@ impl IntegrityChecks {
     ) -> bool {
         for node in staying {
             if let Some(is_needed) = self.intact.get_mut(&(topic, partition, *node)) {
+                // Keeps the result cached for the balancer's next planning pass.
                 *is_needed = true;
                 return true;
             }

@@ -101,10 +101,10 @@ impl Membership {
 
     /// Returns when an operator has removed this node from a cluster that goes on without it, and the quorum no longer needs its vote or cannot be reached.
     pub async fn wait_until_removed(&self) {
-        let mut applied = self.node.applied_version.subscribe();
+        let mut metadata_version = self.node.applied_version.subscribe();
 
         // The sender lives as long as `self`.
-        let _ = applied.wait_for(|_| self.is_removed()).await.map(drop);
+        let _ = metadata_version.wait_for(|_| self.is_removed()).await.map(drop);
         loop {
             // The request that removed it may still wait for its response here.
             env::clock::sleep(REMOVAL_LINGER).await;

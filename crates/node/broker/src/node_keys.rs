@@ -66,7 +66,7 @@ impl Accounts {
 
         let mut changes = Vec::new();
         for (&node, key_id) in keys.iter().filter(|(node, _)| !is_member(NodeId(**node))) {
-            // A restored cluster has the keys of nodes that were never its own. And a node that has joined with a copy of another's data directory has that node's key. Those keys are only forgotten, not revoked.
+            // Two kinds of keys are removed without a revocation. A cluster that was restored from a backup lists the keys of nodes that were never its members: they have no registered log directories. And a node that has joined with a copy of another's data directory still uses that node's key.
             let was_member = !image.directories(NodeId(node)).is_empty();
             let is_in_use =
                 keys.iter().any(|(other, id)| id == key_id && is_member(NodeId(*other)));

@@ -84,7 +84,11 @@ impl Accounts {
         Ok(self.guard.policy())
     }
 
-    /// Makes sure at startup that somebody can log in as a super user. Gives the first super user the password in `admin.password`, if that value is new. Without that setting, the node that founds a cluster in which nobody could log in generates a password, and returns it. Otherwise returns `None`.
+    /// Makes sure at startup that somebody can log in as a super user.
+    ///
+    /// If `admin.password` is set and new, the first super user gets that password. Otherwise, if nobody could log in, the node that founds the cluster generates a password.
+    ///
+    /// Returns the generated password, and `None` in all other cases.
     #[env::boxed]
     pub async fn ensure_admin_password(&self) -> Result<Option<Secret>, QuorumUnavailable> {
         let config = self.node.config();
@@ -108,7 +112,7 @@ impl Accounts {
         let is_stored_user = |principal: &String| {
             principal.strip_prefix("User:").is_some_and(|name| policy.users().contains_key(name))
         };
-        // The operator has deleted that user, and made another administrator.
+        // An operator has deleted the first super user and made another user an administrator, so the first must not come back.
         let is_replaced = policy.user_id(admin).is_none()
             && self
                 .guard
@@ -117,6 +121,7 @@ impl Accounts {
         let has_other_logins = config.security.super_users.iter().any(is_stored_user)
             || is_replaced
             || listeners.iter().any(|listener| !listener.plain_users.is_empty());
+        // A node that joins a cluster gets the users from there.
         if has_other_logins || !config.cluster_join.is_empty() {
             return Ok(None);
         }
@@ -128,7 +133,9 @@ impl Accounts {
         Ok(Some(password))
     }
 
-    /// Applies the setting `admin.password` at startup: makes `password` that of the user `admin`, and ends the user's existing sessions. The metadata remembers the values that each node has started with, so that a restart does not bring back a password that a command or another node has replaced since.
+    /// Applies the setting `admin.password` at startup: gives the user `admin` that password, and ends the user's existing sessions.
+    ///
+    /// The metadata remembers the values that each node has started with. So a restart does not bring back a password that a command or another node has replaced since.
     async fn apply_admin_password(
         &self,
         admin: &str,
@@ -141,6 +148,7 @@ impl Accounts {
         let is_same_as_last_start =
             password_history.is_newest_of(self.node.id.0, admin, password.expose());
         if is_current_password {
+            // The password needs no change. Only remember that this node has started with it.
             if !is_same_as_last_start {
                 let record =
                     PolicyChange::RecordAdminPassword(self.admin_password_record(admin, password));
@@ -161,6 +169,7 @@ impl Accounts {
             let mut changes =
                 PolicyChange::set_admin_password(&self.admin_password_record(admin, password));
             if image.policy().users().contains_key(admin) {
+                // Sessions that have logged in before this new random version number become invalid.
                 changes.push(PolicyChange::EndLogins(
                     admin.to_owned(),
                     self.node.env.random.next_u64(),

@@ -146,7 +146,7 @@ impl PreparedStart {
     }
 }
 
-/// Sets up tiered storage, the clock that follows the cluster's time, and security: the parts of a start that need no other node.
+/// Sets up the parts of a node's start that need no other node: tiered storage, the clock that follows the cluster's time, and security.
 async fn prepare(
     env: Env,
     config: BrokerConfig,
@@ -164,6 +164,7 @@ async fn prepare(
     let clock = Arc::new(ClusterClock::new(env.clock.clone()));
     let env = Env { clock: clock.clone(), ..env };
     let guard = SecurityGuard::open(&env, &config).await?;
+    // A node that will join a cluster must be able to authenticate to the other nodes.
     if !config.cluster_join.is_empty() {
         guard.check_inter_broker_authentication()?;
     }

@@ -137,9 +137,9 @@ impl Accounts {
 
     /// Revokes a certificate's key for a caller whose permission has been checked. `subject` is that of the certificate, or empty if it is unknown.
     ///
-    /// The revocation itself removes the delegation tokens that were requested with the key. The key's holder could also read the secret of each token that belongs to its principal, so those tokens are ended too. The subject and the key's own tokens tell the principal.
+    /// The key's holder could have read the secret of any delegation token of its principal. So all tokens of that principal are ended too. The principal is found from `subject`, and from the tokens that were requested with the key.
     ///
-    /// Those tokens end before the revocation, because a mirror of this cluster does not retry a key that is revoked. A second pass ends the tokens that were created in between.
+    /// The tokens are ended twice. The first pass runs before the revocation, because a cluster that mirrors this one would not retry it for a key that is already revoked. The second pass ends the tokens that were created in between.
     #[env::boxed]
     pub async fn revoke_key(
         &self,

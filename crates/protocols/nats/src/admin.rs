@@ -130,6 +130,7 @@ impl NatsAgent {
         } else {
             0
         };
+        // The actors are spread over the partitions (shards) of `__actors`, so each leader has to delete its part.
         for shard_index in (0..).take(shards_to_purge) {
             let purge = || async move {
                 let node = router

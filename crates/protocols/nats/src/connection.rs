@@ -39,6 +39,7 @@ pub(crate) struct ClientConnection {
     write_buffer: OutputBuffer,
     /// How many bytes the task has ever taken from the send queue.
     total_dequeued_bytes: u64,
+    #[deprecated = "RN:own:9837954:unsent_watchdog:slow_consumer_monitor"]
     unsent_watchdog: SlowConsumerMonitor,
     revocation: LogoutWatcher,
     ping_timer: Timer,
@@ -125,10 +126,10 @@ impl ClientConnection {
         let user = client.agent().caller().clone();
         drop(client);
 
-        let mut remaining = std::mem::take(&mut send_queue.state.lock().output);
+        let mut queued_output = std::mem::take(&mut send_queue.state.lock().output);
         match reason {
             CloseReason::Closed => {}
-            CloseReason::Error(text) => put_error(&mut remaining, text),
+            CloseReason::Error(text) => put_error(&mut queued_output, text),
             CloseReason::SlowConsumer => {
                 SLOW_CONSUMERS.fetch_add(1, Relaxed);
                 tracing::info!(user = user.name(), address = %user.address(), "a slow NATS subscriber was cut off");
@@ -136,12 +137,15 @@ impl ClientConnection {
             }
         }
 
+        // A connection that is closing gets only a part of the usual time for a stalled socket.
+        // No NATS frame waits for a session to be saved, so the number of the last save is 0.
         let sent = env::clock::timeout(
             STALL_TIME / 5,
             poll_fn(|context| write_buffer.poll_send(context, &mut stream, 0)),
         );
+        // Sends the rest, and closes the socket gently, so that the client can still read it.
         if let Some(Ok(())) = sent.await {
-            linger(stream, remaining).await;
+            linger(stream, queued_output).await;
         }
     }
 
@@ -171,10 +175,13 @@ impl ClientConnection {
         self.write_messages(context)
     }
 
-    /// Reads and executes the client's NATS operations, until the socket is empty or the session pauses, which means that an operation has to finish before the next may begin. After `READS_MAX` reads it wakes itself and returns, so that other tasks get to run.
+    /// Reads and executes the client's NATS operations, until the socket is empty or an operation has to finish before the next may begin (a pause).
+    ///
+    /// After `READS_MAX` reads it wakes itself and returns, so that other tasks get to run.
     fn read_operations(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         for _ in 0..READS_MAX {
             if self.session.poll_paused(context) {
+                // The broker is not reading, so the client's silence must not count against it.
                 self.reset_timeouts();
                 return Ok(());
             }
@@ -186,7 +193,9 @@ impl ClientConnection {
             }
             self.session.end_batch();
 
+            // The other step is `Yield`: the client has published so much that its subscribers should run first.
             let ReadStep::Operation { len_max } = next? else { break };
+            // The next iteration polls the new pause.
             if self.session.pause.is_some() {
                 continue;
             }
@@ -235,6 +244,7 @@ impl ClientConnection {
             self.session.write_line(b"PING\r\n");
         }
 
+        // Only a large incomplete message takes memory from the node's budget, so only that has a time limit.
         let is_arriving =
             !is_reading_paused && self.input.bytes().len() > listeners::UNCOUNTED_INPUT_BYTES;
         if has_lasted(&mut self.message_timer, is_arriving, MESSAGE_TIME, context) {
@@ -313,6 +323,7 @@ impl ClientConnection {
 
     /// Flushes the write buffer to the socket. Returns whether all of it is sent, or discarded after an error.
     fn flush_write_buffer(&mut self, context: &mut Context<'_>) -> bool {
+        // No NATS frame waits for a session to be saved, so the number of the last save is 0.
         let sent = self.write_buffer.poll_send(context, &mut self.stream, 0);
         // The connection stays open, because what the peer has sent before may still be readable. The read reports the end.
         if let Poll::Ready(Err(_)) = sent {
@@ -322,6 +333,8 @@ impl ClientConnection {
     }
 
     /// Whether the connection has to be closed as a slow consumer, because its unsent bytes hold memory that the node needs for others.
+    ///
+    /// That is so if the monitor for slow consumers says so, if the client is far behind while the memory for deliveries is full, or if its socket stalls while that memory is over its limit.
     fn holds_too_much_memory(
         &mut self,
         context: &mut Context<'_>,
@@ -334,12 +347,13 @@ impl ClientConnection {
             unreserved: queue_status.uncounted_queued_bytes + self.write_buffer.unshared_len(),
             sent_total: sent,
         });
+        // At least two messages of the largest size may wait.
         let queued_max = CROWDED_PENDING_BYTES_MAX.max(self.session.options.payload_max * 2);
         let is_far_behind = queue_status.queued_bytes > queued_max;
 
         self.unsent_watchdog.should_disconnect(context, (budget, "nats"), unsent)
             || (is_far_behind && budget.deliveries().is_full())
-            // Publishers on other nodes do not wait for this one.
+            // Publishers on other nodes are not slowed down by this node's budget, so they can overrun it.
             || (unsent.is_some() && self.stall_timer.is_some() && budget.deliveries().is_overrun())
     }
 

@@ -1,6 +1,6 @@
 //! One connection as its front end uses it: permissions, quotas, and what a subject means.
 //!
-//! No operation waits. Where the connection must not go on at once, it gets a [`ClientThrottle`].
+//! No operation waits. Where the connection must not go on at once, it gets a [`Pause`].
 
 pub(crate) mod connectionless;
 
@@ -112,7 +112,7 @@ impl Client {
 
     /// Checks and routes a published message. Depending on the service that its subject belongs to, it goes to subscribers, to a worker (`Timed`), into a topic (`Bound`) or to an actor (`Keyed`). Subscribers are woken by [`Client::end_batch`].
     ///
-    /// A request to the broker itself is returned as a [`ClientThrottle`]: a future that the connection has to await before its next operation.
+    /// A request to the broker itself is returned as a [`Pause`]: a future that the connection has to await before its next operation.
     pub fn publish(
         &mut self,
         message: Message<'_>,
@@ -307,6 +307,7 @@ impl Client {
     /// Returns a future that ends once all nodes know the connection's subscriptions, and its messages for topics are appended or have failed. `None` if that is already so.
     pub fn flush(&mut self) -> Option<Pause> {
         let must_sync_nodes = std::mem::take(&mut self.has_unflushed_subscriptions)
+            // A cluster of one node has nobody to tell.
             && self.agent.gateway().image().brokers().nth(1).is_some();
         let router = must_sync_nodes.then(|| self.router().clone());
         let append_queue = self.append_queue.clone().filter(|queue| queue.bytes() > 0);

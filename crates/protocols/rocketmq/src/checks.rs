@@ -25,7 +25,7 @@ impl TransactionChecker for GrpcServerState {
 }
 
 impl GrpcServerState {
-    /// Asks a random eligible producer on this node for the outcome of the open transaction of `half`, an uncommitted message. The producer replies with EndTransaction, at any node. Returns `None` if no check was sent.
+    /// Asks a random eligible producer on this node whether to commit `half_message`, the message of an open transaction. The producer replies with EndTransaction, at any node. Returns `None` if no check was sent.
     async fn send_check_to_producer(
         &self,
         topic: &str,

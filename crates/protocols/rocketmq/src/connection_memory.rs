@@ -61,6 +61,7 @@ impl ConnectionMemory {
             waiting_calls.drain(..).for_each(Waker::wake);
         }
 
+        // Only a large incomplete message holds memory of the budget, so only then must the client keep sending.
         let is_arriving = demand.unfinished_bytes() > UNCOUNTED_INPUT_BYTES;
         let awaited = if is_arriving { AwaitedFromPeer::Input } else { AwaitedFromPeer::Nothing };
         reservation.poll_peer_progress(context, "rocketmq", awaited, || self.socket.clone())
@@ -68,6 +69,7 @@ impl ConnectionMemory {
 }
 
 impl CallOverflow {
+    /// Creates the empty record of one gRPC call's request bytes that the node's memory budget cannot cover at once. Such bytes are charged to the call's connection.
     pub(crate) fn new(
         connection_memory: &Arc<ConnectionMemory>,
         quota_owner: QuotaOwner,
@@ -89,8 +91,9 @@ impl CallOverflow {
         self.small_call.is_some()
     }
 
-    /// Counts `partial` bytes of a message that lacks `missing` more. Returns false if the connection
-    /// has begun too many large messages.
+    /// Charges an incomplete gRPC message to the connection: `partial` bytes have arrived, and `missing` more will follow.
+    ///
+    /// Returns false if the connection's incomplete messages together exceed both the fixed limit and what the node's memory budget lets one client hold for long.
     pub(crate) fn charge_partial_message(&mut self, partial: usize, missing: usize) -> bool {
         self.set_demand(InputUsage {
             partial_bytes: partial,
@@ -119,7 +122,7 @@ impl CallOverflow {
     pub(crate) fn poll_memory(&self, context: &Context<'_>) -> Poll<()> {
         let State { reservation, demand, waiting_calls } =
             &mut *self.connection_memory.state.lock();
-        // `ConnectionMemory::poll` follows, and leaves the waker of the connection with the budget.
+        // No waker is needed here. The connection's task calls `ConnectionMemory::poll` next, which registers its own with the budget and then wakes `waiting_calls`.
         let noop_context = &mut Context::from_waker(Waker::noop());
         let readiness =
             reservation.poll_reserve(noop_context, &self.connection_memory.budget, *demand);

@@ -46,6 +46,7 @@ pub(crate) struct RequestReader {
 }
 
 impl RequestReader {
+    /// Creates the reader of a gRPC request's messages. Their bytes are charged to `grant`, the call's reservation in the node's memory budget. What that cannot cover goes to `overflow`, which charges the connection.
     pub(crate) fn new(
         body: Incoming,
         grant: RequestReservation,
@@ -131,6 +132,7 @@ impl RequestReader {
             return Err("queued.max.request.bytes is used up, or the user has its share of it");
         }
 
+        // A gRPC message begins with a compression flag, and its length in four bytes.
         let declared_len = match self.buffer.first_chunk() {
             Some(&[_, a, b, c, d]) => u32::from_be_bytes([a, b, c, d]),
             None => 0,

@@ -37,6 +37,7 @@ pub(crate) struct ConsumerRegistration {
 /// Registers this node's live gRPC consumers at their group coordinators, and keeps renewing them. They join as *guests*: admin tools list them, but they take no part in partition assignment.
 pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
     loop {
+        // The pause lets many new consumers share one scan of the sessions.
         sleep(SCAN_PAUSE).await;
         timeout(SCAN_PERIOD, server.sessions.group_registered.notified()).await;
         let now = server.now();
@@ -59,7 +60,7 @@ pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
                 host: agent.caller().address().to_string().into(),
                 profile: "".into(),
             };
-            let attendance = MemberRegistration {
+            let member_registration = MemberRegistration {
                 member,
                 queues,
                 filters,
@@ -70,7 +71,11 @@ pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
             // After a failure, the next renewal registers the consumer.
             drop(
                 agent
-                    .call_coordinator(&group, MemberListRequest::Register(attendance), SCAN_PERIOD)
+                    .call_coordinator(
+                        &group,
+                        MemberListRequest::Register(member_registration),
+                        SCAN_PERIOD,
+                    )
                     .await,
             );
         };

@@ -179,8 +179,9 @@ impl GrpcConnection {
     fn poll_close_reason(
         &self,
         context: &mut Context<'_>,
-        backlog: &mut SlowConsumerMonitor,
+        slow_consumer_monitor: &mut SlowConsumerMonitor,
     ) -> Poll<&'static str> {
+        // The authentication takes the permit away if the user is over its connection limit.
         if self.permit.lock().is_none() {
             return Poll::Ready("its user has too many");
         }
@@ -190,7 +191,11 @@ impl GrpcConnection {
         }
 
         let budget = self.server.gateway.budget();
-        if backlog.should_disconnect(context, (budget, "rocketmq"), self.send_progress.unsent()) {
+        if slow_consumer_monitor.should_disconnect(
+            context,
+            (budget, "rocketmq"),
+            self.send_progress.unsent(),
+        ) {
             return Poll::Ready("it does not read its answers");
         }
         self.revocation.lock().poll(context).map(|()| "the authentication has ended")
@@ -200,7 +205,7 @@ impl GrpcConnection {
     async fn run_health_checks(&self) -> &'static str {
         let mut idle = Duration::ZERO;
         loop {
-            // Each unsent response holds a clone of the token of the period in which it was made.
+            // Each response holds a clone of the current token until it is sent. This takes the token and leaves a new one. So a clone that is left after the sleep belongs to a response that was unread for a whole period.
             let period_token = std::mem::take(&mut *self.period_token.lock());
             sleep(HEALTH_CHECK_PERIOD).await;
 

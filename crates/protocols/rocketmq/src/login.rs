@@ -40,6 +40,7 @@ impl GrpcConnection {
             );
         };
 
+        // Several clients send their local time as if it were UTC, so only the date is checked.
         let is_recent = noon_ms(time)
             .is_some_and(|ms| ms.abs_diff(gateway.env().clock.wall_ms()) < SKEW_MS_MAX);
         Code::Unauthorized

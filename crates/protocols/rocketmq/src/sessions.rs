@@ -91,7 +91,7 @@ impl Call {
         let subscription = match session.subscriptions.entry((group.clone(), topic.clone())) {
             Entry::Occupied(subscription) => subscription.into_mut(),
             Entry::Vacant(entry) => {
-                let _item = self.reserve_session_entries(1)?;
+                let entry_reservation = self.reserve_session_entries(1)?;
                 // Report the new subscription to the coordinator at the next scan.
                 session.next_registration_at = Duration::ZERO;
                 entry.insert(Subscription {
@@ -102,7 +102,7 @@ impl Call {
                     lite_reservation: None,
                     last_registration: None,
                     marked_keyed_in: None,
-                    _reservation: _item,
+                    _reservation: entry_reservation,
                 })
             }
         };
@@ -117,6 +117,7 @@ impl Call {
             let agent = self.agent.clone();
             let group = group.clone();
             let topic = topic.clone();
+            // The background task counts as several entries, which limits how many of them a user can start.
             let reservation = self.reserve_session_entries(BATCH_MAX / 16)?;
             let server = self.server.clone();
             env::spawn(async move {
@@ -152,7 +153,9 @@ impl Call {
         Ok(())
     }
 
-    /// Removes the session of a client that shuts down, and leaves its groups. Its message leases are shortened to `INVISIBLE_MIN`: it can still acknowledge them for that moment, and then other consumers get them.
+    /// Removes the session of a client that shuts down, and leaves its groups.
+    ///
+    /// The client's leases, the locks on the messages that it has received, are shortened to `INVISIBLE_MIN`. It can still acknowledge them for that moment, and then other consumers get them.
     pub(crate) async fn end_session(&self) {
         let Some(session) = self.server.sessions.table.lock().remove(&self.session_key()) else {
             return;

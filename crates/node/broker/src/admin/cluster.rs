@@ -293,6 +293,7 @@ impl ClusterOperation for UnregisterBroker {
         ChangePlan::new(format_args!("node {}", self.0), Vec::new())
     }
 
+    /// Asks the controller to remove the broker from the cluster's metadata.
     async fn submit(
         self,
         admin: &Administration,

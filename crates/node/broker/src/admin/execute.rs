@@ -61,6 +61,7 @@ impl Administration {
             if mode == ExecutionMode::Apply && !requester.caller.is_node() {
                 let audit_result =
                     apply_result.as_ref().map_or_else(ToString::to_string, O::audit_result);
+                // The operation's name, what it changes, and how it ended.
                 let audit_fields = [O::AUDIT_NAME, &plan.subject, &audit_result];
                 self.guard.audit_change_with_values(&requester.caller, audit_fields, &plan.changes);
             }

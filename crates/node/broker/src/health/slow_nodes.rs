@@ -19,7 +19,7 @@ impl Cluster {
         self.slowness_problem(&self.node.image(), self.node.id)
     }
 
-    /// Warnings about what is slow at this node although its own latencies are good: a link to one other node, or a single read from a disk that hangs.
+    /// Warnings about slowness that does not make this whole node count as slow: a slow network link to one other node, or a single disk read that hangs.
     pub(super) fn slow_link_and_read_problems(&self) -> Vec<HealthProblem> {
         let node = self.node.id;
         let limit = relaxed_limits(self.node.config().slow_nodes.limits).round_trip;
@@ -51,7 +51,9 @@ impl Cluster {
         problems
     }
 
-    /// The health problem of `node` if its disk, process or network is slower than the limits. Also if it has recovered but is still demoted, which keeps it from leading partitions.
+    /// The health problem of `node` if its disk, process or network is slower than the limits.
+    ///
+    /// The controller demotes a slow node, which means that other nodes lead its partitions where they can. A node that has recovered but is still demoted gets a warning too.
     fn slowness_problem(&self, image: &Image, node: NodeId) -> Option<HealthProblem> {
         let latencies = self.node.quorum.latencies_of(node).unwrap_or_default();
         let limits = self.node.config().slow_nodes.limits;
@@ -67,10 +69,10 @@ impl Cluster {
         };
 
         let is_hung = symptom == Symptom::HungDisk;
-        let is_left_out = !image.is_alive(node)
+        let is_out_of_service = !image.is_alive(node)
             || (node == self.node.id && self.node.quorum.is_cut_off_by_hung_disk());
         let effect = match image.demotion(node) {
-            _ if is_left_out => "It serves no clients.",
+            _ if is_out_of_service => "It serves no clients.",
             Some(_) => "It is demoted, so it leads and is in sync only where it is needed.",
             None => "Writes to its partitions wait for it.",
         };
@@ -83,15 +85,17 @@ impl Cluster {
             summary,
             advice_for(symptom),
         );
-        // Another node's hung disk stops being critical once the cluster has left that node out.
+        // Another node's hung disk stops being critical once the cluster has fenced that node.
         Some(HealthProblem {
-            is_critical: is_hung && (!is_left_out || node == self.node.id),
+            is_critical: is_hung && (!is_out_of_service || node == self.node.id),
             ..problem
         })
     }
 }
 
-/// Raises the latency limits for a node that the controller has not demoted as slow. Without a comparison to other nodes, a machine that is merely busy must not cause a warning.
+/// Raises the latency limits above which a node gets a warning as slow, for a node that the controller has not judged slow.
+///
+/// This check does not compare the node with others, so a machine that is merely busy must stay below the limits. The limit for a hung disk (`stall`) stays.
 fn relaxed_limits(limits: Latencies) -> Latencies {
     Latencies {
         stall: limits.stall,

@@ -120,7 +120,9 @@ impl ClusterRecovery {
         ClusterRecovery { env: env.clone(), node, quorum, log_dirs, defaults: controller_defaults }
     }
 
-    /// Reads the high watermarks that this node has saved in its log directories, and tells whether its data can be trusted: it is not empty, old or a copy.
+    /// Reads the high watermarks that this node has saved in its log directories, for the recovery of a cluster that has lost its majority.
+    ///
+    /// The result is marked as trusted only if the node's data directory has records, and is neither rolled back nor a copy.
     pub(crate) async fn read_saved_watermarks(&self) -> Result<SavedWatermarks, String> {
         let disk = self.env.disk.clone();
         let dirs = self.log_dirs.clone();
@@ -215,7 +217,7 @@ impl ClusterRecovery {
                 .filter_map(|node| survivors.get(node)?.offsets.get(&(topic.id, partition_index)));
             let missing_count =
                 partition.replicas.iter().filter(|node| !is_trusted_survivor(node)).count();
-            // `complete` yields the replicas that the metadata knows to have all committed records.
+            // The replicas in the ISR and the ELR (eligible leader replicas) have all committed records.
             let has_complete_survivor =
                 partition.isr_and_elr().any(|node| is_trusted_survivor(&node));
             let min_in_sync = self.defaults.min_in_sync(image, topic, partition_index);

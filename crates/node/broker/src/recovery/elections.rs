@@ -45,7 +45,7 @@ const NODE_START_TIMEOUT: Duration = Duration::from_secs(10);
 const NODE_START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Cluster {
-    /// Registers the handlers for what a controller requests from each node, including this one, before it elects a leader by comparing logs.
+    /// Registers the handlers for what a controller requests from each node before it elects a leader by comparing logs: the node's view of the metadata at its start, and the state of its logs.
     pub(crate) fn register_handlers(self: &Arc<Cluster>) {
         let link = self.node.link();
         link.serve(self, async |cluster: Arc<Cluster>, ReportStart, _| cluster.start_report());
@@ -59,6 +59,7 @@ impl Cluster {
         self: Arc<Cluster>,
         partitions: Vec<PartitionKey>,
     ) -> Result<Vec<ReplicaState>, String> {
+        // Let this node apply the newest metadata first, so that it knows the partitions.
         self.node.wait_until_applied().await;
         let describe_log = move |(topic, partition_index): PartitionKey| {
             let replica = self
@@ -246,7 +247,9 @@ let states = tokio::select! {
             .await)
     }
 
-    /// Elects the replicas that an operator has chosen for partitions without a leader. Their logs are compared again first, and a partition whose leader epoch has changed since the choice is left out. Returns for each choice why it failed, or `None` if it succeeded.
+    /// Elects the replicas that an operator has chosen for partitions without a leader. Returns for each choice why it failed, or `None` if it succeeded.
+    ///
+    /// The logs are compared again first. A choice fails if the partition's leader epoch, which is part of `choice.of`, has changed since the operator saw it.
     pub(crate) async fn recover_partitions(
         self: &Arc<Cluster>,
         choices: &[LeaderChoice],
@@ -311,7 +314,7 @@ let states = tokio::select! {
     /// - Its topic allows unclean elections, and any replica is alive.
     pub(crate) async fn run_election_loop(self: Arc<Cluster>) {
         let controller_defaults = to_controller_defaults(&self.node.config_at_start, self.node.id);
-        // `complete` yields the replicas that the metadata knows to have all committed records. `awaits_longest` is set after a crash or a recovery of the cluster.
+        // The replicas in the ISR and the ELR (eligible leader replicas) have all committed records. `needs_log_comparison` is set after a crash or a recovery of the cluster.
         let has_candidates = |image: &Image, topic: &TopicImage, partition: &PartitionImage| {
             let is_alive = |node: NodeId| image.is_alive(node);
             let mut replicas = partition.replicas.iter().copied();

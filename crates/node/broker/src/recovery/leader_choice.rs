@@ -77,9 +77,11 @@ impl PartitionRecoveryPlan {
         })
     }
 
-    /// Chooses the replica to elect for a partition without a leader: the one with the newest records, among those that have every record that any replica knows to be committed. A later epoch alone is not enough, because it may be a deposed leader's. If no replica has all those records, it chooses one that reaches the highest committed offset.
+    /// Chooses the replica to elect for a partition without a leader. `None` if no replica qualifies.
     ///
-    /// While a complete replica (one that the metadata knows to have all committed records) is alive, only a replica that contains the whole log of a complete one qualifies. `None` if no replica qualifies.
+    /// `self.complete` lists the live replicas that the metadata knows to have all committed records. If one of them has responded, a candidate must contain the whole log of such a replica. Otherwise a candidate must reach the highest committed offset that any replica reports.
+    ///
+    /// The newest leader epoch alone does not decide, because it may be that of a deposed leader.
     #[must_use]
     pub fn choose_leader(&self) -> Option<NodeId> {
         let highest_committed = self.logs().map(|log| log.committed).max()?;
@@ -116,10 +118,10 @@ impl PartitionRecoveryPlan {
         Some(end.min(self.end_offset_for_epoch(other, epoch)?.1))
     }
 
-    /// Finds a replica that the metadata knows to have all committed records, and whose whole log is also in the log of `leader`. If there is one, electing `leader` loses nothing.
+    /// Finds a replica whose whole log is also in the log of `leader`, among those that the metadata knows to have all committed records (`self.complete`). If there is one, electing `leader` loses nothing.
     fn complete_replica_contained_in(&self, leader: NodeId) -> Option<NodeId> {
         let mut complete_logs = self.logs().filter(|log| self.complete.contains(&log.node));
-        // An empty log has no epoch to compare. Below its end, a deposed leader may have records that were never committed.
+        // An empty log has the epoch -1, so only offsets can be compared with it. Below its end offset, a deposed leader may have records that were never committed. So `leader` must be known to have committed records up to there.
         let leader_has_committed = |end: i64| {
             self.complete.contains(&leader)
                 || self.logs().any(|log| log.node == leader && log.committed >= end)
@@ -145,7 +147,11 @@ impl PartitionRecoveryPlan {
         self.replicas.iter().all(|(_, state)| *state == ReplicaState::Removed)
     }
 
-    /// Builds the election of `leader` for the controller. It is a clean one if that log contains the log of a replica with all committed records. `None` if `leader` or any other live replica has not responded. Without a `leader`, it restarts the partition as empty, provided that all its nodes were removed.
+    /// Builds the request that makes the controller elect `leader` for this partition. The election is clean if the leader's log contains that of a replica with all committed records.
+    ///
+    /// Without a `leader`, the partition restarts as empty at offset 0. That is allowed only if all its nodes were removed.
+    ///
+    /// `None` if `leader` or any other live replica has not reported its log.
     fn build_election(&self, leader: Option<NodeId>) -> Option<ForcedLeader> {
         let log_end = match leader {
             _ if self.replicas.iter().any(|(_, state)| *state == ReplicaState::Silent) => {
@@ -154,6 +160,7 @@ impl PartitionRecoveryPlan {
             Some(leader) => self.logs().find(|log| log.node == leader)?.log_end,
             None => self.is_abandoned().then_some(0)?,
         };
+        // -1 stands for no epoch.
         let last_epoch = self.logs().map(|log| log.last_epoch).max().unwrap_or(-1);
         let contained_replica =
             leader.and_then(|leader| self.complete_replica_contained_in(leader));
@@ -197,7 +204,9 @@ impl PartitionRecoveryPlan {
         Some(election)
     }
 
-    /// Builds the automatic election of the replica with the longest log. If only one replica with all committed records is back after a crash, there is none until the wait for a second has timed out. `None` if no election is possible yet.
+    /// Builds the automatic election of the replica with the longest log. `None` if no election is possible yet.
+    ///
+    /// After a crash, a single replica with all committed records is not trusted, because its disk may have been rolled back. The election waits for a second one to compare with. Once that wait has timed out, it goes ahead as an unclean election.
     pub(super) fn build_automatic_election(
         &self,
         image: &Image,

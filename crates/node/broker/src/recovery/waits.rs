@@ -37,7 +37,11 @@ struct PartitionWait {
 }
 
 impl SecondReplicaWaits {
-    /// Whether only one of the replicas that had all committed records at a crash is back. The election then has to wait, because only a second one can show that its disk was not rolled back. A replica also counts if the nodes' start reports show that it had them all. Replicas on `absent` nodes do not count as back.
+    /// Whether a partition's election has to wait after a crash, because only one replica with all committed records is back. A second one is needed to show that the disk of the first was not rolled back.
+    ///
+    /// Normally both must be in the ISR or the ELR (eligible leader replicas). But the second may have dropped out only by reporting its crash earlier. So it also counts if a start report, which is a node's view of the metadata at its start, shows that it had all committed records.
+    ///
+    /// Replicas on `absent` nodes do not count as back.
     pub(super) fn lacks_second_replica(
         &self,
         image: &Image,
@@ -58,6 +62,7 @@ impl SecondReplicaWaits {
             return true;
         }
 
+        // A node counts only if it has not restarted since its start report was requested.
         let is_back = |node: &NodeId| {
             !absent.contains(node)
                 && image.broker(*node).is_some_and(|broker| {
@@ -75,7 +80,9 @@ impl SecondReplicaWaits {
         })
     }
 
-    /// Tracks since when partitions have waited for a second replica after a crash. Starts or continues the wait of each leaderless partition that has a live replica with all committed records, and ends all other waits. Only topics for which `may_wait` returns true are considered.
+    /// Tracks since when each partition has waited after a crash for a second replica with all committed records, whose log can confirm that of the first.
+    ///
+    /// A leaderless partition waits once one such replica is alive, which is one in the ISR or the ELR (eligible leader replicas). All other waits end. Only topics for which `may_wait` returns true are considered.
     pub(super) fn update(
         &mut self,
         image: &Image,
@@ -86,7 +93,7 @@ impl SecondReplicaWaits {
         for topic in image.topics().filter(|topic| may_wait(topic)) {
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 let key = (topic.id, partition_index);
-                // `awaits_longest` says that the next election has to compare the logs. The time also runs while a second node is alive, because it may fail to open its log.
+                // The time also runs while a second node is alive, because that node may fail to open its log.
                 if partition.leader.is_none()
                     && partition.safety.needs_log_comparison
                     && partition.isr_and_elr().any(|node| image.is_alive(node))
@@ -108,23 +115,26 @@ impl SecondReplicaWaits {
         }
     }
 
-    /// Fetches from each live node which replicas had all committed records when it started. Does so only while a partition waits for a second replica, and only if the reports are not current. Requests all at once, so that their times are comparable.
+    /// Fetches each live node's start report, which says which replicas had all committed records when that node started. An election after a crash needs the reports to find a second trustworthy replica.
+    ///
+    /// While no partition waits for such a replica, the reports are cleared. They are fetched again when a broker epoch changes or a report is missing.
     pub(super) async fn refresh_start_reports(&mut self, cluster: &Cluster, image: &Image) {
         let live_brokers =
             image.brokers().filter(|broker| !broker.fenced && !self.by_partition.is_empty());
-        let epochs: BTreeMap<NodeId, i64> =
+        let broker_epochs: BTreeMap<NodeId, i64> =
             live_brokers.map(|broker| (broker.id, broker.epoch)).collect();
-        if epochs == self.report_epochs && self.start_reports.len() == epochs.len() {
+        if broker_epochs == self.report_epochs && self.start_reports.len() == broker_epochs.len() {
             return;
         }
 
-        let calls = epochs.keys().copied().map(async |node| {
+        // All at once, so that the times in the reports are comparable.
+        let calls = broker_epochs.keys().copied().map(async |node| {
             let report =
                 cluster.node.link().call(node, &ReportStart, START_REPORT_TIMEOUT).await.ok()?;
             Some((node, report))
         });
         self.start_reports = join_all(Vec::from_iter(calls)).await.into_iter().flatten().collect();
-        self.report_epochs = epochs;
+        self.report_epochs = broker_epochs;
     }
 
     pub(super) fn time_waited(&self, partition: PartitionKey, now: Duration) -> Duration {

@@ -33,15 +33,17 @@ impl MemoryUsage {
         self.by_service.usage_of(service)
     }
 
-    /// Whether a call's service and user may take more of `limit`. A service may until it holds three times what is free: alone, that is
-    /// three quarters. A user may take a part of what the service can still take.
+    /// Whether a call's service and user may take more of the memory `limit`, which all services share.
+    ///
+    /// A service may grow until it holds three times what is still free. Alone, it thus gets three quarters of `limit`. A user may take only a part of what the service can still take.
     pub(crate) fn has_capacity(&self, owners: QuotaOwners<'_>, limit: usize) -> bool {
         let service_max = limit.saturating_sub(self.total()).saturating_mul(3);
+        // Each byte that the service takes also lowers `service_max` by three, so it closes the gap by four.
         let service_remaining =
             service_max.saturating_sub(self.service_bytes(owners.service)).div_ceil(4);
         self.by_user.has_capacity_for(
             quota_user(owners.principal),
-            1,
+            1, // Is there capacity for even one more byte?
             self.total().saturating_add(service_remaining),
         )
     }

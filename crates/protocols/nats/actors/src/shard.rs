@@ -141,6 +141,8 @@ impl ActorShard {
     }
 
     /// Puts a call into its actor's mailbox, and starts it if the actor is idle. A call that exceeds a limit gets an error reply.
+    ///
+    /// `turn` has the current time, and collects the messages to send.
     pub fn enqueue_call(&mut self, call: Call, turn: &mut Turn<'_>) {
         let admission = self.admit_call(&call, turn);
         // A rejected call is counted too, because ending it subtracts it again.
@@ -152,11 +154,13 @@ impl ActorShard {
         };
         let is_new = !self.has_actor(&call.actor);
         let (id, mut actor) = self.take_actor(&call.actor);
+        // A new actor counts against the limit of the user whose call has created it.
         if is_new {
             self.actors_per_creator.add(quota_user(&call.principal), 1);
             actor.creator = Some(call.principal.clone());
         }
 
+        // A per-session actor ends with the connection of its caller.
         actor.session = (options.per == Per::Session).then_some(call.caller);
         actor.mailbox.push_back(QueuedCall { call, queued_at_ms: turn.now_ms, attempts: 0 });
         self.advance_actor(id, actor, turn);
@@ -239,7 +243,9 @@ impl ActorShard {
         self.start_waiting_reminders(worker, turn);
     }
 
-    /// Handles a call or reminder that has not reached its worker: deactivates the actor there, and queues a call again for up to `ATTEMPTS_MAX` attempts. `ticket` identifies the delivery.
+    /// Handles a call or a reminder (a stored timer) that has not reached its worker. `ticket` identifies that delivery.
+    ///
+    /// The actor is deactivated, and avoids that worker for `RETRY_MS`. A call goes back to the front of the mailbox, up to `ATTEMPTS_MAX` times. A reminder is tried again later.
     pub fn handle_undelivered(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
         let Some((id, mut actor, work)) = self.take_finished_work(worker, ticket, turn.now_ms)
         else {
@@ -259,10 +265,13 @@ impl ActorShard {
         }
 
         self.advance_actor(id, actor, turn);
+        // A reminder that has ended frees one of the worker's slots.
         self.start_waiting_reminders(worker, turn);
     }
 
-    /// Handles closed connections. Actors that were active on such a worker are deactivated, and the per-session actors of such a caller end. Reminders that have waited for such a worker look for another.
+    /// Handles the closed connections, for which `is_gone` returns true.
+    ///
+    /// If one was a worker, its actors are deactivated, and the reminders (stored timers) that were queued for it look for another worker. If one was a caller, the actors that exist only for its session end.
     pub fn handle_disconnects(&mut self, is_gone: impl Fn(Peer) -> bool, turn: &mut Turn<'_>) {
         let has_lost_worker =
             |actor: &Actor| actor.activation.is_some_and(|activation| is_gone(activation.worker));
@@ -335,7 +344,7 @@ impl ActorShard {
         self.store.expire_replies(turn.wall_ms, &mut turn.effects);
     }
 
-    /// Deletes the states, reminders and stored replies of a service's actors, by writing tombstones. Their running calls fail.
+    /// Deletes all that the actors of a service have stored, by writing tombstones: their states, their reminders (stored timers), and the replies that are kept for retries. Their running calls fail.
     pub fn purge_service(&mut self, service: &str, turn: &mut Turn<'_>) {
         for id in Vec::from_iter(self.actors.keys().filter(|id| id.service() == service).cloned()) {
             let (id, mut actor) = self.take_actor(&id);
@@ -343,6 +352,7 @@ impl ActorShard {
             self.store.write_state(&id, StoredActor::default(), &mut turn.effects);
             self.advance_actor(id, actor, turn);
         }
+        // The actors that are stored, but not in memory.
         for id in
             Vec::from_iter(self.store.states.keys().filter(|id| id.service() == service).cloned())
         {
@@ -438,7 +448,9 @@ impl ActorShard {
         self.actors.remove_entry(id).unwrap_or_else(|| (id.clone(), Actor::default()))
     }
 
-    /// Removes from the table the actor whose running call or reminder was delivered under `ticket`, and returns both. `None` if that delivery is over, or if `worker` is not the actor's worker.
+    /// Ends the delivery of a call or a reminder (a stored timer) that `ticket` identifies. Removes its actor from the table, and returns the actor with that work. The caller has to put the actor back.
+    ///
+    /// `None` if the delivery is already over, or if `worker` is not the actor's worker.
     fn take_finished_work(
         &mut self,
         worker: Peer,
@@ -450,6 +462,7 @@ impl ActorShard {
             actor.activation.is_some_and(|activation| activation.worker == worker);
         let running = actor.running.take_if(|_| is_assigned_worker)?;
         let (id, actor) = self.actors.remove_entry(&self.actor_by_ticket.remove(&ticket)?)?;
+        // Each worker may run only a limited number of reminders at once.
         self.release_window_slot(&running, now_ms);
         Some((id, actor, running.work))
     }
@@ -483,7 +496,7 @@ impl ActorShard {
         let growth = stored.size(id).saturating_sub(old_size);
         let bytes_max = turn.limits.stored_bytes;
 
-        // The reply's memory was checked when the call began. Only very many large replies at once exceed the second limit.
+        // With authentication, one service may take only a share of the memory for states. The memory for the reply was checked when the call began, so replies get a margin here. Only very many large replies at once exceed it.
         let owner = turn.limits.has_authentication.then(|| id.service());
         let is_within_limits = (growth == 0
             || self.store.state_bytes.has_capacity_for(owner, growth, bytes_max))

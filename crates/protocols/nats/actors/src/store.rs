@@ -104,7 +104,9 @@ impl Reply {
 }
 
 impl ActorStore {
-    /// Applies a record of the actors' compacted topic: a state or a stored reply. One that cannot be decoded marks the whole store as unreadable.
+    /// Applies a record of the actors' compacted topic: an actor's state, or a reply that is kept for retries of a call.
+    ///
+    /// A record that cannot be decoded marks the whole store as unreadable, because serving without it could lose a state.
     pub(crate) fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         /// Returns `None` if the value is malformed, and `Some(None)` for a tombstone.
         fn decode_value<T: DeserializeOwned>(value: Option<&[u8]>) -> Option<Option<T>> {
@@ -131,7 +133,7 @@ impl ActorStore {
         }
     }
 
-    /// Stores the reply to a call, or deletes it with `None`, and queues the record for the log.
+    /// Stores the reply that retries of a call will get, or deletes it with `None`. Adds the record for the log to `effects`.
     pub(crate) fn write_reply(
         &mut self,
         call_key: Arc<CallKey>,
@@ -165,7 +167,7 @@ impl ActorStore {
 
     /// Replaces or removes the reply that is stored for retries of a call, and updates the memory usage and the expiry times.
     fn set_reply(&mut self, call_key: Arc<CallKey>, reply: Option<Reply>) {
-        // Replies of the same second expire together, in one write.
+        // The time is rounded up to a whole second, so that many replies expire together, in one write.
         let expiry = |reply: &Reply| {
             (reply.at_ms / 1_000 + 1).saturating_mul(1_000).saturating_add(REPLY_KEPT_MS)
         };

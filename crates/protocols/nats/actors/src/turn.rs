@@ -66,7 +66,7 @@ impl Call {
         QuotaOwners { service: self.actor.service(), principal: &self.principal }
     }
 
-    /// Builds the error reply to this call. `None` if it has no reply subject, or if [`headers::failure`] says that this caller gets none.
+    /// Builds the error reply to this call. `None` if the call has no reply subject, or if its headers show that the caller should get no reply for this error (see [`headers::failure_block`]).
     #[must_use]
     pub fn error_reply(&self, code: u16, text: &str) -> Option<OwnedMessage> {
         let OwnedMessage { reply, headers, .. } = &self.message;

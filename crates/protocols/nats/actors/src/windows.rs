@@ -49,7 +49,9 @@ impl ReminderWindows {
         has_free_slot
     }
 
-    /// Records that a reminder has ended after `elapsed_ms` of its `timeout_ms`, and adapts how many the worker may run at once. A slow response halves that window, and a fast one widens it while reminders wait.
+    /// Records that a reminder (an actor's stored timer) has ended at `worker`, and adapts the window: the number of reminders that the worker may run at once.
+    ///
+    /// A response that took more than half of `timeout_ms` halves the window. A fast one widens it by one if reminders are waiting. Fast means below a quarter of the timeout, or at most 25% slower than the worker's best.
     pub(crate) fn record_completion(&mut self, worker: Peer, elapsed_ms: u64, timeout_ms: u64) {
         let Some(window) = self.0.get_mut(&worker) else { return };
         window.running = window.running.saturating_sub(1);
@@ -62,7 +64,7 @@ impl ReminderWindows {
         } else if (elapsed_ms < timeout_ms / 4 || is_near_fastest) && !window.queue.is_empty() {
             window.size = WINDOW_MAX.min(window.size + 1);
         } else if window.running == 0 && window.queue.is_empty() {
-            // The next backlog may be slower work.
+            // Forget an idle worker's window, because its next reminders may be slower work.
             self.0.remove(&worker);
         }
     }

@@ -12,6 +12,9 @@ use crate::driver::routing::Audience;
 use crate::driver::sink::DeliveryBatch;
 use crate::limits::{INSTANCES_MAX, INSTANCES_WAIT};
 
+/// A larger response of an instance is skipped.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+
 /// A running application that uses the NATS services API.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "ServiceInstance"))]
@@ -70,13 +73,16 @@ impl NatsAgent {
                 && instances.len() < INSTANCES_MAX
                 && let Ok(responses) = inbox.next().await
             {
-                let small = responses.iter().filter(|response| response.payload.len() <= 64 << 10);
+                let small = responses
+                    .iter()
+                    .filter(|response| response.payload.len() <= RESPONSE_BYTES_MAX);
                 instances.extend(
                     small.filter_map(|response| serde_json::from_slice(&response.payload).ok()),
                 );
             }
         };
 
+        // The number of instances is unknown, so the timeout is the normal end of the collection.
         timeout(INSTANCES_WAIT, collecting).await;
         instances
             .sort_unstable_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));

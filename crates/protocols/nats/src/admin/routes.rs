@@ -299,6 +299,7 @@ fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Respons
             // A worker must not serve a page under the console's origin.
             let is_media = |content_type: &&str| {
                 ["image/", "audio/", "video/"].iter().any(|kind| content_type.starts_with(kind))
+                    // These characters would let through a type that can run scripts, such as `image/svg+xml`, or a list of types.
                     && !content_type.contains(['+', ','])
             };
             headers::get(&reply_headers, "Content-Type")

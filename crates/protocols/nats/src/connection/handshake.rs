@@ -210,6 +210,7 @@ async fn set_up_transport(
     let origins = listener_info.gateway.config().http().allowed_origins;
     let options = websocket::HandshakeOptions {
         subprotocols: &[],
+        // Without authentication, any web page could connect through a visitor's browser, so its origin is checked.
         origins: auth.is_open().then_some(&origins),
         message_bytes_max: WEBSOCKET_BYTES_MAX,
         is_text: false,
@@ -228,6 +229,7 @@ async fn read_connect(
     input: &mut InputBuffer,
 ) -> io::Result<Result<Connect, &'static str>> {
     loop {
+        // A `CONNECT` has no payload, so the payload limit is 0.
         match codec::parse(input.bytes(), 0) {
             Ok(ParseOutcome::Incomplete(_)) => {
                 poll_fn(|context| input.poll_fill(context, stream)).await?;

@@ -99,6 +99,7 @@ impl MessageSink for SendQueue {
         BufferLevel::from_bytes(queued.dequeued_bytes + queued.output.len(), self.bytes_max)
     }
 
+    /// Records an event of the node for the connection's task, and wakes that task.
     fn notify(&self, notice: NodeEvent) {
         let mut queued = self.state.lock();
         match notice {

@@ -66,7 +66,7 @@ impl Session {
         self.send_queue.write(|output| output.tail().extend_from_slice(line));
     }
 
-    /// Polls the pause, and returns whether it still lasts. Once it is over, this sends the `PONG` that has waited for it.
+    /// Polls the pause, a future that has to finish before the connection's next operation. Returns whether it still lasts. Once it is over, this sends the `PONG` for a `PING` that has waited for it.
     pub(crate) fn poll_paused(&mut self, context: &mut Context<'_>) -> bool {
         self.pause.take_if(|pause| pause.as_mut().poll(context).is_ready());
         if self.pause.is_none() && std::mem::take(&mut self.owes_pong) {
@@ -80,7 +80,9 @@ impl Session {
         self.write_line(b"PONG\r\n");
     }
 
-    /// Wakes the subscribers of what the client has published. If they cannot keep up, this adds a pause, a future that the connection awaits before its next operation, after the current one.
+    /// Wakes the subscribers of what the client has just published.
+    ///
+    /// If they cannot keep up, the connection gets a pause: a future that it awaits before its next operation. If it has one already, the two run one after the other.
     pub(crate) fn end_batch(&mut self) {
         self.pause = match (self.pause.take(), self.client.end_batch()) {
             (Some(first), Some(second)) => Some(Box::pin(async {
@@ -135,6 +137,7 @@ impl Session {
 
     /// Executes one NATS operation of the client. An error closes the connection.
     fn execute(&mut self, op: NatsOp<'_>) -> Result<(), CloseReason> {
+        // A verbose client gets `+OK` for these at once. For a subscription, it gets one only on success.
         if matches!(op, NatsOp::Connect(_) | NatsOp::Publish(_) | NatsOp::Unsubscribe(..)) {
             self.send_ok();
         }

@@ -56,10 +56,14 @@ impl PendingEvent {
         EVENT_OVERHEAD_BYTES + self.message.view().size()
     }
 
-    /// Rejects an event with a `Nats-Expected-*` header, except for its own topic as the stream. These conditions are not checked, and a JetStream client would believe that they hold.
+    /// Rejects a message with one of JetStream's `Nats-Expected-*` headers, which make a publish conditional. The broker does not check such conditions, and the client would believe that they hold.
+    ///
+    /// The exception is `Nats-Expected-Stream` with the name of the topic that stores the message.
     fn check_conditions(&self) -> Result<()> {
+        const CONDITION_PREFIX: &[u8] = b"Nats-Expected-";
         let is_condition = |name: &[u8]| {
-            name.get(..14).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"Nats-Expected-"))
+            name.get(..CONDITION_PREFIX.len())
+                .is_some_and(|prefix| prefix.eq_ignore_ascii_case(CONDITION_PREFIX))
         };
         let mut conditions =
             headers::entries(&self.message.headers).filter(|(name, _)| is_condition(name));
@@ -150,6 +154,7 @@ impl AppendQueue {
         let mut state = self.state.lock();
         let mut events = Vec::<PendingEvent>::new();
         let mut bytes = 0;
+        // Charge the node's memory budget for what was queued since the last batch.
         let total_bytes = state.bytes;
         state.memory.set_bytes(total_bytes);
 
@@ -170,6 +175,7 @@ impl AppendQueue {
         let Some(first) = batch.first() else { return };
         let topic = match self.agent.gateway().topic(&first.topic) {
             Ok(topic) => topic,
+            // With an error, the partition is not used.
             Err(error) => return self.acknowledge(&Vec::from_iter(batch), 0, &Err(error)),
         };
 
@@ -273,6 +279,7 @@ impl AppendQueue {
                 Ok(offset) => (
                     Vec::new(),
                     format!(
+                        // JetStream's sequence numbers begin at 1, and offsets at 0.
                         r#"{{"stream":"{topic}","seq":{},"partition":{partition},"offset":{offset}}}"#,
                         offset + 1
                     ),
@@ -285,6 +292,7 @@ impl AppendQueue {
                         Kind::Invalid | Kind::BadTime => 400,
                         _ => 504,
                     };
+                    // 10077 is JetStream's code for a message that could not be stored.
                     let body = json!({"error": {"code": code, "err_code": 10077, "description": error.message}});
                     (headers::error_block(code, &error.message), body.to_string())
                 }

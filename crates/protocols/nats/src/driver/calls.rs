@@ -24,6 +24,7 @@ use crate::metrics::DropReason;
 pub(crate) const TICK: &str = "tick";
 
 impl ServiceRegistry for SubjectRouter {
+    /// The options of the service with this subject pattern. `None` unless it is declared as a service of actors.
     fn service_options(&self, pattern: &str) -> Option<Keyed> {
         if let Mode::Keyed(options) = self.table.read().services.get(pattern)? {
             Some(*options)
@@ -42,6 +43,7 @@ impl ServiceRegistry for SubjectRouter {
         let table = self.table.read();
         let selection = table.subject_tree.select(subject);
         let can_work =
+            // No topic stores a call, so the topic for the ACL check is empty.
             |member: &&Subscriber| self.is_eligible_member(member, subject, "", DeliveryKind::Call);
         let is_current = |member: &&Subscriber| Some(member.connection(self.node_id)) == current;
         let unchanged = current.and_then(|worker| {
@@ -103,7 +105,7 @@ impl SubjectRouter {
             Some((shard_index, node)) if node == self.node_id => {
                 self.enqueue_local_call(shard_index, call, batch);
             }
-            // The guard sends the call. If the link is overloaded, the call is rejected below.
+            // The match guard sends the call to the other node. If the link is overloaded, the call is rejected below.
             Some((shard_index, node))
                 if self.send_data(node, &Signal::ActorCall(shard_index, call.clone()), batch) => {}
             _ => self.reject_call(&call, batch),
@@ -166,7 +168,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Passes a worker's response to the local actor shard or push timer that `subject` names. A `response` of `None` means that the worker has not received the call.
+    /// Passes a worker's response to whatever on this node has called the worker: an actor shard, or the timer of a periodic service. `subject` is the reply subject of that call, and says which.
+    ///
+    /// A `response` of `None` means that the worker has not received the call.
     pub(crate) fn handle_worker_response(
         &self,
         worker: Peer,
@@ -191,7 +195,7 @@ impl SubjectRouter {
         self.update_shard(shard_index, change, batch);
     }
 
-    /// Tells the push timers and actor shards of this node that connections have closed, here or at other nodes.
+    /// Tells this node's actor shards that the connections for which `is_gone` is true have closed, here or at other nodes. Also fails the periodic calls (ticks) that those connections were running as workers, and forgets their timeouts.
     pub(crate) fn handle_disconnects(&self, is_gone: impl Fn(Peer) -> bool) {
         self.pending_ticks.lock().retain(|_, (worker, _)| !is_gone(*worker));
         self.worker_timeouts.forget(&is_gone);
@@ -262,7 +266,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Delivers an actor call or a timer tick to a queue subscription of a local connection. Returns whether it has one for the subject. A filter that begins with a wildcard does not count.
+    /// Delivers a service's call to a worker: a local connection that subscribes to the subject in a queue group. Returns whether it has such a subscription.
+    ///
+    /// A filter that begins with a wildcard does not make a connection a worker.
     pub(crate) fn deliver_to_local_worker(
         &self,
         connection_id: u64,

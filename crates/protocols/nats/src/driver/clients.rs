@@ -101,10 +101,11 @@ impl ClientState {
 }
 
 impl ReplyGrants {
-    /// Starts a new generation if `newer` is full or old enough. That forgets the grants in `older`.
+    /// Expires old permissions to publish to reply subjects. They are kept in two generations: once `newer` is full or old enough, it replaces `older`.
     fn rotate_if_due(&mut self) {
         if self.newer.len() >= GRANTS_MAX || self.rotates_at.has_passed() {
             let newer = std::mem::take(&mut self.newer);
+            // This runs only on use. After a long idle time, `newer` has expired as well.
             let has_expired = self.expires_at.has_passed();
             self.older = if has_expired { HashSet::new() } else { newer };
             self.rotates_at = Deadline::after(GRANT_TIME);

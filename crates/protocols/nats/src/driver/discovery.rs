@@ -50,7 +50,7 @@ impl SubjectRouter {
             sink.notify(NodeEvent::ClusterChanged);
         }
 
-        // Without another node they have nowhere to go, and an unavailable node is of no use to them. Then the period is cut short.
+        // Without another node the clients have nowhere to go, and an unavailable node is of no use to them. Then the period shrinks to a twentieth.
         let is_graceful =
             !self.advertised_addresses().0.is_empty() && health == NodeHealth::Serving;
         let step =

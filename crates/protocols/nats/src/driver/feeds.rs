@@ -33,7 +33,9 @@ const FETCH_WAIT: Duration = Duration::from_secs(3);
 const BUFFER_POLL_PERIOD: Duration = Duration::from_millis(5);
 
 impl SubjectRouter {
-    /// Counts a local subscription filter that is added or removed, for each overlapping service that stores its subjects in a topic. The first one starts this node's readers (feeds) of that topic, and the last one stops them.
+    /// Updates the count of local subscription filters for each service that overlaps `filter` and stores its messages in a topic.
+    ///
+    /// While that count is above zero, this node tails the topic for its subscribers, with one task (feed) for each partition. So this starts or stops those tasks when the count leaves or reaches zero.
     pub(crate) fn update_feed_demand(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -87,6 +89,7 @@ impl SubjectRouter {
                     (&feed.state.pattern, &feed.state.topic) != (pattern, topic_name)
                 }) {
                     let progress = FeedProgress {
+                        // A topic that was already followed has got a new partition, which is read from offset 0. `None` makes the feed look up the log's end.
                         position: table.followed_topics.contains(&pattern_and_topic).then_some(0),
                         epoch: self.internal_client.leader_epoch(id),
                         ..FeedProgress::default()
@@ -146,18 +149,19 @@ impl SubjectRouter {
         }
     }
 
-    /// Fetches once from the partition that a feed tails, and delivers the records to the local NATS subscribers. A new feed only looks up the log's end.
+    /// Fetches once from the partition that a feed (this node's shared reader of it) tails, and delivers the records to the local NATS subscribers. A new feed only looks up the log's end.
     ///
-    /// If the log was truncated, it rewinds the feed and its lagging subscribers instead.
+    /// If the log was truncated, it moves the feed back to the new end. It does the same for the lagging subscribers, which read the log by themselves.
     async fn fetch_and_deliver(self: &Arc<SubjectRouter>, feed: &Arc<PartitionFeed>) -> Result<()> {
         let (fetch_offset, last_epoch) = {
             let progress = feed.progress.lock();
             (progress.position, progress.epoch)
         };
         let Some(fetch_offset) = fetch_offset else {
-            let end = self.internal_client().resolve_offset(feed.partition, Position::End).await?;
+            let log_end =
+                self.internal_client().resolve_offset(feed.partition, Position::End).await?;
             let mut progress = feed.progress.lock();
-            progress.position = Some(end);
+            progress.position = Some(log_end);
             progress.epoch = self.internal_client.leader_epoch(feed.partition);
             return Ok(());
         };
@@ -171,12 +175,12 @@ impl SubjectRouter {
             // The response may have been lost with a link, so fetch again.
             None => return Ok(()),
             Some(ReadOutcome::Records(fetched, epoch)) => (fetched, epoch),
-            Some(ReadOutcome::Truncated(EpochBoundary { end_offset: end, epoch })) => {
+            Some(ReadOutcome::Truncated(EpochBoundary { end_offset: log_end, epoch })) => {
                 let mut progress = feed.progress.lock();
-                progress.position = Some(fetch_offset.min(end));
+                progress.position = Some(fetch_offset.min(log_end));
                 progress.epoch = epoch;
                 progress.lagging.values_mut().for_each(|rewind_to| {
-                    *rewind_to = Some(rewind_to.map_or(end, |offset| offset.min(end)));
+                    *rewind_to = Some(rewind_to.map_or(log_end, |offset| offset.min(log_end)));
                 });
                 return Ok(());
             }
@@ -306,16 +310,15 @@ impl SubjectRouter {
                 .is_some_and(|current| Arc::ptr_eq(&current.state, &feed));
 
             // Rejoining under the feed's lock ensures that no record is missed or delivered twice.
-            let (end, epoch) = {
+            let (feed_position, epoch) = {
                 let mut progress = feed.progress.lock();
                 let truncated_at =
                     progress.lagging.get_mut(&subscription.id).and_then(Option::take);
                 cursor = truncated_at.map_or(cursor, |offset| offset.min(cursor));
-                match progress
-                    .position
-                    .filter(|end| cursor < *end && is_feed_running && !subscription.is_exhausted())
-                {
-                    Some(end) => (end, progress.epoch),
+                match progress.position.filter(|feed_position| {
+                    cursor < *feed_position && is_feed_running && !subscription.is_exhausted()
+                }) {
+                    Some(feed_position) => (feed_position, progress.epoch),
                     None => {
                         progress.lagging.remove(&subscription.id);
                         return;
@@ -345,11 +348,13 @@ impl SubjectRouter {
                         DropReason::DeletedByRetention.record();
                     }
 
-                    let missed = read.messages.iter().take_while(|stored| stored.offset < end);
+                    let missed =
+                        read.messages.iter().take_while(|stored| stored.offset < feed_position);
                     cursor = self
                         .deliver_missed(&feed, &subscription, missed)
-                        .unwrap_or(read.offset.min(end));
+                        .unwrap_or(read.offset.min(feed_position));
                 }
+                // A failure, a truncation or no progress: try again. The feed handles a truncation, and moves the cursor back.
                 _ => sleep(RETRY_BACKOFF).await,
             }
             tokio::task::yield_now().await;

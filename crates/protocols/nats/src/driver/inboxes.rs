@@ -67,11 +67,10 @@ impl InboxOwners {
         }
     }
 
-    /// Keeps a reply inbox reserved for its user after its last subscription is gone, so that no other user can take it over. Does not if the user has too many reserved.
-    ///
-    /// The inboxes of single requests are many, so they leave half of the limit to those with a wildcard.
+    /// Keeps a reply inbox reserved for its user after its last subscription is gone, so that no other user can take it over. Does nothing more if the user has too many reserved, or the name is too long to keep.
     fn release(&mut self, inbox: &str, last_interest: &Interest) {
         let Some((inbox, (principal, _))) = self.subscribed.remove_entry(inbox) else { return };
+        // A filter without a wildcard is the inbox of a single request. There are many of those, so they get only half of the limit, and leave the rest to a client's long-lived wildcard inbox.
         let reserved_max = if subjects::is_valid_subject(&last_interest.filter) {
             RESERVED_PER_USER_MAX / 2
         } else {

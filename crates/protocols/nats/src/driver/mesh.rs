@@ -146,6 +146,7 @@ impl SubjectRouter {
         self.track_local_interest(table, &interest, InterestChange::Removed);
     }
 
+    /// Updates what depends on this node's subscriptions after one is added or removed: which user owns a reply inbox, if authentication is on, and which topics the node has to tail for its subscribers.
     fn track_local_interest(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -196,6 +197,7 @@ impl SubjectRouter {
         join_all(nodes.into_iter().map(flush_to)).await;
     }
 
+    #[deprecated = "RN:own:9124623:ask_if_in_sync:request_sync_status"]
     async fn ask_if_in_sync(&self, node: i32) -> Option<NodeResponse> {
         let (_pending, response) = {
             let table = self.table.read();
@@ -264,9 +266,9 @@ impl SubjectRouter {
     /// Tells all other nodes the version of this node's subscriptions, so that they notice lost changes. Asks each responsive node whose subscriptions are unknown to resend them.
     pub(crate) fn send_heartbeats(&self) {
         let table = self.table.read();
-        for (node, other) in &table.remote_nodes {
+        for (node, remote_node) in &table.remote_nodes {
             self.send_control(*node, &Signal::Heartbeat(table.version));
-            if other.version.is_none() && !other.is_unresponsive {
+            if remote_node.version.is_none() && !remote_node.is_unresponsive {
                 self.send_control(*node, &Signal::RequestSnapshot);
             }
         }
@@ -274,14 +276,15 @@ impl SubjectRouter {
 
     /// Brings the routing table's other nodes in line with the cluster metadata. Drops the subscriptions of nodes that were fenced or restarted, and returns their ids. Asks new nodes for theirs.
     pub(crate) fn reconcile_nodes(&self, table: &mut RoutingTable, image: &Image) -> Vec<i32> {
-        let is_lost = |(node, other): &(&i32, &RemoteNode)| {
+        let is_lost = |(node, remote_node): &(&i32, &RemoteNode)| {
             image
                 .broker(NodeId(**node))
-                .is_none_or(|broker| broker.fenced || broker.incarnation != other.incarnation)
+                .is_none_or(|broker| broker.fenced || broker.incarnation != remote_node.incarnation)
         };
-        let lost = Vec::from_iter(table.remote_nodes.iter().filter(is_lost).map(|(node, _)| *node));
+        let lost_nodes =
+            Vec::from_iter(table.remote_nodes.iter().filter(is_lost).map(|(node, _)| *node));
 
-        for node in &lost {
+        for node in &lost_nodes {
             self.remove_node_interests(table, *node);
             // Clients need a new `INFO` without that node's address.
             if table.remote_nodes.remove(node).is_some_and(|node| node.address.is_some()) {
@@ -298,7 +301,7 @@ impl SubjectRouter {
                 RemoteNode { incarnation: node.incarnation, ..RemoteNode::default() }
             });
         }
-        lost
+        lost_nodes
     }
 
     /// Sends a node a snapshot of this node's subscriptions, with their version and this node's address for clients.
@@ -313,7 +316,7 @@ impl SubjectRouter {
         );
     }
 
-    /// Replaces the interests (subscriptions) and the client address of another node by the snapshot that it has sent.
+    /// Replaces the interests (subscriptions) of another node, and its address for clients, by the snapshot that it has sent. Local clients are told of a new address. If `version` is the one that is known already, the interests stay.
     fn apply_snapshot(
         &self,
         node: i32,
@@ -322,12 +325,12 @@ impl SubjectRouter {
         address: Option<String>,
     ) {
         let mut table = self.table.write();
-        let Some(other) = table.remote_nodes.get_mut(&node) else { return };
-        let previous_version = other.version.replace(version);
+        let Some(remote_node) = table.remote_nodes.get_mut(&node) else { return };
+        let previous_version = remote_node.version.replace(version);
         let is_unchanged = previous_version == Some(version);
-        other.is_unresponsive = false;
-        if other.address != address {
-            other.address = address;
+        remote_node.is_unresponsive = false;
+        if remote_node.address != address {
+            remote_node.address = address;
             table.clients.values().for_each(|client| client.sink.notify(NodeEvent::ClusterChanged));
         }
         if !is_unchanged {
@@ -338,7 +341,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Calls `apply` if `version` is exactly `increment` after the last known version of a node's subscriptions: 1 for a change, 0 for a heartbeat. Otherwise a change was lost, and this asks for a snapshot.
+    /// Applies a message from `node` about its subscriptions, by calling `apply`, if no earlier one was lost. If one was, this requests a full snapshot from that node instead.
+    ///
+    /// None was lost if `version` is the last known version plus `increment`, which is 1 for a change and 0 for a heartbeat.
     fn apply_if_in_sequence(
         &self,
         node: i32,
@@ -347,17 +352,18 @@ impl SubjectRouter {
         apply: impl FnOnce(&mut RoutingTable),
     ) {
         let mut table = self.table.write();
-        let Some(other) = table.remote_nodes.get_mut(&node) else { return };
-        let last_version = other.version;
-        let was_unresponsive = std::mem::take(&mut other.is_unresponsive);
+        let Some(remote_node) = table.remote_nodes.get_mut(&node) else { return };
+        let last_version = remote_node.version;
+        let was_unresponsive = std::mem::take(&mut remote_node.is_unresponsive);
         let is_in_sequence = last_version.is_some_and(|previous| previous + increment == version);
-        other.version = is_in_sequence.then_some(version);
-        match other.version {
+        remote_node.version = is_in_sequence.then_some(version);
+        match remote_node.version {
             Some(_) => apply(&mut table),
+            // An unresponsive node may have missed the earlier request.
             None if last_version.is_some() || was_unresponsive => {
                 self.send_control(node, &Signal::RequestSnapshot);
             }
-            // A snapshot has been requested already.
+            // The version was unknown before, so a snapshot has been requested already.
             None => {}
         }
     }
@@ -389,7 +395,7 @@ impl SubjectRouter {
             .and_modify(|remote_node| drop(remote_node.interests.insert(id, interest)));
     }
 
-    /// Removes an interest of another node, if it is known.
+    /// Removes an interest (a subscription) of another node, so that its messages are no longer routed there. Does nothing if it is unknown.
     fn remove_remote_interest(&self, table: &mut RoutingTable, node: i32, id: u64) {
         if let Some(interest) = table
             .remote_nodes

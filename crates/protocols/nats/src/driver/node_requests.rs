@@ -74,6 +74,7 @@ impl SubjectRouter {
         let _ =
             self.node().applied_version.subscribe().wait_for(|applied| *applied >= version).await;
         self.apply_metadata();
+        // The filter `>` matches all subjects.
         self.wait_for_feed_positions(">").await;
         // An empty change succeeds exactly if the shard is ready.
         while self.actors().leader_partitions().into_iter().any(|shard_index| {

@@ -64,6 +64,7 @@ impl SubjectRouter {
     pub(crate) fn new(internal_client: Arc<InternalClient>, budget: Budget) -> SubjectRouter {
         let node = internal_client.node();
         let node_id = node.id.0;
+        // The shift leaves the counters room to grow without overflowing.
         let first_id = node.env.random.next_u64() >> 16;
         let table = RwLock::new(RoutingTable { version: first_id, ..RoutingTable::default() });
         SubjectRouter {
@@ -182,7 +183,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Brings the router in line with the newest cluster metadata: the other nodes, the declared services, their push timers and the readers of their topics. It does nothing if that version is applied already.
+    /// Brings the router in line with the newest cluster metadata: the other nodes, the declared services, the timers of periodic services, and the readers of the topics that store messages. It does nothing if that version is applied already.
     pub(crate) fn apply_metadata(self: &Arc<SubjectRouter>) {
         let image = self.node().image();
         let is_current = |table: &RoutingTable| {
@@ -193,10 +194,12 @@ impl SubjectRouter {
         }
 
         let mut table = self.table.write();
+        // Another thread may have applied it between the two locks.
         if is_current(&table) {
             return;
         }
 
+        // Starts the router's background task, which sleeps until NATS is first used.
         self.first_use.notify_one();
         table.metadata_version = Some(image.version());
         let lost_nodes = self.reconcile_nodes(&mut table, &image);

@@ -166,6 +166,7 @@ impl SubjectRouter {
         let mut is_received = false;
         for subscription in selection.ungrouped().filter_map(Subscriber::as_local) {
             if Some(subscription.client.id) != excluded
+                // The message is not stored in a topic, so the topic for the ACL check is empty.
                 && self.may_read(&subscription.client.identity, delivery.message.subject, "")
             {
                 is_received |= self.deliver(subscription, delivery, batch).is_some();
@@ -279,6 +280,8 @@ impl SubjectRouter {
     }
 
     /// Delivers a message to one eligible local member of a queue group, and returns true. Without one, adds a node with such a member to the forwarding `targets`, and returns false.
+    ///
+    /// A member is eligible if the ACLs allow it, and it is not the connection that `eligibility` excludes.
     fn deliver_to_group<'a>(
         &self,
         selection: &MatchedSubscriptions<'_, Subscriber>,
@@ -289,6 +292,7 @@ impl SubjectRouter {
         batch: &mut DeliveryBatch,
     ) -> bool {
         let Eligibility { excluded, kind } = eligibility;
+        // A random start spreads the messages over the members.
         let start_index = self.random_start_index();
         let is_eligible = |member: &&Subscriber| {
             self.is_eligible_member(member, delivery.message.subject, "", kind)
@@ -318,6 +322,8 @@ impl SubjectRouter {
     }
 
     /// Forwards a message to the other nodes that have subscribers for it. Returns whether it was sent to any.
+    ///
+    /// `leg` says whether the message has been forwarded before. If so, the receiver does not forward it again.
     fn forward(
         &self,
         message: Message<'_>,
@@ -349,7 +355,7 @@ fn target_for_node<'h, 'a>(
     targets: &'h mut ForwardTargets<'a>,
     node: i32,
 ) -> &'h mut ForwardTarget<'a> {
-    let index = targets.iter().position(|hop| hop.node == node).unwrap_or_else(|| {
+    let index = targets.iter().position(|target| target.node == node).unwrap_or_else(|| {
         targets.push(ForwardTarget { node, includes_ungrouped: false, groups: Vec::new() });
         targets.len() - 1
     });

@@ -54,6 +54,8 @@ pub(crate) struct HostedActors {
 
 impl ActorShards {
     /// Sets up the coordinator that loads a shard of actors for each partition of `__actors` that this node leads.
+    ///
+    /// One channel carries the shards' due work. The other carries the final messages of shards that shut down, such as error replies to their callers.
     pub(crate) fn new(node: Arc<Node>) -> ActorShards {
         let (tasks, jobs) = mpsc::unbounded_channel();
         let (last_effects, last_effects_receiver) = mpsc::unbounded_channel();
@@ -118,25 +120,22 @@ impl ActorShards {
                 .next_tick_delay_ms(now_ms, wall_ms)
                 .map(|ms| now_ms.saturating_add(ms.max(0)));
             hosted.next_tick_at = due_ms.map(|ms| Duration::from_millis(ms.unsigned_abs()));
-            let Effects {
-                records,
-                immediate: mut now,
-                after_commit: mut committed,
-                limit_violations: limits_met,
-            } = turn.effects;
+            let Effects { records, mut immediate, mut after_commit, limit_violations } =
+                turn.effects;
             if !is_leadership_confirmed {
                 // Another node may run these actors by now. So a reply waits, like a durable one, until that is ruled out.
-                committed.extend(now.extract_if(.., |effect| matches!(effect, Effect::Reply(_))));
+                after_commit
+                    .extend(immediate.extract_if(.., |effect| matches!(effect, Effect::Reply(_))));
             }
-            for limit in &limits_met {
+            for limit in &limit_violations {
                 broker::refusals::record_limit_hit("nats", limit);
             }
-            immediate_effects = Some(now);
+            immediate_effects = Some(immediate);
             let records =
                 records.into_iter().map(|(key, value)| CoordinatorRecord { key, value }).collect();
             Step {
                 records,
-                ..barrier_step((!committed.is_empty()).then_some(ShardJob::Send(committed)))
+                ..barrier_step((!after_commit.is_empty()).then_some(ShardJob::Send(after_commit)))
             }
         });
         immediate_effects
@@ -186,9 +185,9 @@ impl ActorShards {
         }
     }
 
-    /// Waits until an actor shard's records below `commit_offset` are committed, and returns its partition with the effects (messages) to send.
+    /// Waits until an actor shard's records below `commit_offset` are committed. Returns its partition, and those of the `effects` (outgoing messages) that may then be sent.
     ///
-    /// If this node has lost the shard, that is only the replies, or nothing if the commit was not confirmed.
+    /// If this node loses the shard before the commit, none may. If it loses it just after, only the replies may, because another node now calls the workers.
     async fn after_commit(
         &self,
         shard_index: i32,
@@ -197,8 +196,7 @@ impl ActorShards {
         mut effects: Vec<Effect>,
     ) -> (i32, Vec<Effect>) {
         while let Some(shard) = self.shard_in_epoch(shard_index, epoch) {
-            // A call that changes nothing writes no record, so only `confirm` notices that another node has taken over.
-            // The records stay in the log while too few replicas have them.
+            // A call that changes nothing writes no record, so only `confirm_leadership` notices that another node has taken over. A failed wait is retried, because the records stay in the log and may still be committed.
             if self.coordinator.confirm_leadership(&shard).await
                 && wait_for_acks(shard.partition(), commit_offset, epoch).await.is_ok()
                 && !self.node.is_cut_off_from_quorum()
@@ -240,7 +238,7 @@ impl ActorShards {
     }
 }
 
-/// A step of the coordinator that writes nothing, and queues `job`. Its barrier makes it wait for the earlier records.
+/// Builds a step for the coordinator that writes nothing, and runs `job` after the shard's earlier appends.
 fn barrier_step(job: Option<ShardJob>) -> Step<HostedActors> {
     Step {
         records: Vec::new(),
@@ -271,6 +269,7 @@ impl Machine for HostedActors {
         self.next_tick_at = Some(now);
     }
 
+    /// Handles the only request that a shard has: whether all its records are committed. The coordinator holds the reply back until they are.
     fn handle_request(
         &mut self,
         _: Duration,

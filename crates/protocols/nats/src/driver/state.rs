@@ -36,6 +36,7 @@ pub(crate) fn serve_state_requests(internal_client: &std::sync::Arc<InternalClie
         |internal_client, ActorStateRequest(id)| async move {
             let mut actor = ActorState::default();
             internal_client.drivers.for_each_machine(|HostedActors { shard, .. }| {
+                // At most one of the shards has this actor.
                 actor.state = actor.state.take().or(shard.state_of(&id).map(<[u8]>::to_vec));
                 actor.reminders.extend(
                     shard.reminders_of(&id).map(|(name, due_ms)| (name.to_owned(), due_ms)),

@@ -142,7 +142,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Removes a subscription, unless it is gone already. If it was the last one behind an interest, which is what other nodes know of it, this withdraws that and stops its push timer.
+    /// Removes a subscription, unless it is gone already.
+    ///
+    /// Other nodes know it as an interest, which several subscriptions can share. If it was the last of them, this withdraws the interest from the other nodes, and stops the timer that a periodic service runs for the subject.
     fn remove_subscription(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -157,6 +159,7 @@ impl SubjectRouter {
             subscriptions.remove(sid);
         }
 
+        // Tasks that still hold the subscription then deliver nothing more to it.
         subscription.max_messages.store(0, Relaxed);
         table.subject_tree.remove(filter, queue.as_deref(), Peer { node: self.node_id, id: *id });
         // Outside of queue groups, the subscriptions with the same filter share one interest, which counts them.
@@ -166,6 +169,7 @@ impl SubjectRouter {
             None => self.withdraw_interest(table, *id),
             Some((_, count @ 2..)) => {
                 *count -= 1;
+                // The remaining subscribers may lack the permission that keeps the timer running.
                 if table.timers.contains_key(filter) {
                     self.reauthorize_timer(table, filter);
                 }

@@ -104,7 +104,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Stops the push timer of a subject if no local subscriber may read it any more, and withdraws this node's interest, so that another node takes over the ticks. Starts both again once a subscriber may.
+    /// Checks again whether this node should run the timer of the subject `filter`. Such a timer belongs to a periodic service: it calls a worker, and sends the result to the subscribers.
+    ///
+    /// If no local subscriber may read the subject any more, the timer stops. The node also withdraws its interest (its subscription as other nodes see it), so that one of them takes over. Both start again once a subscriber may read.
     pub(crate) fn reauthorize_timer(
         self: &Arc<SubjectRouter>,
         table: &mut RoutingTable,
@@ -148,7 +150,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Restarts the push timers whose service declaration has changed, and starts those of new timed services.
+    /// Brings the timers of periodic services in line with the service declarations. Each subject with local subscribers has one, which calls a worker and sends them the result.
+    ///
+    /// Restarts a timer whose declaration has changed, and starts those of new services.
     pub(crate) fn reconcile_timers(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
         for interest in Vec::from_iter(
             table.local_interests.values().filter(|interest| interest.queue.is_none()).cloned(),
@@ -164,7 +168,7 @@ impl SubjectRouter {
         self.reauthorize_timers(table);
     }
 
-    /// Delivers the last result of a timed service to a new subscription, so that it need not wait for the next tick.
+    /// Delivers the last result of a timed service, which calls a worker periodically, to a new subscription. So that need not wait for the next period.
     pub(crate) fn deliver_last_value(
         &self,
         table: &RoutingTable,
@@ -176,7 +180,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Sends the last result of a timed service to another node that has got its first subscription for that subject.
+    /// Sends the last result of a timed service, which calls a worker periodically, to another node. `interest` is that node's first subscription for the subject, which so need not wait for the next period. Members of a queue group are the workers, and get no results.
     pub(crate) fn send_last_value(
         &self,
         table: &RoutingTable,
@@ -191,14 +195,14 @@ impl SubjectRouter {
         }
     }
 
-    /// Stores the result of a timed service's tick as its timer's last value, and delivers it to the local subscribers.
+    /// Delivers the result of a timed service's periodic call to the local subscribers outside of queue groups. Keeps it for later subscribers too, unless it is too large.
     pub(crate) fn deliver_tick_result(
         &self,
         table: &RoutingTable,
         message: Message<'_>,
         batch: &mut DeliveryBatch,
     ) {
-        // The lock is held during the delivery.
+        // The lock is held during the delivery, so that an older value from another node cannot be delivered after this one.
         let mut last_value =
             table.timers.get(message.subject).map(|timer| timer.state.last_value.lock());
         if let Some(last_value) = &mut last_value {
@@ -210,7 +214,7 @@ impl SubjectRouter {
         self.deliver_to_ungrouped(&selection, &Delivery::new(message, &self.budget), None, batch);
     }
 
-    /// Adopts another node's last result of a timed service, if the local timer has none yet, and delivers it to the subscribers of exactly that subject.
+    /// Takes over the last result of a timed service (one that calls a worker periodically) from another node, and delivers it to the local subscribers of exactly that subject. Does nothing if this node has a result already, which may be newer.
     pub(crate) fn adopt_last_value(
         &self,
         table: &RoutingTable,
@@ -228,7 +232,7 @@ impl SubjectRouter {
         self.deliver_to_ungrouped(&selection, &Delivery::new(message, &self.budget), None, batch);
     }
 
-    /// Passes a worker's response to the timer tick that waits for it. A response from another connection is ignored.
+    /// Passes a worker's response to the periodic call (tick) with this `id`, which waits for it. `None` means that the worker has not received the call. A response from another connection is ignored.
     pub(crate) fn complete_tick(&self, worker: Peer, id: &str, response: Option<Message<'_>>) {
         let mut ticks = self.pending_ticks.lock();
         let id = id
@@ -257,6 +261,7 @@ impl SubjectRouter {
                 let result = self.call_worker(&timer).await;
                 let has_failed = headers::get(&result.headers, headers::ERROR_CODE).is_some();
                 self.record_calls(&timer.pattern, 1, has_failed.into());
+                // `mutes_empty` is the service's option not to send empty results.
                 if has_failed || !mutes_empty || !result.payload.is_empty() {
                     self.broadcast_tick_result(Message {
                         subject: &timer.subject,

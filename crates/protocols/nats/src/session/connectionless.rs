@@ -286,6 +286,7 @@ impl NatsAgent {
             buffered: Mutex::default(),
             reservation: Mutex::new(self.new_delivery_reservation(filter)),
         });
+        // The connection has only this subscription, so its id (`sid`) can be empty.
         let mut client = self.connect(buffer.clone(), Echo::On).await?;
         let pause = client
             .subscribe(b"", filter, None)
@@ -295,6 +296,7 @@ impl NatsAgent {
         Ok(BufferedSubscription { client, buffer, revocation: self.watch_logout(), throttle: None })
     }
 
+    /// Converts the rejection of a publish or a subscription into an error for HTTP and the command line. `action` names the permission that it needed.
     fn to_gateway_error(&self, error: OperationError, action: &str, subject: &str) -> Error {
         match error {
             OperationError::Invalid => Kind::Invalid.error(

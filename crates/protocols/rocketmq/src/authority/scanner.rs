@@ -53,7 +53,9 @@ impl Scanner {
 }
 
 impl ScanState {
-    /// Advances by one byte of an HPACK header block, and overwrites that byte if it belongs to the value of `:authority`.
+    /// Advances the search for the `:authority` header by one byte of an HPACK (HTTP/2 header compression) block. The states match the header's name, read the length of its value, and then overwrite each byte of that value with `x`.
+    ///
+    /// Some gRPC clients send an authority that the HTTP library would reject.
     fn advance(self, byte: &mut u8) -> ScanState {
         let low_bits = usize::from(*byte & 0x7f);
         let has_high_bit = *byte > 0x7f;

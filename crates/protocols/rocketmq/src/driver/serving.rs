@@ -102,6 +102,7 @@ impl Driver {
     /// The log start offset, the last stable offset and the size of a partition that this node leads.
     async fn partition_bounds(&self, topic_partition: TopicAndPartition) -> Result<NodeReply> {
         let partition = self.internal_client.leader_partition(&topic_partition)?;
+        // A new leader may not know yet how far its log is committed, and would report too low an end.
         Kind::Unavailable
             .ensure(partition.is_high_watermark_current(), "the new leader is not ready")?;
         let end = self

@@ -71,7 +71,7 @@ impl Trace {
         (Trace { node, queue }, receiver)
     }
 
-    /// Queues a message trace event if tracing is on. Drops it if the queue is full, so that no request waits for tracing.
+    /// Queues an event for RocketMQ's message trace, if tracing is on. Drops it if the queue is full, so that no request waits for tracing.
     pub(crate) fn record(&self, event: &TraceEvent<'_>) {
         // Events about the trace topic itself are left out, and so are those with an oversized id.
         if self.node.config().rocketmq.traces

@@ -65,7 +65,9 @@ pub(crate) async fn run_transaction_checks(checks: Arc<TransactionChecks>) {
 }
 
 impl TransactionChecks {
-    /// Asks producers for the outcome of all due transactions of a partition, and increments the stored check counts. After a failure, the transactions are due again one interval later.
+    /// Asks producers for the outcome of each open RocketMQ transaction in a partition whose next check is due. Each transaction is one uncommitted (half) message.
+    ///
+    /// Then stores which checks count towards a transaction's limit, under the time of its next check. After a failure, the transactions are due again one interval later.
     async fn check_due_transactions(
         self: Arc<TransactionChecks>,
         partition: Arc<Partition>,

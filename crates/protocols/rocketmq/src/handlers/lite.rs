@@ -74,9 +74,9 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     Ok(())
 }
 
-/// Returns a watch on the lite topics (record keys) that the caller subscribes to, or `None` for an ordinary consumer.
+/// Returns a watch on the lite topics that the caller subscribes to, or `None` for an ordinary consumer. A lite topic is a sub-topic: the records with one key.
 ///
-/// A receive does not say which kind of consumer sends it, and after a failover it can arrive before the client's settings. Then the group's stored "reads by key" flag decides, so that a lite consumer never gets the messages of other lite topics.
+/// A receive request does not say which kind of consumer sends it. The client's settings do, but after a failover they may arrive later. Until then, the group's stored "reads by key" flag decides. So a lite consumer never gets the messages of other lite topics.
 pub(super) async fn watch_lite_topics(
     call: &Call,
     group: &Arc<str>,

@@ -39,6 +39,7 @@ pub(crate) async fn query_offset(
     })
 }
 
+/// Resolves a RocketMQ queue to its topic and partition, and checks the caller's permission for `action` on the topic.
 fn authorized_partition(
     call: &Call,
     queue: &QueueName,

@@ -101,7 +101,7 @@ impl<'a> ValidatedReceive<'a> {
         })
     }
 
-    /// Fetches the messages that an earlier attempt has leased, if the client retries a request whose response was lost. `None` if there are none. A leader that fails or times out counts as having none.
+    /// If the client is retrying a ReceiveMessage whose response was lost, fetches again the messages that the first attempt has leased (locked for this consumer). `None` if there are none. A leader that fails or times out counts as having none.
     async fn replay_earlier_attempt(&self) -> Result<LeasedMessages> {
         let replays = self.earlier_attempts()?.into_iter().map(async |attempt| {
             let request =
@@ -113,7 +113,9 @@ impl<'a> ValidatedReceive<'a> {
         Ok(results.into_iter().find(|(_, messages)| !messages.is_empty()))
     }
 
-    /// The token that identifies the owner of this request's message leases. It is derived from the client's attempt id, so that a retry finds the same leases at any node. Without an attempt id it is random.
+    /// The token that identifies the owner of this request's leases, the temporary locks on the messages that it delivers.
+    ///
+    /// It is a hash of the client's attempt id, so that a retry finds the same leases at any node. Without an attempt id it is random.
     fn lease_token(&self) -> i64 {
         let agent = &self.call.agent;
         let bits = match self.request.attempt_id.as_str() {
@@ -126,11 +128,13 @@ impl<'a> ValidatedReceive<'a> {
                 )
             }
         };
-        // It is positive, and leaves room for the increment at each extension of the lease.
+        // The token must be positive. The shift keeps it far from overflowing, because each extension of a lease increments it.
         1 + (bits >> 2).cast_signed()
     }
 
-    /// Returns the earlier ReceiveMessage attempts that this request may be a retry of. Also records the consumer's filter in its session, for admin tools.
+    /// Returns the earlier ReceiveMessage attempts that this request may be a retry of, as it has the same attempt id. Their messages are still leased (locked) for this consumer, and can be delivered again.
+    ///
+    /// Also records the consumer's filter in its session, for admin tools.
     fn earlier_attempts(&self) -> Result<Vec<ReceiveAttempt>> {
         let session = self.call.touch_session()?;
         let session = &mut *session.lock();
@@ -141,6 +145,7 @@ impl<'a> ValidatedReceive<'a> {
             filter_text => filter_text,
         };
         let filter_text = &filter_text[..filter_text.floor_char_boundary(ID_BYTES_MAX)];
+        // The filter is unset until the session's first request for this topic.
         let is_first_request = subscription.filter.is_none();
         if subscription.filter.as_deref() != Some(filter_text) {
             subscription.filter = Some(filter_text.into());
@@ -229,7 +234,9 @@ impl<'a> ValidatedReceive<'a> {
         }
     }
 
-    /// Groups the topic's partitions by leader, in the order in which to read them: the highest index first for priority queues, else from a random partition on. Partitions without a leader are skipped.
+    /// Groups the topic's partitions by leader, in the order in which to read them. Partitions without a leader are skipped.
+    ///
+    /// For a group that consumes by priority, a higher partition holds a higher priority, and comes first. Other groups begin at a random partition. `lite_topics` limits the reads to these record keys.
     fn partitions_by_leader(
         &self,
         lite_topics: Option<&LiteTopics>,
@@ -250,7 +257,7 @@ impl<'a> ValidatedReceive<'a> {
             else {
                 continue;
             };
-            // To keep the order of priorities, a partition may join only the last source.
+            // To keep the order of priorities, a partition may be added only to the last entry.
             let candidate_count = if by_priority { 1 } else { usize::MAX };
             match sources.iter_mut().rev().take(candidate_count).find(|(node, _)| *node == leader) {
                 Some((_, source)) => source.partitions.push(partition_index),

@@ -63,7 +63,7 @@ fn route_entry(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
     })
 }
 
-/// Creates the missing topic `name`, which the client calls `requested`. Any failure other than a missing permission is reported as a topic that does not exist.
+/// Creates the missing topic `name`, which the client calls `requested`. A failure is reported as a topic that does not exist, except for a missing permission.
 async fn auto_create_topic(call: &Call, name: &str, requested: &Name) -> Result<()> {
     let created = if requested.name.starts_with(DEAD_LETTER_PREFIX) {
         call.agent.create_dead_letter_topic(name).await

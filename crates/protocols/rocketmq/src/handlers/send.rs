@@ -99,9 +99,10 @@ fn choose_partition(topic: &TopicImage, kind: MessageKind<'_>, now_ms: i64) -> i
         MessageKind::Ordered(key) | MessageKind::Lite(key) => {
             client::partition_for_key(key.as_bytes(), partition_count)
         }
+        // Each priority has its own partition, and the last one takes all higher priorities.
         MessageKind::Priority(priority) => to_i32(priority.min(partition_count - 1)),
         MessageKind::Normal | MessageKind::Delayed(_) | MessageKind::Transactional => {
-            // The messages of one millisecond can share a batch.
+            // Hashing the time sends the messages of one millisecond to the same partition, where they can share a batch.
             let first = client::partition_for_key(&now_ms.to_le_bytes(), partition_count);
             let has_leader = |index: &i32| {
                 topic.partition(*index).is_some_and(|partition| partition.leader.is_some())
@@ -113,8 +114,10 @@ fn choose_partition(topic: &TopicImage, kind: MessageKind<'_>, now_ms: i64) -> i
 
 /// Rejects an encoded SendMessage request with so many messages or properties that decoding it would take too much memory.
 pub(crate) fn check_decoded_size(request: &[u8]) -> Result<()> {
-    let is_within_limits = count_messages(request, BATCH_MAX * HEADERS_MAX / 8)
-        .is_some_and(|count| count <= BATCH_MAX);
+    // On average, a message of a full batch may have an eighth of the most headers that a record can have.
+    const FIELDS_MAX: usize = BATCH_MAX * HEADERS_MAX / 8;
+    let is_within_limits =
+        count_messages(request, FIELDS_MAX).is_some_and(|count| count <= BATCH_MAX);
     Code::BadRequest
         .ensure(
             is_within_limits,

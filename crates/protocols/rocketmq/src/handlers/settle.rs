@@ -61,7 +61,9 @@ pub(crate) async fn change_invisibility(
     Ok((status, InvisibilityResponse { receipt_handle }))
 }
 
-/// Extends the lease (the invisible duration) of a received message, and returns its new receipt. A push consumer's message waits at least its retry delay.
+/// Changes how long a received message stays invisible to other consumers (its lease), and returns its new receipt.
+///
+/// A push consumer uses this to ask for a later retry of a failed message, which then waits at least the group's retry delay.
 async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
     let context = AckContext::new(call, &request.group, &request.topic)?;
     let receipt = Receipt::parse(&request.receipt_handle)?;
@@ -74,7 +76,9 @@ async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Rece
 
     // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
     let disposition = match receipt.push_deliveries {
+        // A suspension does not use up a delivery attempt.
         _ if request.suspends => Disposition::Suspend(requested_duration),
+        // The receipt has a delivery count only for a push consumer. Any other consumer gets what it asks for.
         ..=0 => Disposition::Postpone(requested_duration),
         // The attempts are used up, so release the message at once for the dead-letter topic.
         failed_deliveries

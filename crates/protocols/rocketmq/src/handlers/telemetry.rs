@@ -110,6 +110,7 @@ fn negotiate_settings(call: &Call, report: Bytes) -> Result<Option<Settings>> {
                 .with_message("the settings are neither a producer's nor a consumer's"));
         }
     };
+    // A lite consumer subscribes to single record keys within a topic.
     call.touch_session()?.lock().is_lite =
         client_settings.client_type.map(|client_type| LITE_CLIENT_TYPES.contains(&client_type));
     Ok(Some(Settings { client_type: client_settings.client_type, ..settings }))
@@ -141,7 +142,9 @@ fn producer_settings(call: &Call, publishing: Publishing) -> Result<Settings> {
     })
 }
 
-/// Builds a consumer's retry policy and receive options from the settings of its group.
+/// Builds the settings that the broker sends to a gRPC consumer: its retry policy and receive options, from the settings of its group.
+///
+/// The retry delays go as a list to clients that understand one, and as an exponential backoff to the others.
 fn consumer_settings(call: &Call, subscription: Subscription) -> Result<Settings> {
     let settings = call.server.gateway.group_settings(&call.authorized_group(&subscription.group)?);
     let attempts = settings.leases.delivery_count_limit;

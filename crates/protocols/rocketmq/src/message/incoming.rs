@@ -43,7 +43,7 @@ impl MessageKind<'_> {
         }
     }
 
-    /// Derives the type of a message from its system properties, ignoring its lite topic. Fails if they ask for more than one type.
+    /// Derives the type of a RocketMQ message from its system properties: normal, transactional, ordered, delayed or with a priority. Fails if they ask for more than one type. The caller handles the remaining type, a message for a lite topic (a sub-topic).
     fn without_lite_topic(system: &SystemProperties, now_ms: i64) -> Result<MessageKind<'_>> {
         let group = system.message_group.as_deref().filter(|group| !group.is_empty());
         let is_transactional = system.message_type == message_type::TRANSACTION;

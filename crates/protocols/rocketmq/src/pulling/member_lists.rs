@@ -47,10 +47,10 @@ impl RocketAgent {
             }
             // A member may always leave, even after it has lost its permissions.
             MemberListRequest::Leave(..) => {}
-            MemberListRequest::Register(attendance) => {
+            MemberListRequest::Register(registration) => {
                 self.require(Action::Read, Resource::group(group))?;
-                attendance.filters.retain(|(topic, _)| may_read(topic));
-                is_guest = attendance.is_observer;
+                registration.filters.retain(|(topic, _)| may_read(topic));
+                is_guest = registration.is_observer;
             }
             MemberListRequest::Lock(_, queues) | MemberListRequest::Unlock(_, queues) => {
                 self.require(Action::Read, Resource::group(group))?;
@@ -123,7 +123,9 @@ impl RocketAgent {
         Ok(())
     }
 
-    /// Delivers the reply of RocketMQ's request-reply messaging to the requester's connection on `node`. No ACL applies: the connection id is random, and only the consumers of the request know it.
+    /// Delivers a reply of RocketMQ's request-reply messaging to the requester's connection on `node`. Fails if that connection is gone or cannot take it.
+    ///
+    /// No ACL applies: the connection id is random, and only the consumers of the request know it.
     pub async fn send_reply(&self, node: NodeId, connection_id: u64, bytes: Bytes) -> Result<()> {
         self.charge_quota_and_wait(broker::access::QuotaKind::Produce, bytes.len()).await;
         let is_delivered = self.gateway().image().is_alive(node)
@@ -132,6 +134,7 @@ impl RocketAgent {
             .ensure(is_delivered, "the requester is not connected, or does not take its replies")
     }
 
+    /// Sends a notification about a consumer group to all live nodes, which pass it on to their clients.
     async fn notify_all_nodes(&self, notification: Notification) {
         let nodes: Vec<_> = self
             .gateway()

@@ -14,7 +14,7 @@ impl RocketAgent {
     /// Fetches messages from a partition's leader, within the caller's ACLs, fetch quota and the memory for deliveries. Commits nothing. `timeout` is the time allowed in addition to the pull's own wait.
     pub async fn pull_queue(&self, pull: Pull, timeout: Duration) -> Result<PullResult> {
         let topic_partition = pull.place.clone();
-        let wait = pull.wait;
+        let long_poll_time = pull.wait;
         // The permission on a group covers its retry topic.
         let resource = topic_partition
             .0
@@ -25,7 +25,11 @@ impl RocketAgent {
         let timeout = self.wait_for_quota(QuotaKind::Fetch, timeout).await?;
         let read = || async {
             match self
-                .call_leader(&topic_partition, NodeRequest::Pull(pull.clone()), timeout + wait)
+                .call_leader(
+                    &topic_partition,
+                    NodeRequest::Pull(pull.clone()),
+                    timeout + long_poll_time,
+                )
                 .await?
             {
                 NodeReply::Pulled(pulled) => Ok(pulled),
@@ -54,9 +58,9 @@ impl RocketAgent {
         Ok(pulled)
     }
 
-    /// Truncates the messages pulled from a group's retry topic before the first one whose original topic the caller may not read. Fails if that is the very first.
+    /// Truncates the messages pulled from a group's retry topic, which holds copies of failed messages from several topics. They end before the first one whose original topic the caller may not read. Fails if that is the very first.
     ///
-    /// The permission on a group must not reveal the topics that its other members read. Skipping their retries would lose them.
+    /// The permission on a group must not reveal the topics that its other members read. Such a message is not skipped, because the group would then lose it.
     fn truncate_at_forbidden_retry(&self, pulled: &mut PullResult) -> Result<()> {
         let forbidden = pulled.messages.iter().enumerate().find_map(|(index, stored)| {
             let retry =

@@ -71,7 +71,7 @@ impl fmt::Display for RetryInfo {
 }
 
 impl RocketAgent {
-    /// Appends a failed message, as a delayed batch, to the retry topic of a group. Creates that topic if necessary. Returns the offset.
+    /// Appends a failed message to the retry topic of a group, and returns its offset. `batch` holds the message, with a delay before its next delivery. `retry` says where it came from. Creates the topic if necessary.
     pub async fn store_retry(
         &self,
         group: &str,
@@ -101,6 +101,7 @@ impl RocketAgent {
             .protect_copies(&retry.origin.0, &retry_topic_name)
             .await?;
         let batch = self.with_author_headers(batch)?;
+        // A retry topic has only one partition.
         self.append_with_quota((&topic, 0), batch, Deferral::Delayed, timeout).await
     }
 

@@ -190,7 +190,9 @@ impl Client {
         .await;
     }
 
-    /// Holds a response until the connection's write buffer has space, and charges its memory to the connection and the node meanwhile. Returns `None` if there was no memory to hold it.
+    /// Holds a response until the connection's write buffer has space, and then returns it. Its memory is charged to the connection and the node meanwhile.
+    ///
+    /// Without that memory, the response is dropped, and this returns `None` after the same wait.
     pub(crate) async fn hold_until_writable(&self, response: Frame) -> Option<Frame> {
         if poll_fn(|context| Poll::Ready(self.writer.has_send_capacity(context))).await {
             return Some(response);
@@ -223,7 +225,7 @@ impl Client {
         counted.is_some_and(|frame| self.send_request(frame))
     }
 
-    /// Reserves `bytes` of memory for state about this client, within the limits of the connection, the user and the node.
+    /// Reserves `bytes` of memory for state about this client, within the limits of the connection, the user and the node. The limits count items of `ITEM_BYTES` each, and a reservation takes at least one.
     pub(crate) fn reserve_state(
         &self,
         agent: &RocketAgent,
@@ -245,7 +247,9 @@ impl Client {
         Ok(StateReservation { _connection_permit, _node_permit })
     }
 
-    /// Reserves memory for a pull that may long-poll. It is charged to the node's memory budget only once the connection holds `FREE_ITEMS` state entries.
+    /// Reserves memory for a pull, RocketMQ's fetch request, which may long-poll.
+    ///
+    /// A connection with little state, fewer than `FREE_ITEMS` entries for its groups, queues and pulls, gets an empty reservation. So ordinary consumers go on while the node's memory budget is used up.
     pub(crate) fn reserve_pull_memory(
         &self,
         agent: &RocketAgent,
@@ -385,9 +389,9 @@ impl Client {
 }
 
 impl Cursor {
-    /// Resets the cursor to an offset, to which the next pull sends the client.
+    /// Moves a consumer's position in a partition to `offset`, after an offset reset. The next pull redirects the client there.
     ///
-    /// A commit of the old offset may have overtaken the reset, so the new one is flushed once more.
+    /// The offset is marked as unflushed, so that it is sent to the coordinator again. A commit of the old offset may have overtaken the reset there.
     pub(crate) fn reset_to(&mut self, offset: i64) {
         self.offset_before_reset = self.committed.filter(|committed| *committed < offset);
         self.pending_reset = Some(offset);
@@ -395,13 +399,16 @@ impl Cursor {
         self.is_flushed = false;
     }
 
-    /// Records a client's offset commit, to be flushed to the coordinator later. A commit from before an offset reset or a log truncation is ignored. Older clients take 10 seconds to follow a reset.
+    /// Records a client's offset commit, to be flushed to the coordinator later.
+    ///
+    /// A stale commit is ignored: one made before the client has followed an offset reset, which takes older clients 10 seconds, or one that may predate a truncation of the log.
     pub(crate) fn commit(&mut self, offset: i64) {
         // A commit of the new offset shows that the client has followed the reset.
         if self.pending_reset == Some(offset) {
             self.pending_reset = None;
         }
 
+        // After a reset forwards, some consumers keep committing their old offset until they get a new message.
         let is_stale = self.pending_reset.is_some()
             || self.may_have_diverged
             || self.offset_before_reset == Some(offset);

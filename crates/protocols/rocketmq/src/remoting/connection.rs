@@ -161,6 +161,7 @@ impl DuplexProtocol for ClientConnection {
             return Err("the node cannot reach a majority of the cluster");
         }
 
+        // A connection that has yet to authenticate gets a lower limit.
         let is_trusted =
             self.unauthenticated_slot.is_none() || self.client.registry.gateway.guard().is_open();
         let len_max = if is_trusted { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX };
@@ -279,6 +280,7 @@ impl ClientConnection {
 
             let Some(ReceivedFrame { bytes, memory, deadline }) = self.received_frames.pop_front()
             else {
+                // Give back the capacity that a burst of frames has left.
                 self.received_frames.shrink_to(16);
                 return Ok(None);
             };
@@ -335,6 +337,7 @@ impl ClientConnection {
             || !state.reader_entries.is_empty();
         drop(state);
 
+        // A flush is a request about groups, and those run one at a time. So its timer runs only while none is queued.
         let can_flush = has_unflushed_offsets && self.running_requests.has_no_group_requests();
         if has_lasted(&mut self.flush_timer, can_flush, OFFSET_FLUSH_DELAY, context) {
             let client = self.client.clone();
@@ -355,7 +358,7 @@ impl ClientConnection {
         }
     }
 
-    /// Drives the remaining requests after the peer has gone, and drops its pulls. Ready once all have ended.
+    /// Drives the remaining requests after the peer has gone, because one-way requests such as commits still have to take effect. Drops its pulls, whose messages nobody would get. Ready once all requests have ended.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<()> {
         // Nothing behind a malformed frame counts.
         if self.drive_requests(context).is_err() {

@@ -63,6 +63,7 @@ impl RunningRequests {
         self.group_requests.push_back(work.boxed());
     }
 
+    /// Polls the connection's running requests, and removes those that have finished. Requests about groups run one at a time, in the order of their arrival.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
         self.send_queues.poll(context);
         while self

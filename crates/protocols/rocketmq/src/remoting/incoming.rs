@@ -87,7 +87,7 @@ impl SendField {
     pub(crate) const MAX_RECONSUME_TIMES: SendField = SendField("maxReconsumeTimes", "l");
     const IS_BATCH: SendField = SendField("batch", "m");
 
-    /// The field's name in this request. Only the first versions of the send requests use the long names.
+    /// The field's name in this request: the long one (`self.0`) in the first versions of the send requests, and the one-letter one (`self.1`) in later versions.
     pub(crate) fn name(self, call: &Call) -> &'static str {
         if matches!(
             call.request.code,
@@ -151,6 +151,7 @@ impl IncomingSend {
             format_args!("there is no topic {name}"),
         )?;
 
+        // RocketMQ's clients propose 4 queues by default.
         let queues =
             SendField::DEFAULT_QUEUES.parse(call)?.unwrap_or(4).clamp(1, DEFAULT_QUEUES_MAX);
         let created = if SendField::TOPIC.value(call).starts_with(DEAD_LETTER_PREFIX) {

@@ -12,7 +12,7 @@ use super::outgoing::transaction_check_request;
 use crate::driver::rpc::{Notification, NotificationSink, ProducerFilter, TransactionChecker};
 
 impl ClientRegistry {
-    /// Asks a random eligible member of the message's producer group for the outcome of the open transaction of `half_message`. The producer replies by ending the transaction, at any node. Returns `None` if no check was sent.
+    /// Asks a random eligible member of the message's producer group whether to commit `half_message`, the message of an open transaction. The producer replies by ending the transaction, at any node. Returns `None` if no check was sent.
     fn send_check_to_producer(
         &self,
         topic: &str,

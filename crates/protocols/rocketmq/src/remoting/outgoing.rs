@@ -47,6 +47,7 @@ impl MessageEncoder<'_> {
         messages: &[StoredRecord],
         bytes_max: usize,
     ) -> (Vec<u8>, Option<&StoredRecord>) {
+        // About 128 bytes of each message are fixed fields and the broker's properties.
         let mut out = Vec::with_capacity(
             messages
                 .iter()

@@ -139,7 +139,7 @@ fn fills_batch(queue: &VecDeque<PendingSend>) -> bool {
             .is_some_and(|send| queue.len() * send.message.batch.len() >= JOINED_BYTES_MAX)
 }
 
-/// Takes the sends of the next batch from a partition's queue, up to the batch limits. They all have one caller. Rejects sends whose deadline has passed.
+/// Takes the sends of the next batch from a partition's queue, up to the batch limits. They must all have the same caller, because the batch is stored with that caller's permissions. Rejects sends whose deadline has passed.
 fn take_next_batch(queue: &mut VecDeque<PendingSend>) -> Vec<PendingSend> {
     let mut sends = Vec::<PendingSend>::with_capacity(queue.len().min(JOINED_MAX));
     let mut bytes = 0;
@@ -219,9 +219,13 @@ pub(crate) struct MessageMemory {
 }
 
 impl MessageMemory {
-    pub(crate) fn new(total: Arc<AtomicUsize>, bytes: usize, load: RequestMemory) -> MessageMemory {
+    pub(crate) fn new(
+        total: Arc<AtomicUsize>,
+        bytes: usize,
+        request_memory: RequestMemory,
+    ) -> MessageMemory {
         total.fetch_add(bytes, Relaxed);
-        MessageMemory { total, bytes, _load: load }
+        MessageMemory { total, bytes, _load: request_memory }
     }
 }
 

@@ -28,6 +28,7 @@ impl RemotingServer {
         let gateway = &registry.gateway;
         let driver = gateway.extension::<Driver>();
         driver.transaction_checkers.lock().push(Arc::<ClientRegistry>::downgrade(&registry));
+        // This fails only if the node has such a server already.
         let _ = driver.notification_sink.set(Arc::<ClientRegistry>::downgrade(&registry));
         let service = Service::new(registry.connection_counts.clone(), gateway.connections())
             .supervised_by(gateway.env().supervisor.clone());

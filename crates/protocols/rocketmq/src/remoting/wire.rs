@@ -86,6 +86,7 @@ pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<
         (false, _) => Cow::Borrowed(body),
         (true, 0 | 3) => {
             let mut plain = Vec::new();
+            // One byte more than the limit shows whether the body exceeds it.
             let limit = u64::from(len32(bytes_max)) + 1;
             flate2::read::ZlibDecoder::new(body).take(limit).read_to_end(&mut plain).ok()?;
             plain.into()

@@ -22,6 +22,7 @@ impl ActorShard {
     /// Advances an actor after any change, and puts it back into the table. Fails the calls that have waited too long, starts the next call or reminder if nothing runs, and deactivates the actor if it is idle.
     pub(super) fn advance_actor(&mut self, id: ActorId, mut actor: Actor, turn: &mut Turn<'_>) {
         let options = turn.registry.service_options(id.service());
+        // If the service is no longer declared, all its waiting calls fail.
         let is_expired = |queued: &mut QueuedCall| {
             options.is_none_or(|options| {
                 queued.queued_at_ms.saturating_add_unsigned(options.timeout_ms) < turn.now_ms
@@ -59,16 +60,14 @@ impl ActorShard {
         self.put_actor_back(id, actor, turn);
     }
 
-    /// Frees the slot of a finished reminder in its worker's concurrency window. It does nothing for a call.
+    /// Tells the limiter of concurrent reminders (stored timers of actors) that one has ended at its worker. The limiter frees the slot, and adapts the worker's limit to how much of its timeout the reminder took. Does nothing for a call.
     pub(super) fn release_window_slot(&mut self, running: &RunningWork, now_ms: i64) {
         if let RunningWork { work: Work::Reminder(_), worker, started_at_ms, deadline_ms, .. } =
             *running
         {
-            self.reminder_windows.record_completion(
-                worker,
-                now_ms.abs_diff(started_at_ms),
-                deadline_ms.abs_diff(started_at_ms),
-            );
+            let elapsed_ms = now_ms.abs_diff(started_at_ms);
+            let timeout_ms = deadline_ms.abs_diff(started_at_ms);
+            self.reminder_windows.record_completion(worker, elapsed_ms, timeout_ms);
         }
     }
 
@@ -202,12 +201,15 @@ impl ActorShard {
         self.actor_by_ticket.insert(ticket, id.clone());
     }
 
-    /// Returns an actor to the table, and updates its timer and the index of actors by connection. An actor without running work, activation or reminder is dropped.
+    /// Returns an actor to the table, and updates its timer and the index of actors by connection.
+    ///
+    /// The timer is for the next thing that is due: the timeout of running work, a reminder (a stored timer), or the end of the idle time. An actor with nothing due is dropped from memory, and no longer counts against the limit of the user who created it.
     pub(super) fn put_actor_back(&mut self, id: ActorId, mut actor: Actor, turn: &Turn<'_>) {
         let due_ms = match &actor.running {
             Some(running) => Some(running.deadline_ms),
             None => {
                 let reminder_ms = self.next_reminder(&id, &actor, turn).map(|(due_ms, _)| due_ms);
+                // The idle deadline ends the activation, and also the avoidance of a worker that has failed.
                 (actor.activation.is_some() || actor.avoided_worker.is_some())
                     .then_some(actor.idle_deadline_ms)
                     .into_iter()
@@ -260,7 +262,7 @@ impl ActorShard {
         }
     }
 
-    /// Deactivates an actor without waiting for its worker. Running work fails with `reason` and the status 504, since its outcome is unknown. The actor avoids that worker for `SUSPECT_MS`.
+    /// Deactivates an actor without waiting for its worker, as after a timeout or a disconnect. Running work fails with `reason` and the status 504, since its outcome is unknown. The actor then prefers other workers for a while.
     pub(super) fn abort_activation(
         &mut self,
         id: &ActorId,
@@ -274,10 +276,12 @@ impl ActorShard {
             self.fail_work(id, actor, running.work, CallError::new(504, reason), turn);
         }
         actor.avoided_worker = actor.activation.map(|activation| activation.worker);
+        // The avoidance ends with the idle deadline.
         actor.idle_deadline_ms = turn.now_ms + SUSPECT_MS;
         self.deactivate(id, actor, &mut turn.effects);
     }
 
+    /// Ends the actor's assignment to its worker, and notifies that worker. For a durable actor, the notice waits until the actor's records are committed.
     pub(super) fn deactivate(&mut self, id: &ActorId, actor: &mut Actor, effects: &mut Effects) {
         if let Some(activation) = actor.activation.take() {
             self.stats_mut(id).live -= 1;
@@ -314,7 +318,7 @@ impl ActorShard {
         self.record_call_end(call, CallOutcome::Failed);
     }
 
-    /// Ends a call, and sends its reply if it has a reply subject. `dispatch` says whether the reply waits for the commit of the actor's records.
+    /// Ends a call to an actor, and sends the reply if the caller has given a reply subject. `dispatch` says whether the reply waits until the actor's new state is committed.
     pub(super) fn complete_call(
         &mut self,
         call: &Call,

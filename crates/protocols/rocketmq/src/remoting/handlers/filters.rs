@@ -18,9 +18,9 @@ use crate::remoting::frame::Frame;
 /// A client pulls with a new version of its subscription just before its heartbeat brings that.
 const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 
-/// Returns the message filter (tags or SQL) of a pull that carries the filter in its request.
+/// Returns the message filter (tags or SQL) of a pull that carries the filter's text in its request.
 ///
-/// The request may not say that the filter is SQL, so the same filter in a heartbeat decides.
+/// The request may call a SQL filter a list of tags. So if the connection's last heartbeat has a filter with the same text, and says that it is SQL, that counts.
 pub(crate) async fn filter_from_request(
     call: &Call,
     group: &Arc<str>,
@@ -32,7 +32,7 @@ pub(crate) async fn filter_from_request(
     let requested = Filter { is_sql, text: fields.get("subscription").unwrap_or_default().into() };
     Ok(match from_heartbeat.filter(|(filter, _)| filter.text == requested.text) {
         Some((filter, _)) => to_expression(&Filter { is_sql: is_sql || filter.is_sql, ..filter }),
-        // Go's push consumer calls every filter a list of tags.
+        // Go's push consumer calls every filter a list of tags. Without its heartbeat, ask the coordinator what the group's members have registered.
         None if call.request.language == "GO" && !is_sql && may_be_sql(&requested.text) => {
             let group_filters = Box::pin(fetch_group_filters(call, group, topic)).await?;
             let matching = group_filters.iter().find(|filter| filter.text == requested.text);

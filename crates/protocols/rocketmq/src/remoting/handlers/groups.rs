@@ -17,7 +17,7 @@ use crate::remoting::call::{Call, to_client_topic_name};
 use crate::remoting::error::{Code, Result};
 use crate::remoting::frame::Frame;
 
-/// Accepts mqadmin's `updateSubGroup` without storing anything: a group needs no setup, and its clients bring their own settings.
+/// Accepts `updateSubGroup` of mqadmin, RocketMQ's admin tool, without storing anything: a group needs no setup, and its clients bring their own settings. Only a request to switch consuming off is rejected.
 pub(crate) fn update_group(call: &Call) -> Result<Frame> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]

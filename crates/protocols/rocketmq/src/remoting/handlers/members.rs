@@ -76,7 +76,9 @@ impl Subscription {
     }
 }
 
-/// Records a heartbeat's producer and consumer groups in the client's state, before any later pull starts. Returns the broker's name of each consumer group or its error, so that a rejected group does not harm the others.
+/// Records a heartbeat's producer and consumer groups in the client's state. This runs at once, so that the pulls behind the heartbeat see its subscriptions.
+///
+/// Returns the broker's name of each consumer group or its error, so that a rejected group does not harm the others.
 pub(crate) fn record_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
     let Heartbeat { client_id, producer_data_set, consumer_data_set } = call.parse_json_body()?;
     let is_valid_id =
@@ -183,7 +185,7 @@ fn record_membership(call: &Call, client_id: &Arc<str>, data: &Group) -> Result<
     Ok(group)
 }
 
-/// Returns the value among `others` that equals `value` in any case, or else `default`. mqadmin fails on a value that it does not know.
+/// Maps a client's value of an enum to a known spelling: the one among `others` that equals `value` in any letter case, or else `default`. mqadmin, RocketMQ's admin tool, fails on a value that it does not know.
 fn normalize_enum_value(
     value: Option<&str>,
     default: &'static str,
@@ -262,7 +264,9 @@ fn build_join_request(
     Some((membership.agent.clone(), request))
 }
 
-/// Renews a client's group memberships at the coordinators. Leaves the groups without recent heartbeats or valid credentials, and drops the producer groups and partition cursors that the client no longer uses.
+/// Renews a client's group memberships at the coordinators. This runs once per `RENEWAL_PERIOD`.
+///
+/// It also cleans up: the client leaves the groups without recent heartbeats or valid credentials. Its unused producer groups and cursors (positions in partitions) are dropped.
 pub(crate) async fn renew_memberships(client: Arc<Client>) {
     let now = client.registry.now();
     let auth = client.registry.gateway.guard();
@@ -288,6 +292,7 @@ pub(crate) async fn renew_memberships(client: Arc<Client>) {
         (expired, state.groups.keys().cloned().collect())
     };
 
+    // The calls get only a part of the period, so that a slow coordinator does not delay the next renewal.
     send_leave_requests(&client, expired, RENEWAL_PERIOD / 4).await;
     let client = &client;
     // After a failure, the next period renews the membership.

@@ -23,6 +23,7 @@ async fn read_first_from(
         place: topic_partition.clone(),
         offset,
         count: 1,
+        // The first message is returned whatever the byte limit.
         bytes: 0,
         filter: Expression::default(),
         wait: Duration::ZERO,
@@ -30,6 +31,7 @@ async fn read_first_from(
     Ok(call.agent.pull_queue(pull, call.time_left()).await?.messages.pop())
 }
 
+/// Reads the message at exactly this offset. `None` if no visible message is there.
 pub(crate) async fn read_at_offset(
     call: &Call,
     topic_partition: &TopicAndPartition,
@@ -108,6 +110,7 @@ pub(crate) async fn view_message_by_id(call: &Call) -> Result<Frame> {
     let position = MessagePosition::from_commit_log_offset(call.parse_field("offset")?);
     let message =
         read_at_offset(call, &topic.partition(position.partition)?, position.offset).await?;
+    // An id says only whether its message is in a retry topic, and that has to match the topic of the request.
     let is_id_of_topic = topic.is_retry == position.is_retry;
     let message = if is_id_of_topic { message } else { None };
     let message =
@@ -122,6 +125,7 @@ async fn messages_response(
     client_topic: &str,
     messages: &[StoredRecord],
 ) -> Result<Frame> {
+    // A part of the frame limit leaves a margin, because the last message may exceed the size.
     let (body, _) = MessageEncoder {
         topic,
         client_topic,

@@ -163,7 +163,9 @@ fn mark_unflushed(client: &Client, group: &Arc<str>, commits: &[Commit]) {
     state.has_unflushed_offsets = true;
 }
 
-/// Whether a commit may predate a truncation of its partition's log, and would make the group skip the records written since. A new connection can commit before its first pull, which is what moves the client back. If a lookup fails, the result is true, to be safe.
+/// Whether an offset commit may be from before a truncation of its partition's log, as after an unclean election. It would then make the group skip the records written since.
+///
+/// A pull detects that and moves the client back, but a new connection can commit before its first pull. If a lookup fails, the result is true, to be safe.
 async fn may_predate_truncation(
     client: &Client,
     agent: &RocketAgent,
@@ -197,18 +199,20 @@ async fn may_predate_truncation(
     let Ok(stored_offset) = agent.committed_pull_offset(group, queue.clone(), timeout).await else {
         return true;
     };
+    // The commit is suspect if it would move the group's stored offset past a point of truncation.
     stored_offset.is_some_and(|stored_offset| {
         truncations.iter().any(|truncation| (stored_offset..*offset).contains(truncation))
     })
 }
 
-/// Returns the offsets at which a partition's log was truncated by its first unclean recovery and by its last. Each is the end offset of the last leader epoch before that recovery.
+/// Returns two offsets at which a partition's log was truncated: by its first unclean leader election, and by its last. Each is the end offset of the leader epoch before that election.
 pub(super) async fn truncation_offsets(
     agent: &RocketAgent,
     topic: &broker::TopicImage,
     partition_index: i32,
 ) -> Result<[i64; 2]> {
     let epoch_before_last = agent.last_truncation_epoch(topic.id, partition_index) - 1;
+    // The metadata keeps the epoch before the first such election. If it has none, the last election stands for both.
     let epoch_before_first = topic
         .partition(partition_index)
         .and_then(|partition| partition.safety.assumed_offset_epoch())

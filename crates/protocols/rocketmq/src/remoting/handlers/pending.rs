@@ -78,7 +78,7 @@ pub(crate) async fn recall(call: &Call) -> Result<Frame> {
     Ok(response.with("msgId", pending.message_id))
 }
 
-/// Commits, rolls back or recalls a transactional or delayed message that consumers cannot see yet, and records the trace event `event`.
+/// Applies a producer's decision to a message that consumers cannot see yet: commits or rolls back a transactional one, or cancels (recalls) a delayed one. `handle` names the message, and `event` names the decision in the message trace.
 async fn resolve_pending_message(
     call: &Call,
     topic: &str,

@@ -47,7 +47,9 @@ pub(crate) struct ValidatedPull {
     _memory: broker::budget::RequestReservation,
 }
 
-/// Validates a pull, RocketMQ's fetch request, and reserves memory for its long poll. Buffers the offset commit that it carries, before that of any later request.
+/// Validates a pull, RocketMQ's fetch request, and reserves memory for its long poll.
+///
+/// A pull can carry an offset commit. That is buffered at once, so that it stays in order with the commits of later requests.
 pub(crate) fn validate(call: &Call) -> Result<ValidatedPull> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Read)?;
     let (topic, topic_partition) = call.authorized_partition(Action::Read)?;
@@ -57,6 +59,7 @@ pub(crate) fn validate(call: &Call) -> Result<ValidatedPull> {
     call.agent.authorize_pull(&group, &topic_partition.0)?;
 
     call.client.with_cursor(&call.agent, &group, &topic_partition, |cursor| {
+        // `with_cursor` has just set `last_used_at` to the current time.
         cursor.last_pull_at = Some(cursor.last_used_at);
         if flag & FLAG_COMMIT != 0
             && let Some(commit_offset) = commit_offset
@@ -66,6 +69,7 @@ pub(crate) fn validate(call: &Call) -> Result<ValidatedPull> {
         }
     })?;
 
+    // A waiting pull keeps its header, so the memory reservations grow with that.
     let header_bytes: usize =
         call.request.fields.iter().map(|(name, value)| name.len() + value.len()).sum();
     Code::Illegal.ensure(call.request.body.is_empty(), "a pull has no body")?;
@@ -147,7 +151,7 @@ pub(crate) async fn handle(call: &Call, pull: ValidatedPull) -> Result<Frame> {
 /// Builds the response to a pull at `offset` that has found no messages. Its code tells the client to move, to pull again at once, or that there is nothing new.
 fn empty_pull_response(offset: i64, pulled: PullResult) -> Frame {
     if pulled.next < offset {
-        // The log ends before the offset. If it begins at 0, its topic may be a new one.
+        // The log ends before the offset. If the log begins at 0, the topic may have been recreated, so the client starts over.
         let next = if pulled.start == 0 { 0 } else { pulled.next };
         pull_response(Code::OffsetMoved as i16, &PullResult { next, ..pulled })
     } else if pulled.next > offset && pulled.next < pulled.end {
@@ -158,7 +162,9 @@ fn empty_pull_response(offset: i64, pulled: PullResult) -> Frame {
     }
 }
 
-/// Resets a client's cursor back if its offset predates the last truncation of the partition's log, as after an unclean leader election. Otherwise the client would skip the records written since. Returns whether there was a new truncation to check.
+/// Moves a client's cursor (its position in the partition) back if the log was truncated below the pull's offset, as after an unclean leader election. Otherwise the client would skip the records written since.
+///
+/// Returns whether there was a truncation that this cursor had not been checked against.
 async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bool> {
     let ValidatedPull { group, topic, topic_partition, offset, .. } = pull;
     let Some(topic) = &topic.image else { return Ok(false) };
@@ -285,7 +291,7 @@ fn parse_limit(call: &Call, field: &str, max: usize) -> Result<usize> {
 
 /// Serves a pull from the messages that earlier pulls have read ahead, or else from the log. Keeps the surplus for the next pull.
 ///
-/// Reads ahead only for a consumer that continues where it has just stopped. Others would pay for it with their quota.
+/// Reading ahead begins only when a consumer continues where it has just stopped. A consumer that jumps around would use up its fetch quota for messages that it never gets.
 async fn read_with_read_ahead(
     call: &Call,
     group: &Arc<str>,
@@ -351,7 +357,7 @@ async fn fill_read_ahead(
                 read_ahead.append(more, registry.now());
             }
             Err(error) if !has_messages => return Err(error.into()),
-            // The next pull meets the error, or the shortened log.
+            // A failure, or a log that has become shorter. Serve the messages that are there, and leave that to the next pull.
             _ => break,
         }
 

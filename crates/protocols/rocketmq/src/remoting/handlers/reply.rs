@@ -29,6 +29,7 @@ pub(crate) async fn handle(call: &Call) -> Result<Frame> {
         Code::Illegal.with_message("the reply does not name a requester of this cluster")
     })?;
     let integer_field = |field: SendField| field.parse::<i64>(call).map(Option::unwrap_or_default);
+    // Clients require all fields of a stored message, so those without a meaning here get fixed values. `TBW102` is RocketMQ's default topic.
     let reply = Frame { body: call.request.body.to_vec(), ..Frame::new(PUSH_REPLY) }
         .with("producerGroup", SendField::GROUP.value(call))
         .with("topic", SendField::TOPIC.value(call))

@@ -149,6 +149,7 @@ fn with_namespace(call: &Call, group: &str, topic: &str) -> String {
     let state = call.client.state.lock();
     let is_subscribed = |name: &String| {
         state.groups.get(group).is_some_and(|membership| {
+            // The broker's names have a dot where the client's have a percent sign.
             membership.subscription_versions.contains_key(&*name.replace('%', "."))
         })
     };

@@ -38,6 +38,7 @@ pub(crate) fn topic_route(call: &Call) -> Result<Frame> {
             )?;
             DEFAULT_QUEUES_MAX.try_into().unwrap_or(1)
         }
+        // The topic for replies of request-reply messaging needs a route, but is never stored.
         REPLY_TOPIC => 1,
         // Tools ask for a topic with the name of the cluster to find its brokers.
         BROKER_NAME if call.gateway().topic(BROKER_NAME).is_err() => 1,
@@ -87,6 +88,7 @@ pub(crate) async fn list_topics(call: &Call) -> Result<Frame> {
     };
     let topics =
         image.topics().filter(|topic| is_visible(&topic.name)).map(|topic| topic.name.to_string());
+    // A group whose name is no valid topic name can have no retry topic.
     let groups = cluster_stats.groups.iter().filter(|group| {
         agent.is_allowed(Action::Describe, Resource::group(&group.name))
             && broker::check_topic_name(&group.name).is_ok()
