@@ -47,7 +47,7 @@ impl<'a> RecordAuthor<'a> {
         RecordAuthor { principal, user: user.unwrap_or_default(), address, destination }
     }
 
-    /// Encodes the producer of a delayed record for storage, as fields that are separated by NUL. Only the last one can contain a NUL that a client has chosen.
+    /// Encodes who produced a delayed record, for storage. The fields are separated by NUL; only the last one can contain a NUL that a client has chosen. A letter gives the destination: `t` for the topic, `x` for an AMQP exchange, `m` for MQTT.
     #[must_use]
     pub fn encode(&self) -> String {
         let RecordAuthor { principal, user: UserId(user), address, destination } = self;
@@ -59,7 +59,7 @@ impl<'a> RecordAuthor<'a> {
         }
     }
 
-    /// Parses the NUL-separated fields that [`RecordAuthor::encode`] writes. `None` if they are malformed.
+    /// Parses the NUL-separated fields that [`RecordAuthor::encode`] writes: address, principal, user id in hexadecimal, a letter for the kind of destination, and its name. `None` if they are malformed.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<RecordAuthor<'a>> {
         let mut fields = str::from_utf8(bytes).ok()?.splitn(5, '\0');
@@ -77,7 +77,9 @@ impl<'a> RecordAuthor<'a> {
         Some(RecordAuthor { principal, user, address, destination })
     }
 
-    /// The deny ACL that would now stop the author from sending the record, which is stored in `topic`. If the author's user has been deleted since, the ACLs that were kept for the deleted user apply.
+    /// For a record that the broker delivers later: the deny ACL that would now stop its producer (the author) from sending it. The record is stored in `topic`.
+    ///
+    /// A deleted user's deny ACLs are kept under another principal name. They apply if the author's user has been deleted since.
     #[must_use]
     pub fn denying_acl<'p>(
         &self,
@@ -93,7 +95,7 @@ impl<'a> RecordAuthor<'a> {
             return denying_acl_for(self.principal);
         }
 
-        // Until the name has another user, a new denial can only mean the deleted one.
+        // A deny ACL under the original name also counts, unless a new user has taken that name.
         let deleted_name = deleted_principal(self.principal);
         denying_acl_for(&deleted_name)
             .or_else(|| denying_acl_for(self.principal).filter(|_| current_user_id.is_none()))

@@ -248,6 +248,7 @@ impl CertificateAuthority {
     ) -> Result<(), SetupError> {
         let chain = Certificate::read_all(env, &security_dir.node_key_file(), &Secret::default())
             .unwrap_or_default();
+        // A usable file has the certificate of the node and that of its CA. Anything else is replaced.
         let [leaf, issuer] = chain.as_slice() else { return self.renew(env, security_dir, hosts) };
         let is_from_this_ca = *issuer == Certificate::parse(&self.certificate)?;
 

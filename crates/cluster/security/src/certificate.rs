@@ -113,7 +113,7 @@ pub(crate) fn serial_number(issued_ms: i64, public_key: &[u8]) -> Vec<u8> {
 /// When a certificate was issued: the time that the cluster's CA has put into the [`serial_number`], or else the start of the validity.
 fn issued_ms(serial: &[u8], not_before_seconds: i64) -> i64 {
     let not_before_ms = not_before_seconds.saturating_mul(1000);
-    // The cluster's CA backdates the validity by a day. Any other time in the serial number is a coincidence.
+    // The cluster's CA backdates the validity by a day; a minute more allows for rounding. Any other time in the serial number is a coincidence.
     let plausible = not_before_ms..not_before_ms.saturating_add(DAY_MS + 60_000);
     let time_bytes = serial.strip_prefix(SERIAL_PREFIX).and_then(<[u8]>::first_chunk);
     let time_ms = time_bytes.map(|bytes| i64::from_be_bytes(*bytes));
@@ -138,6 +138,7 @@ fn format_distinguished_name(name: &X509Name<'_>) -> String {
         .iter()
         .map(|part| part.iter().map(format_attribute).collect::<Vec<_>>().join("+"))
         .collect();
+    // RFC 2253 lists the parts in the reverse order of the certificate.
     parts.reverse();
     parts.join(",")
 }

@@ -204,7 +204,7 @@ impl SecurityGuard {
             || !policy.users().is_empty() && disk.exists(&self.security_dir.node_key_file());
         let had_audit_log = || self.is_open() && disk.exists(&self.security_dir.audit_log_file());
 
-        // Passwords that were imported from Mosquitto must not end up behind a public MQTT listener without authentication.
+        // Passwords that were imported from Mosquitto must not end up behind a public MQTT listener without authentication. An imported password is from Mosquitto unless it has RabbitMQ's format.
         let opens_mosquitto = || {
             let mut imported = policy
                 .users()
@@ -216,7 +216,7 @@ impl SecurityGuard {
             && (policy.is_secured() || opens_mosquitto() || had_audit_log() || had_certificate())
     }
 
-    /// Finishes the start once the data directory is known to be this node's: writes the CA, the node's certificate and its `address` to the security directory, and loads them into the listeners. `address` is where other nodes reach this one.
+    /// Finishes the node's start, once the data directory is known to belong to it. Writes the cluster's CA, the node's certificate and its `address` to the security directory. Then reloads the listeners' certificates from there. `address` is where other nodes reach this one.
     pub fn write_security_dir(&self, address: &str) -> Result<(), SetupError> {
         let authority = self.authority.load_full();
         if self.audit.is_some() || authority.is_some() {
@@ -227,7 +227,7 @@ impl SecurityGuard {
         }
         let Some(authority) = authority else { return Ok(()) };
 
-        // Delete the keys of an earlier membership first. The marker goes last, so that a crash repeats these steps.
+        // If the node was removed from a cluster, a marker file says so, and its old keys are deleted first. The marker goes last, so that a start after a crash repeats these steps.
         self.delete_keys_if_removed()?;
         self.store_authority(&authority)?;
         self.security_dir.remove(&self.env, &self.security_dir.removal_marker_file())?;
@@ -274,7 +274,7 @@ impl SecurityGuard {
     /// Whether everybody may do everything, because no listener requires authentication.
     #[inline]
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    #[deprecated = "RN:pub:5736746:is_open:is_auth_disabled"] pub fn is_open(&self) -> bool {
         !self.config.enforces_acls
     }
 
@@ -314,6 +314,7 @@ impl SecurityGuard {
             listed_users: jaas_users
                 .chain(admits_anonymous.then(|| "ANONYMOUS".to_owned()))
                 .collect(),
+            // OAuth tokens and client certificates authenticate users that have no stored credential.
             trusts_issuers: listeners.iter().any(|listener| {
                 listener.oauth.is_some()
                     || (listener.has_authentication() && !listener.protocol.has_sasl())
@@ -336,7 +337,7 @@ impl SecurityGuard {
 
     /// Counts a new connection until it authenticates. `None` if its address has too many of those, and it has to be closed.
     #[must_use]
-    pub fn count_stranger(&self, address: IpAddr) -> Option<UnauthenticatedConnection> {
+    #[deprecated = "RN:pub:3594120:count_stranger:track_unauthenticated"] pub fn count_stranger(&self, address: IpAddr) -> Option<UnauthenticatedConnection> {
         let limit = (!self.is_open()).then_some(STRANGERS_PER_ADDRESS_MAX);
         self.unauthenticated.track(address, limit)
     }
@@ -363,6 +364,7 @@ impl SecurityGuard {
     fn audit_event(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
         if let (Event::LoginFailed, [mechanism, _, reason]) = (event, texts) {
             let detail = format!("{} with {mechanism}: {reason}", caller.principal());
+            // The statistics count what the node has rejected. The protocol is left empty, because the connection's task supplies it.
             activity::drops::record("", "login_failed", 1, DropDetails::detail(&detail));
         }
         if let Some(audit) = &self.audit {

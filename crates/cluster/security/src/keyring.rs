@@ -106,7 +106,9 @@ impl Keyring {
         })
     }
 
-    /// Reloads the listener's keystore and truststore if they or the cluster's CA have changed, and returns whether anything new is in use. After an error, the old keys and the old truststore stay. If only the new certificate is rejected, the new truststore takes effect, and `rejection` has the reason.
+    /// Reloads the listener's keystore and truststore if they or the cluster's CA have changed. Returns whether anything new is in use. `audience` says who has to accept the listener's certificate.
+    ///
+    /// After an error, the old keys and the old truststore stay. If only the new certificate is rejected, the new truststore takes effect, and `rejection` has the reason.
     pub(crate) fn reload(
         &self,
         env: &Env,
@@ -116,7 +118,7 @@ impl Keyring {
         let authority = authority.filter(|_| self.is_managed);
         let new_contents = read_store_contents(env, &self.settings, authority);
         let old_contents = std::mem::replace(&mut *self.last_contents.lock(), new_contents.clone());
-        // Time can end a rejection: the new certificate becomes valid, or the working one expires.
+        // Unchanged files that were rejected are checked again, because time can change the outcome: the new certificate becomes valid, or the working one expires.
         if old_contents == new_contents && self.rejection.lock().is_none() {
             return Ok(false);
         }
@@ -125,7 +127,7 @@ impl Keyring {
         let loaded =
             load(None).inspect_err(|error| *self.rejection.lock() = Some(error.clone()))?;
         let in_use = self.tls_configs.load_full();
-        // A node issues the certificate of a managed listener itself, so that needs no check.
+        // A managed listener's certificate comes from the cluster's own CA, so it needs no check.
         let defect = if self.is_managed {
             None
         } else {
@@ -257,7 +259,7 @@ impl TlsConfigs {
             ..settings.clone()
         };
 
-        // Managed nodes trust their own authority alone. It issues server certificates only to nodes, so any host will do.
+        // With the cluster's own CA, nodes trust that CA alone. It issues server certificates only to nodes, so any host will do.
         let node_settings = match cluster_ca {
             Some(trust) => {
                 TlsSettings { truststore: Some(trust), ignores_host: true, ..settings.clone() }
@@ -272,6 +274,7 @@ impl TlsConfigs {
         Ok(TlsConfigs {
             for_clients: material.server_config(client_auth)?,
             without_client_auth: material.server_config(ClientAuth::None)?,
+            // Protocols other than Kafka check for a missing certificate after the handshake, so they never require one here.
             for_front_ends: material.server_config(match client_auth {
                 ClientAuth::None => ClientAuth::None,
                 ClientAuth::Requested | ClientAuth::Required => ClientAuth::Requested,

@@ -39,7 +39,7 @@ impl ResourcePool {
         reservation.resize(amount, max).then_some(reservation)
     }
 
-    /// Reserves `amount` for the user `owner`. `None` if that would exceed `max` in total or the per-user limit, but an owner that holds nothing always succeeds. Use it where another limit is checked afterwards.
+    /// Reserves `amount` for the user `owner`. `None` if that would exceed `max` in total, or the per-user limit. A user's first reservation ignores both, so the calling code has to check another limit afterwards.
     #[must_use]
     pub fn take_at_least_once(
         &self,

@@ -73,6 +73,7 @@ impl TlsMaterial {
         };
         let mut provider = provider();
         provider.cipher_suites.retain(|suite| {
+            // rustls spells the suites of TLS 1.3 `TLS13_…`, and the settings use the standard `TLS_…`.
             is_enabled(&settings.suites, &format!("{:?}", suite.suite()).replace("TLS13", "TLS"))
         });
 

@@ -166,9 +166,9 @@ impl MirrorAdmin {
         Ok(statuses)
     }
 
-    /// Changes the mirror `name` for a super user: awaits the future that builds the change, submits it to the controller, and writes the outcome to the audit log as `operation`. Returns the mirror's new status.
+    /// Changes the mirror `name`, which only a super user may do. Awaits the future that builds the change, submits the change to the controller, and writes the outcome to the audit log as `operation`. Returns the mirror's new status.
     ///
-    /// A mirror keeps the schema subjects that it copies read-only. If the change ends that copying, they become writable again.
+    /// While a mirror copies schemas, their subjects are read-only in the local registry. If the change ends that copying, this makes them writable again.
     async fn apply_change(
         &self,
         operation: &str,
@@ -188,8 +188,8 @@ impl MirrorAdmin {
                 })
             };
             let had_locked = locks_subjects();
-            let intent = SubmitMode::apply_for(self.agent.caller().login());
-            self.mirrors.submit_change_as(&intent, name, change).await?;
+            let submit_mode = SubmitMode::apply_for(self.agent.caller().login());
+            self.mirrors.submit_change_as(&submit_mode, name, change).await?;
             if had_locked && !locks_subjects() {
                 schemas::unlock_subjects(self.mirrors.local_clients.connect().await?)
                     .await
@@ -223,7 +223,7 @@ impl MirrorAdmin {
         Ok(source)
     }
 
-    /// Checks the names, the topic and group patterns and the source cluster of a new mirror, and returns the change that creates it.
+    /// Returns the change that creates a mirror of the cluster `source`. First checks both names, the selection of topics and groups in `choice`, and that the source can be used.
     async fn prepare_create(
         &self,
         name: &str,
@@ -246,6 +246,7 @@ impl MirrorAdmin {
             stage: MirrorStage::Copying,
             acls: BTreeSet::new(),
         };
+        // A new mirror takes over no existing topics. Only a failback does.
         Ok(MirrorChange::Create(Box::new(mirror), Vec::new()))
     }
 
@@ -260,7 +261,9 @@ impl MirrorAdmin {
         self.apply_change("ResumeMirror", name, self.prepare_resume(name, gaps)).await
     }
 
-    /// Builds the change that resumes a mirror. It adopts the source's current cluster id, or keeps the stored one if the source does not respond.
+    /// Builds the change that resumes a paused mirror and its stopped partitions. `gaps` says whether they may skip records that the source has deleted before they were copied.
+    ///
+    /// It adopts the source's current cluster id, or keeps the stored one if the source does not respond.
     async fn prepare_resume(&self, name: &str, gaps: Gaps) -> Result<MirrorChange> {
         let accepts_gaps = gaps == Gaps::Skip;
         let mirror = self.find_mirror(name)?;
@@ -268,7 +271,7 @@ impl MirrorAdmin {
         let current_id =
             self.connect_source(&mirror.source).await.map(|source| source.cluster_id());
         let cluster_id = current_id.ok().filter(|id| !id.is_empty()).unwrap_or(mirror.cluster_id);
-        // Only a stopped partition may skip a gap, and `status` shows the gap before the partition stops. So wait for the stop.
+        // Only a stopped partition may skip a gap. A partition that finds one is "waiting" for `DOUBT` before it stops, and the operator may resume in that time. So wait for the stop.
         let deadline = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
         while !deadline.has_passed() && self.has_waiting_partition(name).await {
             sleep(RETRY_PAUSE).await;
@@ -283,11 +286,11 @@ impl MirrorAdmin {
         })
     }
 
-    /// Lists what promoting a mirror, which makes its topics writable, would leave behind at the source. The list names what only the source has, so it needs the permissions of a change.
+    /// Lists what would be left behind at the source cluster if the mirror were promoted, which makes its topics writable. The list names topics and groups that only the source has, so only a super user may see it.
     async fn checklist(&self, name: &str) -> Result<Vec<Check>> {
         self.require_super_user()?;
         let mirror = self.find_mirror(name)?;
-        // A restore from a backup has no source cluster, and in these stages it is too late to cancel.
+        // A restore from a backup has no source cluster. From the stage `Opening` on, the promotion cannot be cancelled any more.
         if mirror.is_restore()
             || matches!(mirror.stage, MirrorStage::Opening | MirrorStage::Promoted)
         {
@@ -296,9 +299,9 @@ impl MirrorAdmin {
         Ok(checklist::build_checklist(&self.mirrors, name, &mirror).await)
     }
 
-    /// Describes where a promoted mirror stopped copying in each partition. Fails if the mirror is not promoted.
+    /// Returns the offset at which a promoted mirror stopped copying in each partition. `walser mirror copy-back` copies the later records back to the former source. Fails if the mirror is not promoted.
     ///
-    /// It also requires the permissions that `walser mirror copy-back` needs later: to see all groups, and the configs of the topics.
+    /// It also requires the permissions that this command needs later: to see all groups, and the configs of the topics.
     fn describe_promotion(&self, name: &str) -> Result<Promotion> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
@@ -313,7 +316,7 @@ impl MirrorAdmin {
         for topic in image.topics_of_mirror(name) {
             self.agent.require(Action::Describe, Resource::topic(&topic.name))?;
             self.agent.require(Action::DescribeConfigs, Resource::topic(&topic.name))?;
-            // The seal is where copying ended. A partition that was added after the promotion has none.
+            // The seal records where copying ended. A partition that was added after the promotion has none, and all its records are new.
             let ends = topic.partitions.iter().map(|partition| {
                 match partition.mirror.as_ref().map(|state| &state.phase) {
                     Some(MirrorPhase::Open(seal)) => seal.end,
@@ -345,7 +348,7 @@ impl MirrorAdmin {
     async fn prepare_promote(&self, name: &str) -> Result<MirrorChange> {
         let mirror = self.find_mirror(name)?;
         ensure_not_restoring(&mirror)?;
-        // In these stages the source is no longer needed.
+        // From the stage `Opening` on, copying has ended, and the source is no longer needed.
         if !matches!(mirror.stage, MirrorStage::Opening | MirrorStage::Promoted) {
             let image = self.mirrors.node().image();
             Kind::Conflict.ensure(
@@ -365,6 +368,7 @@ impl MirrorAdmin {
         Ok(MirrorChange::EnterStage(MirrorStage::Promoting))
     }
 
+    /// Builds the change that deletes a mirror. Fails while a promotion is opening its partitions for writes, or while it has topics of an unfinished restore from a backup.
     fn prepare_delete(&self, name: &str) -> Result<MirrorChange> {
         Kind::Conflict.ensure(
             self.find_mirror(name)?.stage != MirrorStage::Opening,
@@ -384,7 +388,7 @@ impl MirrorAdmin {
         Some(topic.mirror.as_ref()?.mirror.clone())
     }
 
-    /// The topics that belong to AMQP queues and that the caller may describe. A stream queue has no progress, so its topic is left out.
+    /// The topics that store AMQP queues and that the caller may describe. Another cluster's mirror skips them, because a copy would not know which messages are acknowledged. A stream queue has no acknowledgements to lose, so its topic is not listed.
     fn queue_topics(&self) -> Vec<String> {
         let image = self.mirrors.node().image();
         let topics = image

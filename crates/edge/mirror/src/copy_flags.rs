@@ -23,7 +23,7 @@ impl CopyFlags {
         }
     }
 
-    /// The state change that stores these flags in the metadata, as a negative value in place of the sync time.
+    /// The state change that stores these flags of a mirrored partition in the metadata. They share a field with the time of the last sync: negative values are flags, and 0 means neither.
     pub(crate) fn to_step(self) -> MirrorStep {
         MirrorStep::Synced(match (self.is_initial_copy, self.needs_deletion_check) {
             (true, true) => FIRST_COPY_UNCHECKED,

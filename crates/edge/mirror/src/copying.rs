@@ -1,6 +1,6 @@
 //! Copies the records of the partitions that this node leads.
 //!
-//! A [`PartitionWorker`] is either idle here, or in one task: a [`steps`] task prepares or ends it, and a [`send_fetch`] task fetches from one node of the source for all its ready workers. So a worker needs no lock, and a slow node of the source holds up only its own partitions.
+//! A [`PartitionWorker`] is either idle here, or in one task: a [`steps`] task prepares or ends it, and a [`fetch`] task fetches from one node of the source for all its ready workers. So a worker needs no lock, and a slow node of the source holds up only its own partitions.
 
 mod compare;
 mod deletions;
@@ -57,7 +57,9 @@ struct CopyScheduler {
     throttled_until: Duration,
 }
 
-/// Copies the partitions of one mirror that this node leads, until the mirror is deleted. It schedules one worker for each partition, and wakes when a task ends, the metadata changes or a worker is due.
+/// Copies the partitions of the mirror `name` that this node leads, until the mirror is deleted. Each partition has a worker, which holds its state and is lent to a task for each fetch or comparison.
+///
+/// The loop wakes when a task ends, the metadata changes or a worker is due.
 pub(crate) async fn run_copy_loop(mirrors: Arc<MirrorService>, name: String) {
     let mut metadata_updates = mirrors.node().applied_version.subscribe();
     let tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
@@ -88,7 +90,7 @@ pub(crate) async fn run_copy_loop(mirrors: Arc<MirrorService>, name: String) {
             Some(first) = scheduler.tasks.join_next() => {
                 let others = Vec::from_iter(std::iter::from_fn(|| scheduler.tasks.try_join_next()));
                 for joined in std::iter::once(first).chain(others) {
-                    // Only a panic loses a worker, and the process then stops.
+                    // A task only fails by a panic, which stops the process. So its error and its workers can be ignored.
                     needs_refresh |= joined.is_ok_and(|result| scheduler.handle_task_result(result, mirror));
                 }
             }
@@ -103,7 +105,7 @@ impl CopyScheduler {
         self.mirrors.node().env.clock.monotonic()
     }
 
-    /// Makes sure that there is a worker, which holds the state of copying, for each mirrored partition that this node leads and that is not promoted yet. Replaces workers of an old leader epoch, and drops all others.
+    /// Keeps one worker, which holds the state of copying, for each partition of the mirror that this node leads. Replaces the workers of an old leader epoch. Drops those of partitions that have moved away, or that a promotion has made writable.
     fn refresh_workers(&mut self, image: &Image) {
         let mut previous = std::mem::take(&mut self.idle_workers);
         for topic in image.topics_of_mirror(&self.name) {

@@ -98,7 +98,7 @@ async fn run_sync_loop(mirrors: &MirrorService, name: &str, task: SyncTask) {
     }
 }
 
-/// Waits until the mirror's stage, patterns or source id differ from `previous`, or until this node becomes or stops being the controller.
+/// Waits until the mirror `name` is deleted, or differs from `previous` in its stage, its selection of topics and groups (`choice`) or its source's cluster id. Also returns when this node becomes or stops being the controller.
 async fn wait_for_change(
     mirrors: &MirrorService,
     name: &str,
@@ -193,7 +193,7 @@ async fn sync_once(
     }
 }
 
-/// Warns about the mirror's patterns that match no topic or group at the source, and about selected topics that are skipped. No promotion waits for these. Errors of the source are ignored, as the sync of topics reports them.
+/// Warns about the mirror's patterns that match no topic or group at the source, and about selected topics that are skipped. These warnings do not hold up a promotion. Errors of the source are ignored, because the sync of topics reports them.
 async fn selection_warnings(sync: &SyncContext<'_>) -> Vec<String> {
     let choice = &sync.mirror.choice;
     let mut problems = Vec::new();

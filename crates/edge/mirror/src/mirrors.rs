@@ -94,7 +94,7 @@ impl MirrorService {
         PendingFetch { mirrors: self, key }
     }
 
-    /// The progress of a partition that this node leads. A source that hangs counts as failing, long before its fetch times out.
+    /// The progress of a mirrored partition that this node leads. If a fetch or a check has waited `SILENCE_MS` for the source cluster, this reports a problem, long before the request times out.
     pub(crate) fn progress_of(
         &self,
         mirror_name: &str,

@@ -94,8 +94,10 @@ impl KeysInUse {
 
         let mut node_subjects = self.by_node.values().flat_map(|keys| keys.0.values());
         let node = if subject.is_empty() {
+            // Without a subject, the key could be that of any node that is down and has never reported its keys.
             self.fenced_nodes.iter().find(|node| !self.by_node.contains_key(*node))?
         } else if node_subjects.any(|node_subject| node_subject == subject) {
+            // The certificate has a node's subject, and a node that is down may have changed its key since it reported.
             self.fenced_nodes.first()?
         } else {
             return None;

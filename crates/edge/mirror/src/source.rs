@@ -87,7 +87,7 @@ impl Source {
         };
         let cluster =
             Cluster::connect(&env, &bootstrap, options).await.map_err(|error| error.to_string())?;
-        // Kafka responds like this for some seconds after a pause, and then names no id either.
+        // Kafka lists no brokers for some seconds after it was paused, and no cluster id either.
         if cluster.info().brokers.is_empty() {
             return Err("the source names no live broker".to_owned());
         }

@@ -266,7 +266,7 @@ fn partition_status(
 
 /// A mirror is a reader of its source. Its one consumer is this cluster.
 impl Inspect for MirrorService {
-    /// The mirrors that are not paused and have a partition on this node whose copying has been failing for `STALLED_MS`.
+    /// The names of the mirrors that the health check reports as stalled. They are not paused, and copying one of their partitions on this node has been failing for `STALLED_MS`.
     fn stalled_mirrors(&self) -> Vec<String> {
         let image = self.node().image();
         let is_stalled = |name: &str| {
@@ -309,10 +309,12 @@ impl Inspect for MirrorService {
                         let is_current = progress.problem.is_none()
                             && mirror.stage != MirrorStage::Paused
                             && progress.lag(end) == Some(0);
+                        // A lag of zero is only reported while the source responds, because it may be out of date otherwise.
                         reader.backlog.waiting =
                             progress.lag(end).filter(|lag| *lag > 0 || is_current);
                         reader.backlog.oldest =
                             if is_current { None } else { progress.complete_until() };
+                        // The mirror counts as one connected consumer, unless it is paused.
                         reader.backlog.consumers =
                             Some((mirror.stage != MirrorStage::Paused).into());
                         reader

@@ -144,7 +144,9 @@ impl RequestAuthorizer {
         )
     }
 
-    /// Checks that the caller may read the topic with this `id`, or called `name` if the id is nil. For a dead-letter topic of which the caller may read only the records from some source topics, returns the filter for those.
+    /// Checks that the caller may read the topic with this `id`, or called `name` if the id is nil.
+    ///
+    /// A dead-letter topic has records from several source topics, and deny ACLs may hide some of those from the caller. Then this succeeds, and returns the filter to apply to the records.
     pub(crate) fn check_read_filtered(
         &self,
         name: &str,
@@ -262,8 +264,8 @@ impl RequestAuthorizer {
         throttle_time
     }
 
-    /// The sender, as the author of administrative operations.
-    pub(crate) fn author(&self, throttling: QuotaEnforcement) -> Requester {
+    /// Describes the request's sender for admin operations, which check its permissions and charge its quota.
+    #[deprecated = "RN:own:6940103:author:admin_requester"] pub(crate) fn author(&self, throttling: QuotaEnforcement) -> Requester {
         Requester {
             caller: self.caller.clone(),
             client_id: self.client_id.as_str().into(),
@@ -301,7 +303,9 @@ impl RequestAuthorizer {
         topics.any(|(name, id)| self.check_topic_or_id(Action::Read, name, id).is_err())
     }
 
-    /// Charges the quotas for a response, and records its result for the audit log. Returns a copy with the throttle time and with the changes that authorization demands, such as errors for denied topics. `None` if the response can be sent as it is.
+    /// Charges the quotas for a response, and records its first error for the audit log.
+    ///
+    /// Returns a copy of the response if it has to change: to carry a throttle time, or errors that authorization adds, such as for denied topics. `None` if the response can be sent as it is.
     pub(crate) fn finish_response<R: Response>(&self, response: &R) -> Option<R> {
         self.charge_request_time();
         if matches!(R::KEY, ApiKey::Fetch | ApiKey::ShareFetch) && self.guard().has_quotas() {

@@ -104,7 +104,7 @@ impl Connection {
         result.map_or_else(CloseCause::Io, |()| CloseCause::LoggedOut)
     }
 
-    /// Serves a connection that another node has upgraded to a replication stream or to a link, which carries RPCs between nodes. `Ok` means that the peer's authentication has ended.
+    /// Serves a connection that another node has switched from Kafka's protocol to one of Walser's internal ones: a replication stream, or a link, which carries RPCs between nodes. `Ok` means that the peer's authentication has ended.
     async fn serve_upgraded(&mut self, protocol: &NodeProtocol) -> std::io::Result<()> {
         let Connection { server, session, stream, .. } = self;
         let hello = match protocol {
@@ -193,10 +193,12 @@ impl Connection {
         }
     }
 
-    /// Moves the receive buffer to the memory budget that is reserved for other nodes, if the next request is an Envelope from a principal with ClusterAction on the inter-node listener. See [`broker::budget::Budget::inter_broker`].
+    /// Charges this connection's requests to the memory that is reserved for other nodes, so that clients cannot starve them. See [`broker::budget::Budget::inter_broker`].
+    ///
+    /// Only nodes send Envelope requests on the inter-node listener. So it switches at the first of those, if the principal has ClusterAction.
     fn switch_to_node_budget(&mut self) {
         let is_envelope = self.receive_buffer.next_api_key() == Some(ApiKey::Envelope.number());
-        // The grant can only be replaced while the budget counts nothing for the buffer.
+        // The buffer's memory reservation can only be replaced while it is empty, which it is for a small buffer.
         if self.is_from_node || !is_envelope || !self.receive_buffer.is_within_free_allowance() {
             return;
         }
@@ -311,8 +313,9 @@ impl Connection {
         self.pipeline.memory_bytes() + self.send_queue.memory_bytes()
     }
 
-    /// Prepares the connection's task to sleep. Returns a close cause if the authentication has ended or the peer stalls in the middle of a request. Otherwise it moves the timer forward if a timeout has to be checked sooner, and returns `Pending`.
-    /// The caller has registered with everything else that can wake the task.
+    /// Prepares the connection's task to sleep, and returns `Pending`. The caller has already registered with the socket and all else that can wake the task.
+    ///
+    /// Returns a close cause instead if the authentication has ended, or if the peer stalls in the middle of a request.
     fn prepare_to_sleep(
         &mut self,
         context: &mut Context<'_>,
@@ -341,6 +344,7 @@ impl Connection {
             return Poll::Ready(CloseCause::Stalled);
         }
 
+        // A partial request or an unread response needs an earlier timeout check than an idle connection.
         if let Some(next_check) =
             self.timeouts.on_sleep(|| clock.monotonic(), waiting_for).map(Deadline::after)
             && let Some(timer) = &mut self.timer

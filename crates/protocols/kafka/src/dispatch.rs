@@ -5,36 +5,28 @@
 //! is answered in every version. A client that is too old sees only the end of its connection, so the
 //! log and health name it.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use broker::limits::REQUEST_ARRAY_BYTES_MAX;
 use bytes::Bytes;
 use wire::messages::api_versions::ApiVersionsRequest;
-use wire::{ApiKey, Message, Request};
+use wire::{ApiKey, Message};
 
 use crate::authorizer::RequestAuthorizer;
 use crate::connection::close_cause::CloseCause;
 use crate::handlers;
+use crate::handlers::api_versions::ServedApi;
 use crate::reply::{EncodedResponse, Reply};
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 use crate::session::Session;
 use crate::table::Authorize;
 
-/// An API that is served.
-#[derive(Clone, Debug)]
-pub(crate) struct ServedApi {
-    pub(crate) key: ApiKey,
-    pub(crate) versions: RangeInclusive<i16>,
-}
-
 macro_rules! apis {
     ($($key:ident => $handler:ident($request:ident)),+ $(,)?) => {
         $(use wire::messages::$handler::$request;)+
 
         /// All APIs that are served.
-        pub(crate) fn served() -> Vec<ServedApi> {
+        fn served() -> Vec<ServedApi> {
             vec![
                 ServedApi { key: ApiKey::ApiVersions, versions: ApiVersionsRequest::VERSIONS },
                 $(ServedApi { key: ApiKey::$key, versions: $request::VERSIONS },)+
@@ -156,6 +148,7 @@ pub(crate) fn dispatch(
     }
 
     let guard = server.broker.guard();
+    // A broker without authentication and quotas needs no authorizer.
     if !guard.is_open() || guard.has_quotas() {
         context.authorizer = RequestAuthorizer::for_request(
             &server.broker,
@@ -167,7 +160,7 @@ pub(crate) fn dispatch(
         .map_err(CloseCause::Malformed)?;
     }
 
-    // Checked after the login, so that an unauthenticated client cannot add findings to the health report.
+    // Reject a version below the oldest one that is served. This comes after authentication, so that an unauthenticated client cannot add findings to the health report.
     if (0..*context.api_key.versions().start()).contains(&context.version) {
         return Err(reject_outdated_version(&context));
     }
@@ -199,7 +192,7 @@ fn authorize_and_handle<R: Authorize>(
     body: Bytes,
     handle: fn(&Arc<ServerState>, RequestContext, R) -> Reply,
 ) -> Result<Reply, String> {
-    let mut request = decode_request::<R>(&context, body)?;
+    let mut request = context.decode_request::<R>(body)?;
     let Some(authorizer) = context.authorizer.clone() else {
         return Ok(handle(server, context, request));
     };
@@ -224,32 +217,22 @@ fn authorize_and_handle<R: Authorize>(
     Ok(reply)
 }
 
-/// Decodes the body of a request. `Err` says why the version is not served or the body is malformed.
-pub(crate) fn decode_request<R: Request>(
-    context: &RequestContext,
-    mut body: Bytes,
-) -> Result<R, String> {
-    if !R::VERSIONS.contains(&context.version) {
-        return Err(format!("{} version {} is not served", R::NAME, context.version));
-    }
-    R::decode_with_array_limit(&mut body, context.version, REQUEST_ARRAY_BYTES_MAX)
-        .map_err(|error| error.to_string())
-}
-
 /// Handles ApiVersions in every version. For an unknown one, the response has version 0, with an error and the supported versions of ApiVersions.
 fn handle_api_versions(
     server: &ServerState,
     mut context: RequestContext,
     body: Bytes,
 ) -> EncodedResponse {
-    let response = match decode_request::<ApiVersionsRequest>(&context, body) {
-        Ok(request) => handlers::api_versions::build_response(server, context.version, &request),
+    let response = match context.decode_request::<ApiVersionsRequest>(body) {
+        Ok(request) => {
+            handlers::api_versions::build_response(server, context.version, &request, &served())
+        }
         Err(_) if ApiVersionsRequest::VERSIONS.contains(&context.version) => {
             handlers::api_versions::invalid_request_response()
         }
         Err(_) => {
             context.version = 0;
-            handlers::api_versions::unsupported_version_response()
+            handlers::api_versions::unsupported_version_response(&served())
         }
     };
     context.encode_response(&response)

@@ -30,6 +30,7 @@ impl HasErrorCode for PartitionError {
             PartitionError::NotLeader => ErrorCode::NotLeaderOrFollower,
             PartitionError::HighWatermarkUnknown => ErrorCode::OffsetNotAvailable,
             PartitionError::Offline => ErrorCode::KafkaStorageError,
+            // Only the broker may write to an internal topic.
             PartitionError::Internal => ErrorCode::InvalidTopicException,
             PartitionError::FencedEpoch => ErrorCode::FencedLeaderEpoch,
             PartitionError::UnknownEpoch => ErrorCode::UnknownLeaderEpoch,
@@ -75,7 +76,7 @@ impl HasErrorCode for AppendError {
             AppendError::InvalidTransactionState { .. } => ErrorCode::InvalidTxnState,
             AppendError::ConcurrentTransactions { .. } => ErrorCode::ConcurrentTransactions,
             AppendError::StaleLeaderEpoch { .. } => ErrorCode::NotLeaderOrFollower,
-            // Kafka's producers name no offset.
+            // The batch is not at the offset that its writer expected. That cannot happen to a Kafka producer, which names no offset.
             AppendError::OutOfOrder { .. } => ErrorCode::UnknownServerError,
             AppendError::Storage(error) => error.error_code(),
         }
@@ -88,6 +89,7 @@ impl HasErrorCode for PartitionAppendError {
             PartitionAppendError::Log(error) => error.error_code(),
             PartitionAppendError::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,
             PartitionAppendError::NotLeader => ErrorCode::NotLeaderOrFollower,
+            // A mirrored topic is a read-only copy of another cluster's.
             PartitionAppendError::Mirrored => ErrorCode::InvalidRequest,
         }
     }
@@ -96,6 +98,7 @@ impl HasErrorCode for PartitionAppendError {
 impl HasErrorCode for AckError {
     fn error_code(&self) -> ErrorCode {
         match self {
+            // The partition's log has failed before the records were on stable storage.
             AckError::Fenced => ErrorCode::KafkaStorageError,
             AckError::NotLeader => ErrorCode::NotLeaderOrFollower,
             // As in Kafka. Clients then refresh their metadata and find that the topic is deleted.
@@ -119,10 +122,11 @@ impl HasErrorCode for PartitionReadError {
             PartitionReadError::Partition(error) => error.error_code(),
             PartitionReadError::Denied => ErrorCode::TopicAuthorizationFailed,
             PartitionReadError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-            // Not KafkaStorageError: consumers would retry that for ever without reporting it.
+            // The records are corrupt on disk, or lost in tiered storage. Not KafkaStorageError: consumers would retry that for ever without reporting it.
             PartitionReadError::Damaged(_) | PartitionReadError::LostInBucket(_) => {
                 ErrorCode::CorruptMessage
             }
+            // These may pass, so consumers should retry.
             PartitionReadError::Storage(_)
             | PartitionReadError::NotInMemory
             | PartitionReadError::Repairing
@@ -202,6 +206,7 @@ impl HasErrorCode for OffsetError {
             OffsetError::Log(error) => error.error_code(),
             OffsetError::Unavailable(_) => ErrorCode::KafkaStorageError,
             OffsetError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
+            // The records must stay: `cleanup.policy` lacks `delete`, the topic is a read-only mirror, or delayed records still await delivery.
             OffsetError::NotDeletable | OffsetError::Mirrored | OffsetError::Undelivered { .. } => {
                 ErrorCode::PolicyViolation
             }
@@ -250,6 +255,7 @@ impl HasErrorCode for ConfigError {
             | ConfigError::Value { .. }
             | ConfigError::Conflict { .. }
             | ConfigError::Syntax { .. } => ErrorCode::InvalidConfig,
+            // As in Kafka, for a config that cannot be changed at run time.
             ConfigError::NeedsRestart { .. } => ErrorCode::InvalidRequest,
         }
     }
@@ -381,7 +387,7 @@ impl ApiError {
         ApiError::new(ErrorCode::InvalidRequest, message)
     }
 
-    /// The `to_produce_error` and `error_message` fields of a response with this outcome.
+    /// The `error_code` and `error_message` fields of a response with this outcome.
     pub(crate) fn response_fields(outcome: Result<(), ApiError>) -> (i16, Option<Str>) {
         match outcome {
             Ok(()) => (ErrorCode::None.number(), None),

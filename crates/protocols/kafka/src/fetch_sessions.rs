@@ -195,7 +195,9 @@ impl SessionCache {
         }
     }
 
-    /// Whether `owner` may open a fetch session, within the cache's `slots` and the per-user limit. If not, it tries to free a slot by evicting the least recently used session, which has to be idle for `EVICTABLE_AFTER`.
+    /// Whether the principal `owner` may open a fetch session. The cache has `slots` in total, and one user may take only a part of them.
+    ///
+    /// At either limit, it evicts the least recently used session if that has been idle for `EVICTABLE_AFTER`, and returns whether it did.
     fn find_free_slot(&mut self, owner: &str, slots: usize, now: Duration) -> bool {
         let owned_count = || match owner {
             // Unauthenticated clients have no per-user limit.

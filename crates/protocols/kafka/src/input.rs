@@ -73,7 +73,7 @@ impl ReceiveBuffer {
         self.buffer.advance(LENGTH_BYTES);
         let frame = self.buffer.split_to(len).freeze();
         if self.memory_grant.has_loan() {
-            // The frame took more than its part of the memory budget, and other connections wait for that memory.
+            // The buffer has borrowed from the memory reserve that exists to finish half-received requests. Give that back now, because other connections may wait for it.
             self.shrink();
         }
         Ok(Some(frame))
@@ -159,7 +159,7 @@ impl ReceiveBuffer {
         let received = ready!(pin!(stream.read_buf(&mut self.buffer)).poll(context))?;
         self.memory_grant.record_received(received);
 
-        // Adapts the size of the next read to the traffic.
+        // Adapt the size of the next read to the traffic: double it after a read that filled the buffer, and halve it after a much smaller one.
         if received == free_bytes {
             self.target_read_bytes =
                 (self.target_read_bytes.max(INITIAL_BUFFER_BYTES) * 2).min(READ_BYTES_MAX);
@@ -237,7 +237,7 @@ impl ReceiveBuffer {
     }
 }
 
-/// How much free space to add to a buffer that has `buffered` bytes of a frame and lacks `missing` bytes of it. The growth is at most proportional to what was received, and takes few large steps, because each step copies.
+/// How much free space to add to a buffer that has `buffered` bytes of a frame and lacks `missing` bytes of it. It adds at most four times what was received, so that a false length cannot claim much memory. The steps are that large because each one copies.
 fn growth_bytes(buffered: usize, missing: usize) -> usize {
     missing.min(buffered.saturating_mul(4)).max(INITIAL_BUFFER_BYTES.saturating_sub(buffered))
 }

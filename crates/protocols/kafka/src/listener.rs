@@ -56,7 +56,7 @@ impl Server {
         self.spawn_accept_loop(Arc::new(server), listener);
     }
 
-    /// Spawns the accept loop of a listener, which starts a task for each connection within the connection limits.
+    /// Spawns the accept loop of a listener. It starts a task for each new connection, unless that exceeds the connection limits.
     fn spawn_accept_loop(&self, server: Arc<ServerState>, mut listener: Listener) {
         let tasks = self.tasks.clone();
         let counts = self.connection_counts.clone();

@@ -65,6 +65,7 @@ impl RequestContext {
                 let broker = Arc::downgrade(broker);
                 let init = InitRequest {
                     transactional_id: transactional_id.to_owned(),
+                    // Any valid timeout will do, because no transaction follows.
                     timeout_ms: 1_000,
                     current_producer: Some(producer),
                     unused_producer_id: None,

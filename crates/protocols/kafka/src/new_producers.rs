@@ -33,7 +33,7 @@ pub(crate) struct NewProducerLimiter {
 #[derive(Default)]
 struct ProducerCounts {
     by_user: UsageByOwner,
-    /// The counts of `alterations_by_user`, split by the period in which the producers began. The oldest period is first.
+    /// The counts of `by_user`, split by the period in which the producers began. The oldest period is first.
     periods: VecDeque<Period>,
 }
 
@@ -43,7 +43,9 @@ struct Period {
 }
 
 impl NewProducerLimiter {
-    /// The error for a batch from a producer id that is new to the partition, if its user has reached the per-user limit on new producers. `None` if the batch may be appended.
+    /// Limits how many producer ids each user may add, because partitions keep state for each.
+    ///
+    /// Returns the error for a batch whose producer id is new to the partition, if its user has reached that limit. `None` if the batch may be appended.
     #[inline]
     pub(crate) fn limit_error(
         &self,
@@ -111,6 +113,7 @@ impl NewProducerLimiter {
         counts.expire(now, expiration);
         let outcome = update(&mut counts, now, max);
         let used = counts.by_user.total();
+        // Assume the worst case, in which one user has all `used` producers and adds one more.
         self.is_near_limit.store(!share::fits_user_limit((used, max), 1, || used), Relaxed);
         outcome
     }
@@ -130,6 +133,7 @@ impl ProducerCounts {
         }
     }
 
+    /// Stops counting the producers of the periods that began at least `expiration` ago.
     fn expire(&mut self, now: Duration, expiration: Duration) {
         let has_expired = |period: &mut Period| now.saturating_sub(period.start) >= expiration;
         while let Some(period) = self.periods.pop_front_if(has_expired) {

@@ -72,10 +72,10 @@ impl Chunk {
                 bytes.advance(taken);
                 taken
             }
-            Chunk::File(FileChunk { region, cached_bytes: in_memory, loaded: read }) => {
+            Chunk::File(FileChunk { region, cached_bytes, loaded }) => {
                 let taken = sent.min(region.len);
-                *in_memory = in_memory.saturating_sub(taken);
-                read.advance(taken.min(read.len()));
+                *cached_bytes = cached_bytes.saturating_sub(taken);
+                loaded.advance(taken.min(loaded.len()));
                 region.position += taken as u64;
                 region.len -= taken;
                 taken
@@ -89,7 +89,7 @@ impl FileChunk {
         FileChunk { region, cached_bytes: 0, loaded: Bytes::new() }
     }
 
-    /// Makes sure that the next bytes of the file region can be sent without blocking: they are still in the page cache, or a thread of the `cold_reads` pool loads them. `cold_read` holds that load while it runs.
+    /// Makes sure that the next `COLD_READ_BYTES` of the file region can be sent without blocking on the disk. Either they are in the page cache, or a thread of the `cold_reads` pool loads them into a buffer. `cold_read` holds that load while it runs.
     fn poll_load(
         &mut self,
         context: &mut Context<'_>,
@@ -118,7 +118,7 @@ impl FileChunk {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the next bytes of the file region: from the buffer if they were loaded, and otherwise with `sendfile` from the page cache. Returns how many it sent.
+    /// Sends the next bytes of the file region: from the buffer if they were loaded, and otherwise with `sendfile` from the page cache. Returns how many it sent. That is at most `YIELD_BYTES`, so that one call does not keep the core for long.
     fn poll_send(
         &mut self,
         context: &mut Context<'_>,

@@ -25,6 +25,7 @@ impl Server {
             *session.peer(&server.broker).auth_state.lock() =
                 AuthState::Authenticated(server.broker.guard().local_node_caller());
             let connection =
+                // `Simulated` is the variant for any in-memory stream, also outside of tests.
                 Connection::new(server.clone(), Stream::Simulated(server_end), session);
             tasks.spawn(connection.serve());
             Stream::Simulated(client_end)

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use broker::Broker;
 use broker::access::QuotaKind;
 use broker::admin::{AdminOperation, AdminResult, ExecutionMode, QuotaEnforcement, Requester};
+use broker::limits::REQUEST_ARRAY_BYTES_MAX;
 use broker::security::Caller;
-use wire::{ApiKey, Response, Str, frame};
+use bytes::Bytes;
+use wire::{ApiKey, Request, Response, Str, frame};
 
 use crate::authorizer::RequestAuthorizer;
 use crate::output::FileChunk;
@@ -28,6 +30,15 @@ pub(crate) struct RequestContext {
 }
 
 impl RequestContext {
+    /// Decodes the body of the request. `Err` says why the version is not served or the body is malformed.
+    pub(crate) fn decode_request<R: Request>(&self, mut body: Bytes) -> Result<R, String> {
+        if !R::VERSIONS.contains(&self.version) {
+            return Err(format!("{} version {} is not served", R::NAME, self.version));
+        }
+        R::decode_with_array_limit(&mut body, self.version, REQUEST_ARRAY_BYTES_MAX)
+            .map_err(|error| error.to_string())
+    }
+
     /// The user whose per-user limits the request counts against. `None` without a login.
     pub(crate) fn user(&self) -> Option<&Arc<str>> {
         self.authorizer.as_ref()?.caller.user()
@@ -43,12 +54,12 @@ impl RequestContext {
         let Some(authorizer) = &self.authorizer else {
             // Without authorization and quotas there is nothing to throttle.
             let caller = self.caller(broker);
-            let author =
+            let requester =
                 Requester { caller, client_id: "".into(), throttling: QuotaEnforcement::Exempt };
-            return broker.administration().execute(author, operations, mode).await;
+            return broker.administration().execute(requester, operations, mode).await;
         };
 
-        // Only these versions know the error for an exceeded quota (KIP-599).
+        // Newer versions know the error for an exceeded quota (KIP-599), so they are rejected. Older ones are only paused. Other APIs have no such quota.
         let throttling = match (self.api_key, self.version) {
             (ApiKey::CreateTopics, 6..)
             | (ApiKey::DeleteTopics, 5..)

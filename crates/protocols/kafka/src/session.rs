@@ -113,7 +113,7 @@ impl Session {
         self.logout.poll(context).is_ready()
     }
 
-    /// Ready once quotas let the next request pass. Most clients back off by themselves (KIP-219); this holds back those that do not.
+    /// Ready once the client's quota throttle is over, so that its next request may run. Most clients back off by themselves (KIP-219); this holds back those that do not.
     #[inline]
     pub(crate) fn poll_throttle(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(peer) = &self.peer else { return Poll::Ready(()) };
@@ -123,6 +123,7 @@ impl Session {
         if let Some(pause) = &mut self.throttle {
             ready!(pause.poll(context));
             self.throttle = None;
+            // The wait ends early if the quota was raised, so update the stored end of the throttle too.
             peer.shorten_throttle();
         }
         Poll::Ready(())
@@ -142,14 +143,14 @@ impl PeerState {
     /// What is left of the pause, if anything.
     fn start_throttle(&self) -> Option<broker::security::ClientThrottle> {
         let length = Some(self.remaining_throttle_time()).filter(|length| !length.is_zero())?;
-        let (_, allowance) = self.throttled_until.lock().clone()?;
-        Some(broker::security::ClientThrottle::new(allowance, length))
+        let (_, quota) = self.throttled_until.lock().clone()?;
+        Some(broker::security::ClientThrottle::new(quota, length))
     }
 
     /// Ends the pause earlier if its quota was raised or removed.
     fn shorten_throttle(&self) {
-        if let Some((end, allowance)) = &mut *self.throttled_until.lock() {
-            *end = (self.broker.env().clock.monotonic() + allowance.throttle_time()).min(*end);
+        if let Some((end, quota)) = &mut *self.throttled_until.lock() {
+            *end = (self.broker.env().clock.monotonic() + quota.throttle_time()).min(*end);
         }
     }
 

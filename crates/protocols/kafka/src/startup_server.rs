@@ -63,7 +63,7 @@ struct StartingNode {
     listener: Arc<str>,
 }
 
-/// Accepts connections and serves other nodes until `closed` fires. Then returns the listener.
+/// Accepts connections while this node starts, and serves those of other nodes, whose votes it needs. Returns the listener once `closed` fires.
 async fn serve(
     node: StartingNode,
     mut listener: Listener,
@@ -150,7 +150,7 @@ async fn serve_startup_connection(
     }
 }
 
-/// A response that advertises no API but ApiVersions itself, and says that the node is Walser.
+/// The ApiVersions response of a node that is still starting. It advertises no API but ApiVersions itself. A pseudo-feature tells Walser's own clients that the node is Walser, and its level says which extensions it has.
 fn startup_api_versions() -> ApiVersionsResponse {
     let versions = ApiVersionsRequest::VERSIONS;
     let api_versions = ApiVersion {

@@ -72,14 +72,14 @@ impl SecurityGuard {
         users.map(|user| access::principal_of(&user)).collect()
     }
 
-    /// Issues this node a new key and certificate, if `key_id` is its current key and the cluster's CA has certified it. Blocks.
+    /// Replaces this node's key and certificate, if `key_id` is its current key and the cluster's own CA has certified it. Does nothing otherwise. Blocks on the disk.
     pub fn replace_key(&self, key_id: &str) {
         let Some(authority) = self.authority.load_full() else { return };
         if self.managed_key_id().as_deref() != Some(key_id) {
             return;
         }
         let check_lock = self.last_certificate_check.lock();
-        // After a failure, the revocation makes the next periodic check try again, and report it.
+        // `|_| true` treats the old certificate as revoked, which forces the renewal. An error can be ignored: once the key is revoked, the next periodic check tries again and reports it.
         let _ =
             authority
                 .renew_if_due(&self.env, &self.security_dir, &self.certificate_hosts, |_| true);
@@ -106,6 +106,7 @@ impl SecurityGuard {
         let has_new_revocations = !Arc::ptr_eq(&revoked, &last_check.revoked);
 
         let ca_changed = self.reload_authority();
+        // The daily write renews the node's certificate before it expires, and a failed write is retried.
         let should_write = ca_changed == Ok(true)
             || is_new_day
             || has_new_revocations

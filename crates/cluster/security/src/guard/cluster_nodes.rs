@@ -24,6 +24,7 @@ impl std::fmt::Debug for ClusterNodes {
 }
 
 impl ClusterNodes {
+    /// Starts with the hosts that the config names as nodes: this node's advertised inter-broker host, and those of the nodes that it joins.
     pub(super) fn new(config: &BrokerConfig) -> ClusterNodes {
         let inter_broker_listeners = config
             .advertised_listeners
@@ -46,6 +47,7 @@ impl ClusterNodes {
         self.peer_addresses.get().is_some_and(|addresses| addresses().is_empty())
     }
 
+    /// The normalized hosts of all known nodes: the current members, and those from this node's config.
     pub(super) fn hosts(&self) -> Vec<String> {
         let peer_addresses =
             self.peer_addresses.get().map(|addresses| addresses()).unwrap_or_default();

@@ -16,6 +16,7 @@ pub(super) struct LoginFailures {
 impl LoginFailures {
     /// Counts a failed login. Returns the number of earlier recent ones from that address. If the table is full, returns `u32::MAX`, which gives the longest delay.
     pub(super) fn record_failure(&mut self, address: IpAddr, now: Duration) -> u32 {
+        // Forget old failures, but scan the table only now and then.
         if now.saturating_sub(self.swept_at) > FAILURES_REMEMBERED / 10 {
             self.by_address
                 .retain(|_, (_, failed_at)| now.saturating_sub(*failed_at) < FAILURES_REMEMBERED);

@@ -18,7 +18,7 @@ use crate::tls::{IncomingHandshake, PeerRole, TlsMaterial};
 
 /// How a client has reached a front end.
 #[derive(Clone, Copy, Debug)]
-pub struct Entrance {
+#[deprecated = "RN:pub:5028457:Entrance:ConnectionInfo"] pub struct Entrance {
     /// The address that it connects from.
     pub address: IpAddr,
     pub(super) front_end: FrontEnd,
@@ -42,7 +42,9 @@ pub struct AuthenticationTooWeak {
 }
 
 impl SecurityGuard {
-    /// Runs the server's side of TLS for a protocol other than Kafka (a front end), and records a valid client certificate in `connection_info`. The server presents the certificate of the Kafka listener that requires client certificates, else that of the first listener with TLS, else a temporary one that no client trusts. The calling code must apply a timeout.
+    /// Runs the server's side of TLS for a protocol other than Kafka (a front end), and records in `connection_info` whether the client has a valid certificate. The calling code must apply a timeout.
+    ///
+    /// The server presents the certificate of the Kafka listener that requires client certificates, unless the operator has exempted the protocol from those. Otherwise it uses the first listener with TLS, or else a temporary certificate that no client trusts.
     #[env::boxed]
     pub async fn accept_tls(
         &self,
@@ -88,6 +90,7 @@ impl SecurityGuard {
             connection_info.address,
         ) {
             Ok(caller) => {
+                // The empty name stands for a listener that is not Kafka's.
                 self.audit_certificate_login(&caller, "", &certificate);
                 Ok((stream, Some(caller)))
             }

@@ -33,7 +33,7 @@ impl SecurityGuard {
             return;
         }
 
-        // The registration ends with the login. An expired token is removed later, which looks like a revocation, and its client may have logged in with another token by then.
+        // The registration must end when the login expires. An expired token is deleted later, which would look like a revocation, although its client may have logged in with another token by then.
         let login_left_ms =
             self.login_end_ms(caller).map(|end_ms| end_ms.saturating_sub(self.env.clock.wall_ms()));
         let login_left =

@@ -48,7 +48,7 @@ impl LoginRejection {
 }
 
 impl SecurityGuard {
-    /// Authenticates a client of a protocol other than Kafka by password. Each attempt counts as a new connection of its address, which limits guessing.
+    /// Authenticates a client of a protocol other than Kafka by password. Each attempt counts against the connection rate limit of its address, which slows down guessing.
     #[env::boxed]
     pub async fn log_in(
         &self,
@@ -68,6 +68,7 @@ impl SecurityGuard {
             } else {
                 None
             };
+            // No Kafka listener is involved, so no JAAS users apply.
             self.check_password(None, user, password, address).await
         } else {
             Err(LoginRejection::new(user, "too many attempts in a second"))
@@ -96,7 +97,7 @@ impl SecurityGuard {
         Ok(self.finish_login("bearer token", "", address, result).await?)
     }
 
-    /// Authenticates a request by the HMAC-SHA1 `signature` of `message`, made with the user's [`Credential::signing_key`].
+    /// Authenticates a request by the HMAC-SHA1 `signature` of `message`, as RocketMQ's clients sign theirs. The key is the [`Credential::signing_key`] of the user's SCRAM-SHA-512 credential.
     #[env::boxed]
     pub async fn log_in_signed(
         &self,
@@ -184,6 +185,7 @@ impl SecurityGuard {
             .users()
             .get(user)
             .and_then(|credentials| credentials.keys().max().copied());
+        // An unknown user is checked against a decoy credential, so that the time taken does not tell whether the user exists.
         let hash = strongest.unwrap_or(ScramHash::Sha512);
         let (credential, caller) = self.look_up_credential(user, hash, address);
         let password = Secret::new(password);

@@ -34,7 +34,7 @@ struct WatchedLogins {
 }
 
 impl SecurityGuard {
-    /// The wall-clock time at which the caller's login expires, which is that of its delegation or bearer token. `i64::MIN` if it is revoked, and `None` if it has no end. `connections.max.reauth.ms` does not count.
+    /// The wall-clock time at which the caller's login ends, because its delegation token or OAuth token expires. `i64::MIN` if the login is revoked, and `None` if it has no end. `connections.max.reauth.ms` does not count.
     pub(super) fn login_end_ms(&self, caller: &Caller) -> Option<i64> {
         let login = caller.login()?;
         let policy = self.policy.load();

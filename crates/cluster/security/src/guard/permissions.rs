@@ -174,7 +174,9 @@ fn find_deciding_acl<'a>(
 }
 
 impl SecurityGuard {
-    /// Decides about a request on one resource: by its ACLs, and for a topic also by whether an AMQP queue reserves it. Returns the deciding ACL, or in `Err` the decision that no ACL has made.
+    /// Decides whether `client`, a principal and its address, may do `action` on `resource`. The ACLs decide, but a topic that stores an AMQP queue can also be closed to other protocols.
+    ///
+    /// Returns the deciding ACL. `Err` is no failure: it has the decision when no ACL makes it.
     fn decide<'a>(
         &self,
         acls: &'a Acls,
@@ -200,7 +202,9 @@ impl SecurityGuard {
         self.queue_denial(client.0, action, resource.name).map_or(by_acls, Err)
     }
 
-    /// Decides about an MQTT topic or filter whose records are in the Kafka topic `log_topic`. An ACL for MQTT topics can allow it, and so can an ACL for `log_topic`. A denial of either kind wins. `client` is the principal, its address and its client id.
+    /// Decides whether `client` may publish or read an MQTT topic or `filter`, whose messages are stored in the Kafka topic `log_topic`. `client` is the principal, its address and its client id.
+    ///
+    /// An ACL for the MQTT topic can allow it, and so can an ACL for `log_topic`. A denial of either kind wins. `Err` is no failure: it has the decision when no ACL makes it.
     fn decide_mqtt_topic<'a>(
         &self,
         acls: &'a Acls,
@@ -216,7 +220,9 @@ impl SecurityGuard {
         acls.find_deciding_mqtt(client, action, filter).map_or(topic_decision, Ok)
     }
 
-    /// Decides about a NATS subject or filter whose messages are stored in the Kafka topic `log_topic`. That is empty if there is none, and then only an ACL for all topics covers it.
+    /// Decides whether `client` may publish or read a NATS subject or `filter`, whose messages are stored in the Kafka topic `log_topic`. That is empty if there is none, and then only an ACL for all topics covers it.
+    ///
+    /// An ACL for the subject decides, unless the decision about `log_topic` is final, such as a denial. `Err` is no failure: it has the decision when no ACL makes it.
     fn decide_nats_subject<'a>(
         &self,
         acls: &'a Acls,
@@ -416,7 +422,7 @@ impl SecurityGuard {
         to_decision(self.decide(self.policy.load().acls(), (principal, address), action, resource))
     }
 
-    /// Decides by the ACLs alone, without the rule that reserves an AMQP queue's topic. It is for a request that does not use the resource as a topic: one on the topic's queue, or on its schemas.
+    /// Decides by the ACLs alone, and ignores that a topic may be reserved for an AMQP queue. Use it for a request that does not read or write the resource as a Kafka topic, such as one on the queue itself or on schemas.
     #[must_use]
     pub fn explain_acls(
         &self,
@@ -454,7 +460,7 @@ impl SecurityGuard {
         self.record_denial(caller, None, [operation, subject, reason]);
     }
 
-    /// Counts a denial in the node's drop statistics, and writes it to the audit log.
+    /// Counts a denial in the node's statistics of rejected requests, and writes it to the audit log. `texts` has the operation, its subject and the reason.
     fn record_denial(
         &self,
         caller: &Caller,

@@ -36,7 +36,7 @@ impl SecurityGuard {
         self.queue_denial(principal, Action::Read, topic).is_some()
     }
 
-    /// Denies other protocols the use of a topic that an AMQP queue has created, if the queue is exclusive or the topic is marked as AMQP only. `None` if the ACLs alone decide.
+    /// Denies other protocols the use of a topic that stores an AMQP queue. That applies if the queue is exclusive to one connection (has an owner), or if the topic has the config `AMQP_ONLY`. `None` if the ACLs alone decide.
     pub(super) fn queue_denial(
         &self,
         principal: &str,
@@ -55,8 +55,7 @@ impl SecurityGuard {
             return None;
         }
 
-        // A super user may look into any queue. But if it writes, it may be a producer that takes
-        // the topic for its own, and would hand its records to the user who declared the queue.
+        // A super user may read any queue. But one that writes may be a producer that mistakes the topic for its own, and would hand its records to the user who declared the queue.
         let is_exempt = action != Action::Write && self.is_super_user(principal);
         let is_amqp_only = || {
             let settings = image.config(&ConfigResource::Topic(topic.to_owned()));

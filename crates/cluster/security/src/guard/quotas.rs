@@ -60,11 +60,12 @@ impl SecurityGuard {
             amount,
             rate,
             self.env.clock.monotonic(),
+            // No delay is too long, so the amount is always charged.
             Duration::MAX,
         )
     }
 
-    /// The quota that applies to a client: the entity that it is counted for, and the rate per second. Nodes have none.
+    /// The quota that applies to a client: the entity that it is counted for, and the rate per second. Nodes have none. Names are truncated, because clients choose them and they become keys of a table.
     fn quota(
         &self,
         caller: &Caller,

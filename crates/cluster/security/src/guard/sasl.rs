@@ -45,7 +45,7 @@ impl SecurityGuard {
     /// The mechanisms of a listener.
     #[must_use]
     pub fn mechanisms(&self, listener: &str) -> &[Mechanism] {
-        self.find_listener(listener).map_or(&[], |gate| &gate.settings.mechanisms)
+        self.find_listener(listener).map_or(&[], |state| &state.settings.mechanisms)
     }
 
     /// Begins a SASL exchange on a listener. `None` if the listener does not have the mechanism.

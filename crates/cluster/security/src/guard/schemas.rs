@@ -24,7 +24,7 @@ impl SecurityGuard {
             self.explain_acls(principal_and_address, action, Resource::topic(&name));
 
         let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
-        // With an invalid topic name, a client could reach the ACL resource of another protocol.
+        // ACLs for other protocols are topic ACLs whose names are invalid as topics. A client must not reach those through a subject's name.
         let Some(topic) = topic.filter(|topic| metadata::check_topic_name(topic).is_ok()) else {
             return subject_decision;
         };
@@ -41,7 +41,7 @@ impl SecurityGuard {
             AccessDecision::NoAllowingAcl | AccessDecision::AllowedWithoutAcl
                 if !topic_actions.is_empty() => {}
             AccessDecision::AllowedWithoutAcl => topic_actions.push(action),
-            // An ACL for all topics must not open them either, if another ACL denies this topic.
+            // An ACL for all topics also matches subjects; those meant for subjects begin with `@`. Check the topic too, because another ACL may deny it.
             AccessDecision::Acl(acl) if acl.allows && !acl.name.starts_with('@') => {
                 topic_actions.push(action);
             }

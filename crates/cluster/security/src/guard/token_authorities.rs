@@ -13,9 +13,9 @@ use crate::caller::{Caller, CredentialDetail};
 use crate::certificate::Certificate;
 
 impl SecurityGuard {
-    /// The key ids of the trusted CAs behind the caller's client certificate. A delegation token for this caller ends once one of them is no longer trusted. Empty if the caller has no certificate, and `None` if its certificate has no trusted CA any more.
+    /// The key ids of the trusted CAs that have issued the caller's client certificate. A delegation token for this caller ends once one of them is no longer trusted. Empty if the caller has no certificate, and `None` if none of its CAs is trusted any more.
     ///
-    /// A client can add certificates to its chain. So every CA that the chain names counts, which includes the one that has verified it.
+    /// A client can add certificates to its chain, so it is unknown which CA has verified it. Therefore every trusted CA that the chain names counts.
     #[must_use]
     pub fn trusted_ca_keys_of(&self, caller: &Caller) -> Option<Vec<String>> {
         let CredentialDetail::Certificate { issuers } = caller.credential_detail() else {

@@ -30,7 +30,9 @@ enum HostMatch {
 }
 
 impl TlsMaterial {
-    /// Says why this renewed certificate must not replace the one that is `in_use`, as the end of a sentence. `None` if it may. Only a defect that the old one lacks counts. Both are judged by the new truststore. `audience` says who checks the certificate.
+    /// Says why this renewed certificate must not replace the one that is `in_use`, as the end of a sentence such as "has expired". `None` if it may.
+    ///
+    /// Only a defect that the old certificate lacks counts. `audience` has the host that clients expect in the certificate.
     pub(crate) fn renewal_defect(
         &self,
         in_use: &TlsMaterial,

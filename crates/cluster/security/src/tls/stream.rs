@@ -99,6 +99,7 @@ impl Secured {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
 
         let id = parsed.signature_algorithm.algorithm.to_id_string();
+        // These are the OID prefixes of RSA and ECDSA signatures. The rest of the OID names the hash.
         let with_rsa = id.strip_prefix("1.2.840.113549.1.1.");
         let with_ecdsa = id.strip_prefix("1.2.840.10045.4.");
         let hash = match (with_rsa, with_ecdsa) {

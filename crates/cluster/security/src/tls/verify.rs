@@ -145,6 +145,7 @@ impl ServerCertVerifier for ServerVerifier {
         verify_tls12_signature(message, leaf, signed, &self.algorithms)
     }
 
+    /// Verifies the server's handshake signature. For a certificate that is itself in the truststore, it uses only the public key.
     fn verify_tls13_signature(
         &self,
         message: &[u8],

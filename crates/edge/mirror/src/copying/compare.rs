@@ -60,6 +60,7 @@ impl LocalLog {
             let start = log.log_start();
             let end = log.log_end();
             let last_batch = if start < end {
+                // With a size limit of 0, the read returns exactly the batch that has the last offset.
                 Some(BatchHeader::parse(&log.read(end - 1, end, 0)?.load()?)?)
             } else {
                 None
@@ -250,7 +251,9 @@ pub(super) async fn verify_against_source(
     }
 }
 
-/// An upper bound for the timestamps of the copied records before `end`, for when none is left on the local disk: from tiered storage, or else from the topic's retention. `None` if there is no such bound.
+/// An upper bound for the timestamps of the mirrored records before offset `end`, for when none of them is left on the local disk. A newer record at the source shows that its log was replaced.
+///
+/// The bound comes from tiered storage, or else from the topic's retention. `None` if there is neither.
 fn max_timestamp_of_removed(worker: &PartitionWorker, end: Offset) -> Option<i64> {
     if let Some(remote_log) = worker
         .partition
@@ -261,10 +264,11 @@ fn max_timestamp_of_removed(worker: &PartitionWorker, end: Offset) -> Option<i64
     }
     let config = worker.partition.config();
     let retention_ms = config.retention_ms?;
+    // Then retention may not be what has removed the records.
     if !config.cleanup.delete || worker.can_skip_gaps() {
         return None;
     }
-    // The records can be newer if the retention was shorter, or if a trim before a reversal has deleted them.
+    // The records can be newer than the retention allows: it may have been shorter, or an operator may have deleted them. But none is newer than the last time at which the copy was in sync.
     Some(
         worker
             .mirrors

@@ -33,14 +33,14 @@ const MISSED_DELETIONS_REASON: &str = "the copy was behind for longer than the s
 pub(super) async fn prepare_append_after_gap(
     worker: &mut PartitionWorker,
 ) -> Result<Result<(), String>, String> {
-    // The check reads no records from a bucket.
+    // The later comparison cannot read records from tiered storage.
     let can_check = worker.partition.remote_log().is_none_or(|tiered| tiered.start >= tiered.end);
-    let route = if can_check { worker.cursor.as_ref() } else { None };
-    let Some(connection) = route.map(|route| route.connection.clone()) else {
+    let cursor = if can_check { worker.cursor.as_ref() } else { None };
+    let Some(connection) = cursor.map(|cursor| cursor.connection.clone()) else {
         return Ok(Err(MISSED_DELETIONS_REASON.to_owned()));
     };
 
-    // If the gap has held the marker of an open transaction, the producer's next marker would decide that for readers at once.
+    // Compare the open transactions right now. If the gap has swallowed the marker of one, the producer's next marker would wrongly commit or abort it.
     let LocalLog { start, last_stable, end, .. } = LocalLog::read(worker).await?;
     let mut comparison = LogComparison::default();
     comparison.skip_to(last_stable.max(start));
@@ -70,14 +70,14 @@ pub(super) async fn advance_deletion_check(
     rate: Option<u64>,
 ) -> Result<Option<MirrorStep>, String> {
     worker.deletion_check.runs_next = false;
-    let Some(route) = &worker.cursor else { return Ok(None) };
-    let end = route.log_end;
-    let copied_below = route.fetch_offset;
-    let leader = Some((route.source_node, route.source_epoch));
+    let Some(cursor) = &worker.cursor else { return Ok(None) };
+    let end = cursor.log_end;
+    let copied_below = cursor.fetch_offset;
+    let leader = Some((cursor.source_node, cursor.source_epoch));
     let connection = clients
         .source
         .cluster
-        .connect_to_node(route.source_node)
+        .connect_to_node(cursor.source_node)
         .await
         .map_err(|error| error.to_string())?;
 
@@ -122,14 +122,14 @@ pub(super) async fn advance_deletion_check(
     }))
 }
 
-/// During a partition's initial copy, deletes the local records that have expired at the source. The check for missed tombstones would otherwise take them for deleted keys.
+/// Deletes the local records that retention has deleted at the source while the partition's initial copy was running. The check for missed tombstones would otherwise take them for deleted keys.
 async fn trim_expired(worker: &PartitionWorker) -> Result<(), String> {
     let trim_offset = worker.source_start.min(worker.partition.high_watermark());
     if trim_offset <= worker.partition.log_start() {
         return Ok(());
     }
 
-    // After a gap, this is a batch that the source still has. Its later timestamp only makes a trim less likely.
+    // Look at the last batch to delete. If its offset is in a gap, this reads the next batch, whose later timestamp only makes the deletion less likely.
     let newest =
         read_local_batches(worker, trim_offset - 1, worker.partition.high_watermark(), 0).await?;
     if !BatchHeader::parse(&newest)
@@ -193,6 +193,7 @@ async fn compare_next_batches(
     let source_batches =
         response.records.and_then(|records| records.to_bytes()).unwrap_or_default();
     let last = batches(&source_batches).tolerating_partial_tail().flatten().last();
+    // The response has all source batches below this offset. It is empty if the source has no more.
     let covered_end =
         match last.map(|batch| batch.header.next_offset()).filter(|offset| *offset > from) {
             Some(covered_end) => covered_end.min(end),
@@ -203,7 +204,7 @@ async fn compare_next_batches(
         read_local_batches(worker, from, covered_end, CHECKED_BYTES_MAX.unsigned_abs() as usize)
             .await?;
 
-    // Unpacking batches takes too long for a thread that serves connections.
+    // Decompressing batches takes too long for a thread that serves connections.
     let mut owned_comparison = std::mem::take(comparison);
     let comparing = worker.mirrors.internal_client.replicas.cold_reads.run(move || {
         let outcome = owned_comparison.compare_batches(

@@ -46,11 +46,13 @@ impl NewBatches {
 
             let header = batch.header;
             end_byte += batch.bytes.len();
+            // Skip the leading batches that the copy already has.
             if header.next_offset() <= next_offset && new_batches.last.is_none() {
                 start_byte = end_byte;
                 continue;
             }
 
+            // A batch with fewer records than offsets has been compacted.
             new_batches.has_gap |=
                 header.base_offset > next_offset || header.record_count <= header.last_offset_delta;
             new_batches.has_delayed_records |= has_hidden_records(&header);
@@ -86,7 +88,7 @@ pub(super) async fn fetch_and_append(
         .unwrap_or(i32::MAX)
         .clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
     let positions = Vec::from_iter(workers.iter().filter_map(|worker| {
-        worker.cursor.as_ref().map(|route| (worker, route.source_epoch, route.fetch_offset))
+        worker.cursor.as_ref().map(|cursor| (worker, cursor.source_epoch, cursor.fetch_offset))
     }));
 
     let sent_ms = mirrors.internal_client.now_ms();
@@ -138,7 +140,9 @@ pub(super) async fn fetch_and_append(
     (workers, bytes)
 }
 
-/// Handles one partition of the source's fetch response: appends its new batches, and updates the worker's progress. `sent_ms` is when the fetch was sent. Returns the pause that the disk's budget for background work demands. `Err` is a temporary failure.
+/// Handles one partition of the source cluster's fetch response: appends its new batches, and updates the worker's progress. `sent_ms` is when the fetch was sent.
+///
+/// Returns how long to pause, so that copying leaves disk time for producers. `Err` is a temporary failure.
 async fn handle_partition_response(
     worker: &mut PartitionWorker,
     response: PartitionData,
@@ -154,6 +158,7 @@ async fn handle_partition_response(
     worker.progress.source_end = Some(end.0);
     worker.progress.has_open_transaction = has_open_transaction;
     worker.source_start = start;
+    // If a check for missed tombstones is running, it alternates with the fetches.
     worker.deletion_check.runs_next = true;
 
     let outcome = match NewBatches::select(
@@ -172,6 +177,7 @@ async fn handle_partition_response(
     };
 
     match outcome {
+        // Without a cursor, the logs have to be compared again before any progress counts.
         Ok(_) if worker.cursor.is_none() => {}
         Ok(_) => {
             worker.record_success();
@@ -183,7 +189,9 @@ async fn handle_partition_response(
     Ok(outcome.unwrap_or_default())
 }
 
-/// Trims the mirror of a Kafka Streams repartition topic to the source's log `start`, after `TRIM_DELAY`. Such a topic has no retention, so nothing else would delete its records.
+/// Deletes the local records of a Kafka Streams repartition topic below the source's log `start`. Such a topic has no retention, so nothing else would delete them.
+///
+/// The deletion waits for `TRIM_DELAY`, so that the group's offsets are copied first. A topic with tiered storage is left alone.
 async fn trim_repartition_topic(worker: &mut PartitionWorker, start: Offset) -> Result<(), String> {
     let partition = worker.partition.clone();
     let now = worker.now();
@@ -301,10 +309,10 @@ async fn append_batches(
     worker.progress.last_batch_ms =
         new_batches.last.map(|header| header.max_timestamp.0).filter(|ms| *ms > 0);
 
-    if let Some(route) = &mut worker.cursor {
-        route.required_high_watermark = route.log_end;
-        route.log_end = info.log_end;
-        route.fetch_offset = info.log_end;
+    if let Some(cursor) = &mut worker.cursor {
+        cursor.required_high_watermark = cursor.log_end;
+        cursor.log_end = info.log_end;
+        cursor.fetch_offset = info.log_end;
     }
 
     let budget = worker.partition.storage().dir.disk_budget();

@@ -12,7 +12,9 @@ use crate::limits::{RETRY_PAUSE, SOURCE_WAIT};
 use crate::mirrors::MirrorService;
 use crate::planted::is_disabled_for_test;
 
-/// Does the slow work that a mirrored partition needs: verifying its log against the source, a part of the check for missed tombstones, or preparing to open it for writes. Stores the resulting fetch cursor, state change or failure in the worker.
+/// Runs one slow `action` for a mirrored partition: verifies its log against the source's, advances the check for missed tombstones, or prepares to open it for writes.
+///
+/// Stores the result in the worker: where to fetch next, a state change (step) for the controller, or a failure. `rate` is the mirror's limit in bytes per second.
 pub(super) async fn run_slow_action(
     worker: &mut PartitionWorker,
     action: NextAction,
@@ -52,7 +54,7 @@ pub(super) async fn run_slow_action(
             }
 
             match result {
-                Ok(route) => worker.cursor = Some(route),
+                Ok(cursor) => worker.cursor = Some(cursor),
                 Err(FetchBlocker::Temporary(problem)) => worker.fail_since(began_ms, problem),
                 Err(FetchBlocker::Mismatch(reason)) => worker.record_mismatch(reason),
                 Err(FetchBlocker::NeedsStep(step)) => worker.pending_step = Some(step),
@@ -82,7 +84,7 @@ pub(super) async fn submit_worker_steps(
     for worker in &mut workers {
         worker.pending_step = None;
         match &outcome {
-            // Pause briefly, in case the controller has left the step out.
+            // The controller ignores a state change that comes too late. Pause briefly, so that the worker does not repeat it in a tight loop.
             Ok(()) => worker.paused_until = worker.now() + RETRY_PAUSE / 20,
             Err(error) => worker.fail(&error.message),
         }
@@ -90,7 +92,9 @@ pub(super) async fn submit_worker_steps(
     workers
 }
 
-/// Prepares a partition to take writes at the end of a promotion. One that is not sealed yet, so still copying, is sealed where its log ends. A sealed one has its open transactions aborted. Returns the state change for the controller once the in-sync replicas have the whole log.
+/// Advances a mirrored partition towards taking writes, at the end of a promotion. That takes two state changes. `Seal` ends copying, and records the log end offset. `Open` allows writes, once the transactions that were open at the source are aborted.
+///
+/// Returns the next state change for the controller, once the in-sync replicas have the whole log.
 async fn prepare_opening(worker: &PartitionWorker) -> Result<MirrorStep, String> {
     let partition = worker.partition.clone();
     let epoch = worker.leader_epoch;

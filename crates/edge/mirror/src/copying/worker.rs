@@ -79,7 +79,7 @@ pub(super) struct PartitionWorker {
     pub(super) last_empty_ms: i64,
     /// [`MirroredPartition::synced_ms`], unless the log has lost records since.
     checkpoint_ms: i64,
-    /// The end of the empty log for which this worker has sent [`Step::Synced`].
+    /// The end of the empty log for which this worker has sent [`MirrorStep::Synced`].
     checkpointed_empty_end: Option<Offset>,
     /// A state change that the worker has yet to submit to the controller.
     pub(super) pending_step: Option<MirrorStep>,
@@ -148,9 +148,9 @@ impl PartitionWorker {
 
     /// Shows the progress to operators.
     pub(super) fn publish_progress(&self) {
-        let is_compared = self.cursor.as_ref().is_some_and(|cursor| !cursor.connection.is_lost());
+        let is_verified = self.cursor.as_ref().is_some_and(|cursor| !cursor.connection.is_lost());
         let source_node = self.cursor.as_ref().map(|cursor| cursor.source_node);
-        let progress = Progress { is_verified: is_compared, source_node, ..self.progress.clone() };
+        let progress = Progress { is_verified, source_node, ..self.progress.clone() };
         self.mirrors.progress.lock().insert(self.key(), progress);
     }
 
@@ -210,7 +210,7 @@ impl PartitionWorker {
     }
 
     /// Kafka Streams gives a topic for repartitioning no retention, and deletes what it has read of it.
-    pub(super) fn is_repartition(&self) -> bool {
+    #[deprecated = "RN:own:8951515:is_repartition:is_repartition_topic"] pub(super) fn is_repartition(&self) -> bool {
         self.partition.id().topic.ends_with("-repartition")
             && self.source_config("retention.ms") == Some("-1")
     }
@@ -228,9 +228,9 @@ impl PartitionWorker {
             .unwrap_or_default()
     }
 
-    /// Whether retention explains that the source has deleted a record with this timestamp while the partition's initial copy was running.
+    /// Whether retention explains that the source has deleted a record with this timestamp before it was mirrored. That is only accepted during the partition's initial copy.
     ///
-    /// The local retention has to be as short, so that it would delete the record too.
+    /// The local retention must also be short enough to delete the record, by size or by age.
     pub(super) fn is_explained_by_retention(&self, timestamp_ms: i64) -> bool {
         let local_config = self.partition.config();
         let both_delete = local_config.cleanup.delete
@@ -244,7 +244,7 @@ impl PartitionWorker {
         let is_by_age = source_limit("retention.ms").zip(local_config.retention_ms).is_some_and(
             |(source, local)| {
                 let retention_ms = source.max(local);
-                // Allow for the source's clock being ahead.
+                // Allow for the source's clock being ahead by a tenth of the retention.
                 let age_min_ms = retention_ms - (retention_ms / 10).min(CLOCK_SKEW_MS_MAX);
                 timestamp_ms
                     <= self.mirrors.internal_client.now_ms().saturating_sub_unsigned(age_min_ms)
@@ -258,7 +258,9 @@ impl PartitionWorker {
         self.progress.synced_ms.unwrap_or(0).max(self.last_empty_ms).max(self.checkpoint_ms)
     }
 
-    /// Reloads the partition's mirror state from the metadata image. If the high watermark has reached an end offset that was seen at the source, records that the copy was complete at that time.
+    /// Reloads the partition's mirror state from the metadata image, and updates when the copy was last in sync.
+    ///
+    /// `pending_bounds` has the source's end offset at an earlier fetch. Once the local high watermark reaches that offset, the copy has all that the source had at that time.
     pub(super) fn refresh(&mut self, image: &Image) {
         let topic = image.topic_by_id(self.key().0);
         let current_partition = topic
@@ -350,7 +352,7 @@ impl PartitionWorker {
         if let Some(reason) = &self.stop_reason {
             return NextAction::SubmitStep(MirrorStep::Stop(reason.clone()));
         }
-        let Some(route) = self.cursor.as_ref().filter(|cursor| !cursor.connection.is_lost()) else {
+        let Some(cursor) = self.cursor.as_ref().filter(|cursor| !cursor.connection.is_lost()) else {
             return NextAction::VerifyAgainstSource;
         };
 
@@ -361,7 +363,7 @@ impl PartitionWorker {
         };
         let synced_ms = self.synced_ms();
         let has_all =
-            self.progress.source_end.is_some_and(|source_end| route.fetch_offset.0 >= source_end);
+            self.progress.source_end.is_some_and(|source_end| cursor.fetch_offset.0 >= source_end);
         let has_skipped =
             state.phase == MirrorPhase::Skipping && has_all && self.pending_bounds.is_none();
         let has_caught_up = self.progress.synced_ms.is_some();
@@ -369,7 +371,7 @@ impl PartitionWorker {
             if state.phase == MirrorPhase::Copying { self.flags() } else { CopyFlags::default() };
         let is_new = state.phase == MirrorPhase::Copying
             && state.synced_ms == 0
-            && route.log_end.0 <= state.start;
+            && cursor.log_end.0 <= state.start;
 
         // The first sync time that is stored ends the initial copy. From then on, the partition skips nothing by itself.
         let is_checkpoint_due = if flags.is_initial_copy || is_new {
@@ -384,8 +386,8 @@ impl PartitionWorker {
             && self.partition.log_start() == high_watermark
             && self.checkpointed_empty_end != Some(high_watermark)
             && has_caught_up;
-        match route {
-            _ if high_watermark < route.required_high_watermark => NextAction::AwaitFollowers,
+        match cursor {
+            _ if high_watermark < cursor.required_high_watermark => NextAction::AwaitFollowers,
             _ if is_new && !has_caught_up => NextAction::SubmitStep(
                 CopyFlags { is_initial_copy: true, needs_deletion_check: false }.to_step(),
             ),
@@ -396,7 +398,7 @@ impl PartitionWorker {
             {
                 NextAction::CheckDeletions
             }
-            _ if flags.needs_deletion_check => NextAction::Fetch(route.source_node),
+            _ if flags.needs_deletion_check => NextAction::Fetch(cursor.source_node),
             _ if is_emptied && state.phase == MirrorPhase::Copying => {
                 self.checkpointed_empty_end = Some(high_watermark);
                 NextAction::SubmitStep(MirrorStep::Synced(synced_ms))
@@ -405,16 +407,16 @@ impl PartitionWorker {
                 NextAction::SubmitStep(MirrorStep::Synced(synced_ms))
             }
             _ if stage == MirrorStage::Promoting
-                && high_watermark == route.log_end
+                && high_watermark == cursor.log_end
                 && self.source_idle_since.is_some_and(|since| now >= since + STILL) =>
             {
                 NextAction::SubmitStep(MirrorStep::Seal(
                     high_watermark.0,
-                    route.fetch_offset.0,
-                    route.source_epoch.0,
+                    cursor.fetch_offset.0,
+                    cursor.source_epoch.0,
                 ))
             }
-            _ => NextAction::Fetch(route.source_node),
+            _ => NextAction::Fetch(cursor.source_node),
         }
     }
 }

@@ -17,9 +17,9 @@ pub(crate) fn is_mirrored_kind(acl: &Acl) -> bool {
     matches!(acl.kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::TransactionalId)
 }
 
-/// Decides which of the source's ACLs the mirror should install, given that it has installed `current` so far. Also returns those that this cluster's policy rejects.
+/// Decides which of the source cluster's ACLs the mirror should install. It has installed `current` so far. Returns the ACLs to have, and those that this cluster's policy rejects.
 ///
-/// While a rejected ACL is a denial, ACLs that allow can be removed, but none is added.
+/// If a deny ACL is rejected, no new allow ACL is added, because it might grant what the source denies.
 fn plan_acls(
     source_acls: BTreeSet<Acl>,
     current: &BTreeSet<Acl>,

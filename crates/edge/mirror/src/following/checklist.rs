@@ -96,7 +96,7 @@ fn never_copied_check(choice: &Choice) -> Check {
     Check::info("never_follows", text)
 }
 
-/// Compares the source cluster with this one for the checklist before a promotion. Returns the entries about deleted records, groups, and topics that are not copied.
+/// Compares the source cluster with this one, for the checklist that an operator reads before promoting a mirror. Returns entries about records that the source has deleted, about consumer groups, and about topics that are not copied.
 async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientError> {
     let image = sync.image();
     let mut partitions = Vec::new();
@@ -130,7 +130,7 @@ async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientEr
     Ok(checks)
 }
 
-/// A checklist entry for each mirrored topic that still has offsets which the source has deleted.
+/// Builds an entry of the promotion checklist for each mirrored topic that still has offsets which the source cluster has deleted.
 async fn check_deleted_records(
     sync: &SyncContext<'_>,
     partitions: &[TopicPartition],
@@ -185,6 +185,7 @@ async fn check_groups(
         )
         .await,
     };
+    // A broker of the source that cannot be reached is an error, because its groups would be missing.
     let source_groups = sync.source_admin().list_groups_on_brokers(true).await?;
     let mut local_only_groups = Admin::new(&sync.local_cluster).list_groups().await?;
     let source_ids = BTreeSet::from_iter(source_groups.iter().map(|group| &group.id));

@@ -137,13 +137,13 @@ pub(super) async fn sync_group_offsets(
                     is_copied(partition)
                         && (ends.contains_key(partition) || !partitions.contains(partition))
                 };
-                if let Some(place) = local_offsets
+                if let Some(extra_partition) = local_offsets
                     .keys()
                     .find(|partition| is_comparable(partition) && !capped.contains_key(*partition))
                 {
                     outcome.is_complete = false;
                     outcome.problems.push(format!(
-                        "the group {} has an offset for {place} only here; delete the group here, or give it to --exclude-groups",
+                        "the group {} has an offset for {extra_partition} only here; delete the group here, or give it to --exclude-groups",
                         group.id
                     ));
                 }
@@ -176,7 +176,7 @@ pub(super) async fn sync_group_offsets(
     outcome
 }
 
-/// Describes the groups whose offsets in the `local` cluster are ahead of the last ones seen at the source. It needs no connection to the source.
+/// Warns about groups whose offsets in `local_cluster` are ahead of the last ones seen at the mirror's source. Their consumers would skip records after a promotion. It uses the `cache`, so it needs no connection to the source.
 pub(super) async fn groups_ahead_of_source(
     local_cluster: &Cluster,
     cache: &GroupCache,
@@ -188,12 +188,12 @@ pub(super) async fn groups_ahead_of_source(
     let local_offsets = run_concurrently(Vec::from_iter(reading)).await;
     let warnings = cache.at_source.iter().zip(local_offsets).filter_map(|((group, source_offsets), local_offsets)| {
         let source_offsets = HashMap::<_, _>::from_iter(source_offsets.iter().map(|committed| (&committed.topic_partition, committed.offset)));
-        let (place, here, there) = local_offsets.ok()?.into_iter().find_map(|local| {
-            let there = *source_offsets.get(&local.topic_partition)?;
-            (local.offset > there).then_some((local.topic_partition, local.offset, there))
+        let (topic_partition, local_offset, source_offset) = local_offsets.ok()?.into_iter().find_map(|local| {
+            let source_offset = *source_offsets.get(&local.topic_partition)?;
+            (local.offset > source_offset).then_some((local.topic_partition, local.offset, source_offset))
         })?;
         Some(format!(
-            "the group {} is at offset {here} of {place} here, and was at {there} at the source; if a trial has moved it, reset it before its members come",
+            "the group {} is at offset {local_offset} of {topic_partition} here, and was at {source_offset} at the source; if a trial has moved it, reset it before its members come",
             group.id
         ))
     });
@@ -260,7 +260,7 @@ pub async fn set_group_offsets(
     }
 }
 
-/// Commits the source cluster's offsets of one group in this cluster, capped at the local log `ends`. Skips those that are unchanged on both sides since `last_copied`.
+/// Commits the source cluster's offsets of one group in this cluster, capped at the local log end offsets in `ends`. `last_copied` has the offsets of the previous sync; those that are unchanged in both clusters are not committed again.
 ///
 /// Returns the capped offsets, and the offsets that the group had here before.
 async fn copy_offsets(
@@ -283,7 +283,7 @@ async fn copy_offsets(
     });
     let capped_offsets = Offsets::from_iter(capped);
 
-    // A failover test here may have moved the group, and its real members would then skip records.
+    // Read the local offsets too: a failover test may have moved the group here, and its real members would then skip records.
     let local_offsets = read_group_offsets(local_admin.clone(), group, SyncKind::Periodic).await?;
     let local_offsets = HashMap::<_, _>::from_iter(
         local_offsets.into_iter().map(|committed| (committed.topic_partition, committed.offset)),

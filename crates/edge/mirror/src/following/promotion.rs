@@ -20,7 +20,7 @@ use crate::mirrors::MirrorService;
 
 type SealedPartition = (TopicPartition, PartitionAtEpoch, Seal);
 
-/// The partitions of a mirror that a promotion has sealed, so that they copy nothing more. The seal has their last offsets.
+/// The partitions of the mirror `name` that have stopped copying for a promotion, which makes them writable. Each has its seal, which records the local and the source's end offset at that moment.
 fn sealed_partitions(image: &Image, name: &str) -> Vec<SealedPartition> {
     let partitions = image.topics_of_mirror(name).flat_map(|topic| {
         topic.mirrored_partitions().filter_map(|(id, state)| match state.phase {
@@ -39,7 +39,9 @@ pub(super) fn are_all_sealed(sync: &SyncContext<'_>) -> bool {
         .all(|(_, state)| matches!(state.phase, MirrorPhase::Sealed(_)))
 }
 
-/// The last sync of a promotion, once all partitions are sealed and copy nothing more. Copies the group offsets, configs, ACLs and schemas, and lets the partitions open for writes if the source has no new records. Returns the problems that prevent this.
+/// The last sync of a mirror's promotion, once all partitions have stopped copying (are sealed). Copies the group offsets, configs, ACLs and schemas. Then lets the partitions open for writes, unless the source has new records.
+///
+/// Returns the problems that prevent this.
 #[env::boxed]
 pub(super) async fn final_sync_and_release(
     sync: &SyncContext<'_>,
@@ -55,7 +57,7 @@ pub(super) async fn final_sync_and_release(
         settings::sync_topic_configs(sync).await.into_iter().try_for_each(Err)?;
         acls::sync_acls(sync, SyncKind::Final).await?;
         schemas::sync_schemas(sync).await?;
-        // Last, so that no copied offset belongs to a later record.
+        // Check the source's ends last, so that no copied group offset points past the copied records.
         if unseal_outdated(sync, &sealed).await? {
             return Ok(());
         }
@@ -77,7 +79,7 @@ pub(super) async fn resume_outdated_partitions(sync: &SyncContext<'_>) -> Result
     unseal_outdated(sync, &sealed_partitions(&sync.image(), sync.mirror_name)).await.map(drop)
 }
 
-/// Lets the sealed partitions copy again whose end at the source has changed since the seal or is unknown. Returns whether there were any.
+/// During a promotion, partitions stop copying (are sealed) once they have all records. This lets those copy again whose end offset at the source has changed since, or is unknown. Returns whether there were any.
 async fn unseal_outdated(
     sync: &SyncContext<'_>,
     sealed: &[SealedPartition],
@@ -95,7 +97,7 @@ async fn unseal_outdated(
     sync.mirrors.submit_steps(steps).await.map(|()| true).map_err(|error| error.message)
 }
 
-/// Asks the source for the high watermark of each sealed partition.
+/// Asks the source cluster for the high watermark of each partition that has stopped copying for a promotion. Leaves out those that do not respond.
 async fn source_ends(
     sync: &SyncContext<'_>,
     sealed: &[SealedPartition],
@@ -115,27 +117,26 @@ async fn source_ends(
 /// Kafka confirms a record with `acks=1` before any consumer can read it. The end of the current leader epoch includes such records.
 async fn ensure_no_unreplicated_records(
     sync: &SyncContext<'_>,
-    place: &TopicPartition,
+    topic_partition: &TopicPartition,
     seal: Seal,
 ) -> Result<(), String> {
     let cluster = &sync.source.cluster;
-    let topic = cluster.topic(&place.topic).await.err_to_string()?;
-    let epoch = topic.partition(place.partition).and_then(|partition| partition.leader_epoch);
-    let epoch = epoch.ok_or_else(|| format!("{place} has no leader at the source"))?;
+    let topic = cluster.topic(&topic_partition.topic).await.err_to_string()?;
+    let epoch = topic.partition(topic_partition.partition).and_then(|partition| partition.leader_epoch);
+    let epoch = epoch.ok_or_else(|| format!("{topic_partition} has no leader at the source"))?;
     match cluster
-        .end_offset_for_epoch(&place.topic, place.partition, epoch)
+        .end_offset_for_epoch(&topic_partition.topic, topic_partition.partition, epoch)
         .await
         .err_to_string()?
     {
         Some(end) if end.0 > seal.source_end => Err(format!(
-            "the source's leader of {place} has records that its replicas have not confirmed yet"
+            "the source's leader of {topic_partition} has records that its replicas have not confirmed yet"
         )),
         _ => Ok(()),
     }
 }
 
-/// Ends a promotion: makes the copied schema subjects writable, and marks the mirror as promoted once no partition is read-only. Needs no
-/// source.
+/// Ends the promotion of a mirror: makes the copied schema subjects writable, and records the mirror as promoted once no partition is read-only. Needs no connection to the source cluster.
 #[env::boxed]
 pub(super) async fn finish_promotion(
     mirrors: &MirrorService,
@@ -176,7 +177,7 @@ async fn ends_after_copy_back(sync: &SyncContext<'_>) -> HashMap<TopicPartition,
 /// Describes the records that the source cluster has received after the mirror was promoted, and that were therefore never copied. One line for each partition.
 pub(super) async fn describe_late_records(sync: &SyncContext<'_>) -> Vec<String> {
     let Ok(topics) = sync.source.cluster.topics().await else { return Vec::new() };
-    let epochs = HashMap::<_, _>::from_iter(topics.iter().flat_map(|topic| {
+    let source_epochs = HashMap::<_, _>::from_iter(topics.iter().flat_map(|topic| {
         topic
             .partitions
             .iter()
@@ -184,19 +185,19 @@ pub(super) async fn describe_late_records(sync: &SyncContext<'_>) -> Vec<String>
     }));
     let mut sealed = sealed_partitions(&sync.image(), sync.mirror_name);
 
-    // Only a reversal, which makes the source a mirror of this cluster, gives it such an epoch. Its new records then come from here.
-    sealed.retain(|(place, _, seal)| {
-        let epoch = epochs.get(&(&*place.topic, place.partition)).copied().flatten();
+    // The seal, which records where copying ended, has an epoch above all of the source's. The source only reaches it after a failback has made it a mirror of this cluster. Its new records then come from here, so leave those partitions out.
+    sealed.retain(|(topic_partition, _, seal)| {
+        let epoch = source_epochs.get(&(&*topic_partition.topic, topic_partition.partition)).copied().flatten();
         epoch.is_none_or(|epoch| epoch.0 < seal.epoch)
     });
 
     let ends = source_ends(sync, &sealed).await;
     let copied_back = ends_after_copy_back(sync).await;
-    let late = sealed.iter().filter_map(|(place, _, seal)| {
-        let start = copied_back.get(place).map_or(seal.source_end, |end| seal.source_end.max(*end));
-        let end = ends.get(place).filter(|end| end.0 > start)?;
+    let late = sealed.iter().filter_map(|(topic_partition, _, seal)| {
+        let start = copied_back.get(topic_partition).map_or(seal.source_end, |end| seal.source_end.max(*end));
+        let end = ends.get(topic_partition).filter(|end| end.0 > start)?;
         Some(format!(
-            "the source has the offsets {start} to {} of {place}, which came after the promotion",
+            "the source has the offsets {start} to {} of {topic_partition}, which came after the promotion",
             *end - 1
         ))
     });

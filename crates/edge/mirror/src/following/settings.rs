@@ -37,9 +37,9 @@ const SOURCE_DEFAULT_CONFIG: i8 = 5;
 /// Kafka's `ConfigSource` for a topic's own setting.
 const SOURCE_TOPIC_CONFIG: i8 = 1;
 
-/// Reads the configs of a topic at the source cluster. Returns those that a mirror copies, in their normal form, and the subset that a new local topic needs as topic-level overrides.
+/// Reads the configs of a topic at the source cluster. Returns two maps: all configs that a mirror copies, and those of them that a new local topic needs as topic-level overrides.
 ///
-/// A retention that a topic inherits in both clusters stays inherited, because a topic-level one also deletes what waits in a queue.
+/// A value that the topic inherits in both clusters gets no override. For a retention, an override would also delete messages that wait in a queue.
 pub(super) async fn read_source_configs(
     sync: &SyncContext<'_>,
     topic: &str,
@@ -58,6 +58,7 @@ pub(super) async fn read_source_configs(
             continue;
         };
 
+        // Skip defaults, except for retention, where the local default may keep less. Also skip replication, durability and tiering, which each cluster chooses itself.
         if (entry.source == SOURCE_DEFAULT_CONFIG && !RETENTION_KEYS.contains(&&*entry.name))
             || LOCAL_CONFIG_PREFIXES.iter().any(|prefix| entry.name.starts_with(prefix))
         {

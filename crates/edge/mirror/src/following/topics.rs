@@ -66,7 +66,7 @@ fn has_local_stream_queue(image: &Image, topic: &str) -> bool {
     queue.is_some_and(|queue| queue.owns_topic && queue.arguments.is_stream())
 }
 
-/// Describes the topics among the source's `names` that a mirror selects but skips: AMQP stream queues that exist here too, and topics that it never copies but was given by name.
+/// Explains why a mirror skips some of the source's topics in `names` although its patterns select them. Internal topics and those of AMQP queues are only mentioned if a pattern is their exact name.
 pub(super) async fn describe_skipped_topics(sync: &SyncContext<'_>, names: &[&str]) -> Vec<String> {
     let choice = &sync.mirror.choice;
     let image = sync.image();
@@ -94,7 +94,9 @@ pub(super) async fn describe_skipped_topics(sync: &SyncContext<'_>, names: &[&st
         .collect()
 }
 
-/// Syncs the source's ACLs before a new mirrored topic is created that somebody here could read, so that its deny ACLs are in force first. `acl_sync_result` caches the outcome, so that one sync serves all new topics.
+/// Copies the source cluster's ACLs before a mirrored topic is created, so that its deny ACLs are in force first. That is skipped if nobody here could read the topic yet.
+///
+/// `acl_sync_result` caches the outcome, so that one sync serves all new topics.
 async fn sync_acls_before_creating(
     sync: &SyncContext<'_>,
     topic: &str,

@@ -126,7 +126,7 @@ impl TimeoutMonitor {
         }
     }
 
-    /// Checks for a stalled frame, a slow reader and idleness. Returns the time until the next check, or why the connection ends.
+    /// Checks the connection's three timeouts: a request that stops arriving halfway, responses that the peer does not read, and idleness. Returns the time until the next check, or why the connection ends.
     pub(super) fn check(&mut self, status: &ConnectionStatus) -> Result<Duration, CloseCause> {
         let now = status.now;
         if std::mem::take(&mut self.was_active) || status.has_parked_request {
@@ -142,6 +142,7 @@ impl TimeoutMonitor {
         }
 
         let until_idle = status.idle_max.saturating_sub(idle).min(CHECK_INTERVAL_MAX);
+        // The memory budget does not count the first `FREE_OUTPUT_BYTES` of a connection's responses.
         let holds_memory = status.unsent_bytes > FREE_OUTPUT_BYTES;
         self.check_interval = self.required_interval(holds_memory);
         Ok(match self.request_progress {
@@ -166,6 +167,7 @@ impl TimeoutMonitor {
         }
 
         *frame = Progress { since: now, bytes: 0 };
+        // A request that is still arriving counts as activity.
         self.idle_since = now;
         Ok(())
     }

@@ -11,7 +11,7 @@ use wire::ErrorCode;
 use wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
 use super::find_coordinator::ensure_internal_topic;
-use super::transaction_fields::downgrade_producer_fenced;
+use super::transaction_fields::{TRANSACTION_V0, downgrade_producer_fenced};
 use crate::errors::HasErrorCode;
 use crate::reply::Reply;
 use crate::request_context::RequestContext;
@@ -42,8 +42,9 @@ pub(crate) fn handle(
                     transactional_id,
                     producer,
                     partitions: vec![(OFFSETS_TOPIC.into(), partition)],
-                    version: 0,
+                    version: TRANSACTION_V0,
                     verify_only: false,
+                    // The coordinator fills this in.
                     unclean_elections: Vec::new(),
                 });
                 match broker.transactions().handle_client_request(add_request).await {

@@ -138,8 +138,10 @@ async fn add_partitions(
             epoch: ProducerEpoch(transaction.producer_epoch),
         },
         partitions,
+        // A leader only verifies for clients that add partitions themselves, which use the old transaction protocol.
         version: if verify_only { TRANSACTION_V0 } else { transaction_version },
         verify_only,
+        // The coordinator fills this in.
         unclean_elections: Vec::new(),
     });
 

@@ -122,6 +122,7 @@ fn parse_credential_changes(
     }
 
     if ends_logins && alterations.iter().any(|alteration| alteration.upsertion.is_some()) {
+        // A new random value for the user invalidates all sessions that were opened under the old one.
         changes.push(PolicyChange::EndLogins(user.to_owned(), broker.env().random.next_u64()));
     }
 

@@ -6,23 +6,32 @@
 //! Features are named as Kafka does, which leaves out those that can only be at level 0. The Java
 //! producer raises its epoch with each transaction (KIP-890) if `transaction.version` is at level 2.
 
+use std::ops::RangeInclusive;
+
 use broker::Feature;
 use wire::messages::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
 use wire::{ApiKey, ErrorCode, Str, WALSER};
 
-use crate::dispatch::served;
 use crate::server_state::ServerState;
 
 /// Clients of earlier versions fail if the lowest level of a supported feature is 0.
 const MIN_LEVEL_ZERO_SINCE: i16 = 4;
+
+/// An API that the broker serves, with its versions.
+#[derive(Clone, Debug)]
+pub(crate) struct ServedApi {
+    pub(crate) key: ApiKey,
+    pub(crate) versions: RangeInclusive<i16>,
+}
 
 /// Builds the ApiVersions response with the supported APIs and features. It has an error if the client's software name is invalid, or if the client expects another cluster or node.
 pub(crate) fn build_response(
     server: &ServerState,
     version: i16,
     request: &ApiVersionsRequest,
+    served_apis: &[ServedApi],
 ) -> ApiVersionsResponse {
     if !is_valid_software_name(&request.client_software_name)
         || !is_valid_software_name(&request.client_software_version)
@@ -58,7 +67,7 @@ pub(crate) fn build_response(
     });
     ApiVersionsResponse {
         error_code: ErrorCode::None.number(),
-        api_keys: advertised_apis(),
+        api_keys: advertised_apis(served_apis),
         supported_features: supported
             .filter(|key| key.min_version > 0 || version >= MIN_LEVEL_ZERO_SINCE)
             .collect(),
@@ -72,8 +81,8 @@ pub(crate) fn build_response(
 }
 
 /// The response to an unknown version. It has version 0, and only lists ApiVersions itself.
-pub(crate) fn unsupported_version_response() -> ApiVersionsResponse {
-    let api_keys = advertised_apis()
+pub(crate) fn unsupported_version_response(served_apis: &[ServedApi]) -> ApiVersionsResponse {
+    let api_keys = advertised_apis(served_apis)
         .into_iter()
         .filter(|api| api.api_key == ApiKey::ApiVersions.number())
         .collect();
@@ -94,9 +103,9 @@ fn error_response(error: ErrorCode) -> ApiVersionsResponse {
 }
 
 /// The APIs and versions to advertise to clients, sorted by key.
-fn advertised_apis() -> Vec<ApiVersion> {
+fn advertised_apis(served_apis: &[ServedApi]) -> Vec<ApiVersion> {
     // Envelope is internal. Produce is advertised from version 0, or older librdkafka stops compressing (KAFKA-18659).
-    let for_clients = served().into_iter().filter(|api| api.key != ApiKey::Envelope);
+    let for_clients = served_apis.iter().filter(|api| api.key != ApiKey::Envelope);
     let mut keys: Vec<ApiVersion> = for_clients
         .map(|api| ApiVersion {
             api_key: api.key.number(),

@@ -30,9 +30,11 @@ pub(crate) fn handle(
 ) -> Reply {
     let broker = server.broker.clone();
     let member_id = match (context.version, request.member_epoch, request.member_id.as_str()) {
+        // Member epoch 0 means that the member joins.
         (0, 0, "") => Str::from(Uuid::from_bytes(broker.env().random.id()).to_string()),
         _ => request.member_id.deep_copy(),
     };
+    // The coordinator assigns "units", which are partitions in a consumer group.
     let to_owned_partitions = |topic: TopicPartitions| {
         UnitSource::Topic(topic.topic_id.into_bytes()).units(topic.partitions)
     };

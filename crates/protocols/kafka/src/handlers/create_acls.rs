@@ -56,6 +56,7 @@ fn to_exact_acl(filter: AclFilter) -> Option<Acl> {
         is_prefix: match filter.name_match {
             PatternTypeFilter::Literal => false,
             PatternTypeFilter::Prefixed => true,
+            // `Covering` is Kafka's pattern type MATCH.
             PatternTypeFilter::Any | PatternTypeFilter::Covering => return None,
         },
         principal: filter.principal?,

@@ -15,7 +15,7 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Deletes a share group's state for the requested topics.
+/// Deletes a share group's offsets and delivery state for the requested topics. The broker calls a share partition a queue.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

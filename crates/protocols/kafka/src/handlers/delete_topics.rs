@@ -51,7 +51,7 @@ pub(crate) fn handle(
     if !server.broker.config().delete_topic_enable {
         let api_error = deletion_disabled_error(context.version);
         results.extend(
-            identifiers.into_iter().map(|identifiers| error_result(identifiers, api_error.clone())),
+            identifiers.into_iter().map(|identifier| error_result(identifier, api_error.clone())),
         );
         let responses = results;
         let response = DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() };

@@ -15,6 +15,7 @@ use crate::reply::Reply;
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
+/// Responds with the ACLs that the request's filter selects.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,
@@ -56,6 +57,7 @@ fn find_matching_acls(
         };
 
         let pattern = (resource_type, pattern_type, acl.name.as_str());
+        // The policy lists the ACLs of one resource pattern one after another.
         match resources.last_mut().filter(|last| {
             (last.resource_type, last.pattern_type, last.resource_name.as_str()) == pattern
         }) {

@@ -59,7 +59,7 @@ fn describe_log_dir(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> Describe
             (ErrorCode::KafkaStorageError, -1, -1)
         }
     };
-    // A directory is fenced after an I/O error.
+    // After an I/O error, a directory takes no more writes.
     if dir.fatal_error().is_some() {
         error = ErrorCode::KafkaStorageError;
     }
@@ -115,6 +115,7 @@ fn describe_topic_in_dir(
             });
         }
 
+        // The replica is in another directory. It is listed here only if it is being moved here.
         let replica_move = broker
             .moves()
             .pending_move_of(replica)

@@ -60,15 +60,15 @@ pub(crate) fn handle(
     }))
 }
 
-/// Describes the quorum as partition 0 of the metadata topic. `now` is the wall-clock time in milliseconds.
+/// Describes the Raft quorum as partition 0 of the metadata topic. `now` is the wall-clock time in milliseconds. -1 stands for an unknown time or offset.
 fn describe_metadata_partition(status: &QuorumStatus, now: i64) -> ResponsePartitionData {
-    let member = |member: &MemberStatus| {
-        let ago = member.heard_ms_ago.and_then(|ago| i64::try_from(ago).ok());
+    let to_replica_state = |to_replica_state: &MemberStatus| {
+        let ago = to_replica_state.heard_ms_ago.and_then(|ago| i64::try_from(ago).ok());
         let last_heard_at = ago.map_or(-1, |ago| now - ago);
-        let is_leader = status.leader == Some(member.node);
-        let last_stored_index = if is_leader { Some(status.committed) } else { member.stored };
+        let is_leader = status.leader == Some(to_replica_state.node);
+        let last_stored_index = if is_leader { Some(status.committed) } else { to_replica_state.stored };
         ReplicaState {
-            replica_id: member.node.0,
+            replica_id: to_replica_state.node.0,
             replica_directory_id: Uuid::nil(),
             log_end_offset: last_stored_index.map_or(-1, end_offset_of),
             last_fetch_timestamp: last_heard_at,
@@ -79,8 +79,8 @@ fn describe_metadata_partition(status: &QuorumStatus, now: i64) -> ResponseParti
         leader_id: status.leader.map_or(brokers::NO_BROKER_ID, |leader| leader.0),
         leader_epoch: i32::try_from(status.term).unwrap_or(i32::MAX),
         high_watermark: end_offset_of(status.committed),
-        current_voters: status.voters.iter().map(member).collect(),
-        observers: status.observers.iter().map(member).collect(),
+        current_voters: status.voters.iter().map(to_replica_state).collect(),
+        observers: status.observers.iter().map(to_replica_state).collect(),
         ..ResponsePartitionData::default()
     }
 }

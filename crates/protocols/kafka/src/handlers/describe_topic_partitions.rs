@@ -137,6 +137,7 @@ impl Page<'_> {
             topic_id: topic.id.0,
             is_internal: topic.internal,
             partitions,
+            // All operations are listed here. Authorization later removes those that the client may not perform.
             topic_authorized_operations: permissions::topic(AuthorizedOperations::Included),
         });
         self.next_cursor.is_none()
@@ -156,6 +157,7 @@ impl Page<'_> {
             error_code: error.number(),
             name: Some(Str::from(name)),
             is_internal: is_internal(name),
+            // All operations are listed here. Authorization later removes those that the client may not perform.
             topic_authorized_operations: permissions::topic(AuthorizedOperations::Included),
             ..DescribeTopicPartitionsResponseTopic::default()
         });

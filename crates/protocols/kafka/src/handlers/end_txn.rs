@@ -39,6 +39,7 @@ pub(crate) fn handle(
         producer,
         commit: request.committed,
         version: if context.version >= EPOCH_BUMP_SINCE { TRANSACTION_V2 } else { TRANSACTION_V0 },
+        // The coordinator fills in these three fields itself.
         starts: Default::default(),
         checked_transaction: None,
         unused_producer_id: None,

@@ -14,7 +14,9 @@ use crate::reply::{NodeProtocol, Reply, Upgrade};
 use crate::request_context::RequestContext;
 use crate::server_state::ServerState;
 
-/// Handles Envelope, in which Walser carries its internal protocols. Admin requests and recovery queries from the command line are served on any listener. Messages between nodes, and upgrades to a replication stream or an RPC link, are served only on the inter-node listener.
+/// Handles Envelope, in which Walser carries its internal protocols.
+///
+/// Any listener serves the command line's admin requests, and its queries about recovering a cluster. Only the inter-node listener serves messages between nodes, and requests to switch the connection to a replication stream or to a link for RPCs.
 pub(crate) fn handle(
     server: &Arc<ServerState>,
     context: RequestContext,

@@ -154,11 +154,14 @@ fn fetch_params(broker: &Broker, version: i16, request: &FetchRequest) -> FetchP
             level => parse_isolation_level(level),
         },
         uses_topic_ids: version >= TOPIC_IDS_SINCE,
+        // Clients of older versions mistake transaction markers for records.
         skips_markers: version >= MARKERS_SKIPPED_SINCE,
     }
 }
 
-/// Sets an authorization error on the partitions that the principal may not read. On a dead-letter topic it may read only records from some source topics, and then the partition gets a filter. Consecutive partitions of a topic are checked once.
+/// Sets an authorization error on the partitions that the principal may not read. Consecutive partitions of a topic are checked once.
+///
+/// On a dead-letter topic, the principal may be allowed to read only the records from some source topics. Such a partition gets a filter.
 fn authorize_partitions(
     authorizer: &RequestAuthorizer,
     plan: &mut FetchPlan,
@@ -168,7 +171,7 @@ fn authorize_partitions(
         let Some(first) = partitions.first() else { continue };
         let TopicKey { name, id } = &first.topic;
         let allowed = match isolation {
-            // A mirror needs every record.
+            // This isolation level is for a mirror in another cluster, which needs every record. So a filter is not enough.
             Isolation::Stored => {
                 authorizer.check_topic_or_id(Action::Read, name, *id).map(|()| None)
             }
@@ -230,7 +233,7 @@ impl DelayedFetch {
             attempt = repeated.await?;
         }
 
-        // Throttle for the disk's I/O budget only here, where the fetch holds no thread for disk reads. So followers never wait for it.
+        // Reads from disk are throttled. Sleep only here, where the fetch holds none of the threads for disk reads, which followers need too.
         if !attempt.throttle_time.is_zero() {
             env::clock::sleep(attempt.throttle_time).await;
         }
@@ -343,7 +346,7 @@ fn encode_fetch_response(
     context.encode_response_with_files(&response, &file_chunks)
 }
 
-/// Adds a partition to the response of its topic, or begins a response for the topic.
+/// Appends a partition to its topic's entry in a Fetch response, and adds that entry if it is missing.
 fn add_partition(
     responses: &mut Vec<FetchableTopicResponse>,
     topic: &TopicKey,
@@ -353,8 +356,7 @@ fn add_partition(
         response.topic == topic.name && response.topic_id == topic.id
     };
 
-    // If the order starts in the middle of a topic, its other partitions come last. Some clients
-    // expect each topic once.
+    // A fetch session rotates its partitions, so a response can start in the middle of a topic, whose other partitions then come last. They join the first entry, because some clients expect each topic once.
     let existing = if responses.last().is_some_and(is_same_topic) {
         responses.last_mut()
     } else {

@@ -86,6 +86,7 @@ fn to_coordinator_request(request: &InitProducerIdRequest) -> Option<InitRequest
         transactional_id,
         timeout_ms: request.transaction_timeout_ms,
         current_producer: (epoch != ProducerEpoch::NONE).then_some(Producer { id, epoch }),
+        // The coordinator allocates one if it needs a new producer id.
         unused_producer_id: None,
     })
 }

@@ -19,7 +19,7 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    /// Describes a partition from the metadata, and from the health of this broker's log directories.
+    /// Describes a partition's leader, replicas, ISR and offline replicas for clients. Besides the cluster's metadata, it considers whether this broker's own replica is in a failed log directory.
     pub(super) fn describe(
         broker: &Broker,
         image: &Image,

@@ -21,7 +21,7 @@ pub(crate) fn handle(
     context: RequestContext,
     request: ListGroupsRequest,
 ) -> Reply {
-    let to_strings = |to_strings: &[Str]| to_strings.iter().map(|word| word.to_string()).collect();
+    let to_strings = |names: &[Str]| names.iter().map(|name| name.to_string()).collect();
     let filter = ListFilter {
         states: to_strings(&request.states_filter),
         types: to_strings(&request.types_filter),

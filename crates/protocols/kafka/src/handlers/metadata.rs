@@ -210,8 +210,7 @@ fn encode_metadata(
     creation_errors: &CreationErrors,
 ) -> EncodedResponse {
     let broker = &server.broker;
-    // A node with a hung disk cannot store that it is fenced, so fence it in this response. The client then asks another node
-    // next.
+    // The other nodes go on without a node whose disk hangs, but that node cannot store the metadata that fences it. So show it as fenced here, and the client asks another node next.
     let corrected = broker
         .local_node()
         .quorum

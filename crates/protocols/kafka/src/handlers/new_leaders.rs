@@ -27,7 +27,9 @@ impl<'a> LeaderHints<'a> {
         LeaderHints { server, image: server.broker.image(), endpoints: Vec::new() }
     }
 
-    /// The current leader to name in the response for a partition that has failed with `to_produce_error` (KIP-951). Remembers that leader's endpoint for the response, too. `None` unless the error means that leadership has moved, and another live broker leads.
+    /// The current leader to name in the response for a partition that has failed with `error_code` (KIP-951). Remembers that leader's endpoint for the response, too.
+    ///
+    /// `None` unless the error means that leadership has moved, and another live broker leads.
     pub(super) fn hint_for(
         &mut self,
         topic: TopicRef<'_>,

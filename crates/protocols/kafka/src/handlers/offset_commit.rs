@@ -69,6 +69,7 @@ pub(crate) fn handle(
         instance_id: to_owned_name(request.group_instance_id),
         generation: request.generation_id_or_member_epoch,
         retention_ms: (request.retention_time_ms >= 0).then_some(request.retention_time_ms),
+        // From this version, clients understand `GroupIdNotFound` and `StaleMemberEpoch`.
         knows_member_epochs: context.version >= GROUP_ID_NOT_FOUND_SINCE,
         transaction: None,
         topics,

@@ -70,6 +70,7 @@ pub(crate) fn handle(
         }
 
         if context.version >= BATCHED_SINCE {
+            // A group with an error lists no topics.
             for group in results.iter_mut().filter(|group| !is_ok(group)) {
                 group.topics.clear();
             }

@@ -214,7 +214,7 @@ struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    /// Appends the batches of one partition, and returns its response. `position` is the partition's place in the request. If the batches are not yet below the high watermark, adds an acknowledgement to wait for to `pending`.
+    /// Appends the batches of one partition, and returns its response. `position` has the indexes of the topic and the partition in the request. If the batches are not yet below the high watermark, adds an acknowledgement to wait for to `pending`.
     fn append_partition(
         &mut self,
         topic: &Result<Arc<Topic>, PartitionError>,
@@ -224,6 +224,7 @@ impl Appender<'_> {
         if let Some(response) = self.schema_errors.get(position) {
             return response.clone();
         }
+        // A transactional batch needs the transaction coordinator's confirmation that the partition is part of the transaction (KIP-890).
         let admission = match self.admissions.get(position) {
             Ok(admission) => admission,
             Err(error) => return error_code_response(data, error),
@@ -238,6 +239,7 @@ impl Appender<'_> {
             Ok(appended) => appended,
             Err(append_error) => return append_error_response(data, &append_error),
         };
+        // Each user may bring only a limited number of new producer ids.
         if appended.info.has_new_producer {
             self.server.new_producers.add(&self.server.broker, self.context, &partition);
         }
@@ -378,6 +380,7 @@ fn set_error(response: &mut ProduceResponse, position: RequestPosition, error: E
     }
 }
 
+/// The response for a partition whose batches were appended.
 fn success_response(
     data: &PartitionProduceData,
     appended: &AppendedBatches,
@@ -405,7 +408,7 @@ fn reject_all_partitions(request: ProduceRequest, error: ErrorCode) -> ProduceRe
     ProduceResponse { responses: responses.collect(), ..ProduceResponse::default() }
 }
 
-/// The error for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a gateway's batch for a duplicate.
+/// The error for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a batch that the broker writes for another protocol for a duplicate.
 #[cold]
 fn reserved_producer_error() -> PartitionAppendError {
     let message = "producer ids from 2^61 on belong to the broker".to_owned();

@@ -21,6 +21,7 @@ fn to_partition_result(state: &QueueState) -> PartitionResult {
         state_epoch: state.state_epoch,
         leader_epoch: state.leader_epoch.0,
         start_offset: state.encoded_start_offset(),
+        // -1 until a leader has chosen the start offset.
         delivery_complete_count: state.start.map_or(-1, |_| state.done),
         ..PartitionResult::default()
     }

@@ -24,6 +24,7 @@ pub(crate) fn handle(
         requested_ms => requested_ms.min(period_ms_max),
     });
     Reply::later(async move {
+        // Renewing and expiring are the same operation: both set the expiry to `period_ms` from now.
         let expiry = broker
             .accounts()
             .expire_token(&context.caller(&broker), &request.hmac, period_ms)

@@ -46,12 +46,12 @@ pub(crate) async fn process_sasl_message(
     peer: &PeerState,
     message: &[u8],
 ) -> Result<(String, i64), ApiError> {
-    let login = peer.sasl_exchange.lock().take().ok_or_else(no_handshake_error)?;
-    let result = login.step(message).await;
-    let mut login_state = peer.auth_state.lock();
-    let reason = match (result, &*login_state) {
-        (Ok((challenge, SaslStep::More(login))), _) => {
-            *peer.sasl_exchange.lock() = Some(login);
+    let exchange = peer.sasl_exchange.lock().take().ok_or_else(no_handshake_error)?;
+    let result = exchange.step(message).await;
+    let mut auth_state = peer.auth_state.lock();
+    let reason = match (result, &*auth_state) {
+        (Ok((challenge, SaslStep::More(exchange))), _) => {
+            *peer.sasl_exchange.lock() = Some(exchange);
             return Ok((challenge, 0));
         }
         (Ok((_, SaslStep::Done(caller))), AuthState::Authenticated(previous))
@@ -64,12 +64,12 @@ pub(crate) async fn process_sasl_message(
             let lifetime_ms = caller.expires_ms().map_or(0, |expires_ms| {
                 expires_ms.saturating_sub(now_ms).clamp(1, LIFETIME_MS_MAX)
             });
-            *login_state = AuthState::Authenticated(caller);
+            *auth_state = AuthState::Authenticated(caller);
             return Ok((challenge, lifetime_ms));
         }
         (Err(error), _) => error.to_string(),
     };
-    *login_state = AuthState::Failed;
+    *auth_state = AuthState::Failed;
     Err(ApiError::new(ErrorCode::SaslAuthenticationFailed, reason))
 }
 

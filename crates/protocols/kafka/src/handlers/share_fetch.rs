@@ -50,7 +50,7 @@ pub(crate) fn handle(
     } else {
         FetchBudget::whole_batches(request.max_records.into())
     };
-    let mut demand = FetchLimits {
+    let mut limits = FetchLimits {
         allowance,
         bytes_min: size(request.min_bytes),
         bytes_max: size(request.max_bytes).min(server.broker.config().fetch_max_bytes),
@@ -73,11 +73,11 @@ pub(crate) fn handle(
 
     let consumer = match update_session(server, &context, &request, &acknowledgements) {
         Ok(consumer) => consumer,
-        Err(api_error) => return reject_request(context, api_error, demand.wait_max),
+        Err(api_error) => return reject_request(context, api_error, limits.wait_max),
     };
     if super::share_fields::is_denied_dead_letter_topic(&server.broker, &context, &consumer) {
         // This consumer must not cause writes to the dead-letter topic, so its last delivery attempt is repeated instead.
-        demand.allowance = demand.allowance.with_last_attempt(LastAttempt::Repeats);
+        limits.allowance = limits.allowance.with_last_attempt(LastAttempt::Repeats);
     }
 
     let topics =
@@ -96,14 +96,14 @@ pub(crate) fn handle(
     Reply::later(async move {
         // Wait for the acknowledgements first, so that the locks of new records do not run while the response waits.
         let ack_outcomes = persisted.await;
-        let fetched = match (should_acquire, demand.bytes_max) {
+        let fetched = match (should_acquire, limits.bytes_max) {
             (false, _) => FetchResults::new(),
             (true, 0) => {
                 // Wait although there is nothing to fetch, because clients ask again at once.
-                env::clock::sleep(demand.wait_max).await;
+                env::clock::sleep(limits.wait_max).await;
                 FetchResults::new()
             }
-            (true, _) => consumer.fetch(demand).await,
+            (true, _) => consumer.fetch(limits).await,
         };
         encode_share_fetch_response(&server, &context, &consumer, ack_outcomes, fetched)
             .close_if_isolated(&server.broker)
@@ -236,7 +236,7 @@ fn encode_share_fetch_response(
     context.encode_response_with_files(&response, &file_chunks)
 }
 
-/// Puts acquired records into a partition's response. Copies regions of up to `copy_bytes_max` bytes that are in memory, and appends the others to `file_chunks`: the connection sends those from their files, and closes if it cannot read them. `None` if an index or a length overflows.
+/// Puts acquired records into a partition's response. Copies regions of up to `copy_max` bytes that are in memory, and appends the others to `file_chunks`: the connection sends those from their files, and closes if it cannot read them. `None` if an index or a length overflows.
 fn add_acquired_records(
     data: &mut PartitionData,
     acquired: AcquiredBatches,

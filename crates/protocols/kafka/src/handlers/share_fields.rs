@@ -77,8 +77,8 @@ impl<'a> Acknowledgements<'a> {
         for (id, batches) in self.0 {
             match parse_ack_batches(&batches, allows_renew) {
                 // A rejected record goes to the dead-letter topic, so rejecting needs the permission to write there.
-                Ok(settlements)
-                    if has_reject(&settlements)
+                Ok(ranges)
+                    if has_reject(&ranges)
                         && is_denied_dead_letter_topic(broker, context, consumer) =>
                 {
                     let reason = "An ACL denies writing to the group's dead-letter topic.";
@@ -87,8 +87,8 @@ impl<'a> Acknowledgements<'a> {
                         Err(ApiError::new(ErrorCode::TopicAuthorizationFailed, reason)),
                     );
                 }
-                Ok(settlements) if !settlements.is_empty() => {
-                    pending_writes.push((id, consumer.acknowledge(id, &settlements)));
+                Ok(ranges) if !ranges.is_empty() => {
+                    pending_writes.push((id, consumer.acknowledge(id, &ranges)));
                 }
                 Ok(_) => {
                     outcomes.insert(id, Ok(()));
@@ -108,8 +108,8 @@ impl<'a> Acknowledgements<'a> {
     }
 }
 
-fn has_reject(settlements: &[AcknowledgedRange]) -> bool {
-    settlements.iter().any(|(_, verdict)| *verdict == AcknowledgeType::Reject)
+fn has_reject(ranges: &[AcknowledgedRange]) -> bool {
+    ranges.iter().any(|(_, ack_type)| *ack_type == AcknowledgeType::Reject)
 }
 
 /// Whether an ACL explicitly denies the caller to write to the dead-letter topic of the consumer's group.
@@ -182,6 +182,7 @@ impl HasErrorCode for SettleError {
     fn error_code(&self) -> ErrorCode {
         match self {
             SettleError::Partition(error) => error.error_code(),
+            // The member has not acquired the record, or may not renew its lock.
             SettleError::NotHeld(_) | SettleError::RenewalDisabled => ErrorCode::InvalidRecordState,
             SettleError::TimedOut => ErrorCode::RequestTimedOut,
         }

@@ -110,6 +110,7 @@ fn to_task_offsets(offsets: &TaskOffsets) -> Vec<TaskOffset> {
     task_offsets.collect()
 }
 
+/// Converts a streams member's assignment to its active and standby tasks. Walser assigns no warm-up tasks.
 fn to_response_assignment(units: &AssignmentUnits) -> Assignment {
     let (active_tasks, standby_tasks) =
         split_active_and_standby(units, |subtopology_id, partitions| TaskIds {

@@ -172,6 +172,7 @@ fn success_response(accepted: HeartbeatReply) -> StreamsGroupHeartbeatResponse {
     }
 }
 
+/// Converts the interactive-query endpoint of a streams member, with the partitions of its active and standby tasks.
 fn to_endpoint_partitions(member: &EndpointPartitions) -> EndpointToPartitions {
     let topic = |(topic, partitions): &(Arc<str>, Vec<i32>)| TopicPartition {
         topic: to_wire_str(topic),

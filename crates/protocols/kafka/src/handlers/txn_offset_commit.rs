@@ -116,6 +116,7 @@ fn to_commit_error(error: VerificationError, version: i16) -> ErrorCode {
         VerificationError::Concurrent | VerificationError::Unavailable => {
             ErrorCode::CoordinatorLoadInProgress
         }
+        // `Missing` means that the client has not added the group to its transaction.
         VerificationError::Missing
         | VerificationError::InvalidState
         | VerificationError::Refused => ErrorCode::InvalidTxnState,

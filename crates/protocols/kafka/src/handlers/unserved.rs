@@ -7,7 +7,6 @@ use broker::{Broker, Feature};
 use bytes::Bytes;
 use wire::{ApiKey, ErrorCode, Request, messages};
 
-use crate::dispatch::decode_request;
 use crate::reply::Reply;
 use crate::request_context::RequestContext;
 
@@ -60,6 +59,6 @@ fn respond_with_default<R: Request>(
     fill: impl FnOnce(R, &mut R::Response),
 ) -> Result<Reply, String> {
     let mut response = R::Response::default();
-    fill(decode_request(context, body)?, &mut response);
+    fill(context.decode_request(body)?, &mut response);
     Ok(Reply::Now(context.encode_response(&response)))
 }

@@ -69,6 +69,7 @@ async fn update_features(
             UPGRADE if !update.allow_downgrade => {
                 Feature::check_update(&image, name, level, Downgrade::Rejected)
             }
+            // No downgrade loses stored state in Walser, so both kinds are the same.
             UPGRADE | SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => {
                 Feature::check_update(&image, name, level, Downgrade::Allowed)
             }

@@ -165,6 +165,7 @@ fn authorize_batched_offset_fetch(
         )
     }));
     filter_response(authorization, move |authorizer, response| {
+        // The handler responds in the order of the request, so the groups match by position.
         for (group, denied_topics) in response.groups.iter_mut().zip(&denied_topics) {
             group
                 .topics

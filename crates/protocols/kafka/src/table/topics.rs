@@ -169,6 +169,7 @@ fn authorize_metadata(
     })
 }
 
+/// Checks `action` on the resource of a config request. Topics and groups have their own ACLs. All other types, such as brokers, need the permission on the cluster.
 fn check_config_resource(
     authorizer: &RequestAuthorizer,
     action: Action,

@@ -57,7 +57,9 @@ impl LogComparison {
         }
     }
 
-    /// Whether the mirror of a compacted partition may have missed a tombstone, or `None` while the comparison cannot tell. The local log ends at `end`, and has all that the source has below `copied_below`.
+    /// Decides whether the mirror of a compacted partition may have missed a tombstone. `None` while the comparison has to go on.
+    ///
+    /// The local log ends at `end`. It has all records that the source has below `copied_below`.
     pub(super) fn verdict(
         &mut self,
         end: Offset,
@@ -66,7 +68,7 @@ impl LogComparison {
         if self.next_offset < end {
             return None;
         }
-        // These values are gone at the source. That is fine if a later record replaces them, so wait until all candidates are copied.
+        // The source has compacted these values away. That is fine if a later record replaces them, which would lie below `replaced_below`. So fail only once the copy has got that far.
         if !self.vanished_values.is_empty() {
             return (copied_below >= self.replaced_below).then_some(Err(MayLackDeletion));
         }
@@ -81,7 +83,9 @@ impl LogComparison {
         None
     }
 
-    /// Compares the next `local` batches of a mirrored partition with the `source` batches, which are complete from the same offset up to `covered_end`. Fails if a tombstone may have been missed, or if the tracked keys take too much memory.
+    /// Compares the next batches of a mirrored partition's `local` log with those of its `source`. Both begin at the same offset. `source` is complete up to `covered_end`, and `source_end` is the source's high watermark.
+    ///
+    /// Fails if a tombstone may have been missed, or if the tracked keys take too much memory.
     pub(super) fn compare_batches(
         &mut self,
         local: &[u8],

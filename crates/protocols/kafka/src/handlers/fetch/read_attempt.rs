@@ -50,7 +50,7 @@ impl PartitionFetch {
 pub(super) struct ReadAttempt {
     pub(super) partitions: Vec<PartitionFetch>,
     bytes: usize,
-    /// Includes what did not fit. See [`Fetched::bytes_available`].
+    /// Includes what did not fit. See [`FetchResult::bytes_available`].
     bytes_available: usize,
     /// Some partition could add to the response once it has more records.
     can_grow: bool,
@@ -65,7 +65,7 @@ pub(super) struct ReadAttempt {
 }
 
 impl ReadAttempt {
-    /// Locates the batches of every partition of a fetch, and sums up what decides whether to respond now. Recently written batches stay in their files for a zero-copy send. With `Wait::Never`, it stops at the first partition that needs the disk.
+    /// Locates the batches of every partition of a fetch, and sums up what decides whether to respond now. Recently written batches stay in their files for a zero-copy send. With `DiskWait::Never`, it stops at the first partition that needs the disk.
     pub(super) fn run(
         broker: &Broker,
         plan: &FetchPlan,
@@ -158,7 +158,9 @@ impl ReadAttempt {
         self.partitions.iter().filter_map(|partition| partition.download.clone()).collect()
     }
 
-    /// How long to throttle a consumer that writes all these records to the same disks again, as a local export does. At least a millisecond while producers write there, and zero otherwise.
+    /// How long to throttle `walser export` on this machine, which writes the fetched records to a file that may share a disk with the logs. The time to write them is estimated from their size.
+    ///
+    /// At least a millisecond if producers are writing to one of those disks, and zero otherwise.
     pub(super) fn export_throttle_time(&self, now: Duration) -> Duration {
         let pauses = self.partitions.iter().filter_map(|partition| {
             let bytes = partition.fetched.as_ref().ok()?.slice.len() as u64;
@@ -171,7 +173,7 @@ impl ReadAttempt {
         sum.map_or(Duration::ZERO, |total| total.max(Duration::from_millis(1)))
     }
 
-    /// Turns the located batches into chunks to send. File regions of up to `copy_bytes_max` bytes are copied, and larger ones are sent from the page cache.
+    /// Turns the located batches into chunks to send. File regions of up to `copy_max` bytes are copied, and larger ones are sent from the page cache.
     ///
     /// With [`DiskWait::Never`], returns false if a region would need the disk. The read then has to be repeated, so that corruption is an error of its partition and does not close the connection.
     pub(super) fn load_batches(&mut self, copy_max: usize, wait: DiskWait) -> bool {
@@ -195,9 +197,11 @@ impl ReadAttempt {
     }
 }
 
-/// Turns a region of a segment into a chunk to send: a copy if it is small or already a buffer, and otherwise a reference to the file. `None` if that would need the disk and the thread must not wait.
+/// Turns a byte range of a log segment into a chunk to send. One that has at most `copy_max` bytes, or is already in a buffer, becomes bytes. A larger one refers to its file, for a zero-copy send.
+///
+/// `None` if that would need the disk and the thread must not wait.
 fn load_region(region: &Region, copy_max: usize, wait: DiskWait) -> io::Result<Option<Chunk>> {
-    // Only bytes count towards the memory budget.
+    // A buffer has to become bytes, because the memory budget does not count chunks that refer to files.
     if region.len <= copy_max || region.is_buffer() {
         let bytes = match wait {
             DiskWait::Allowed => Some(region.load()?),
@@ -206,7 +210,7 @@ fn load_region(region: &Region, copy_max: usize, wait: DiskWait) -> io::Result<O
         return Ok(bytes.map(Chunk::Bytes));
     }
 
-    // After a repeated read, the send queue deals with a region that has just left the page cache.
+    // Without waiting, the first bytes must be in the page cache. A read that may wait is the last attempt: the send queue then loads what is missing.
     let is_usable = wait == DiskWait::Allowed || region.is_sendable(COLD_READ_BYTES);
     Ok(is_usable.then(|| Chunk::File(FileChunk::new(region.clone()))))
 }

@@ -15,7 +15,7 @@ pub(crate) fn copy_bytes_max(broker: &Broker) -> usize {
     if broker.budget().has_response_pressure() { 0 } else { COPY_BYTES_MAX }
 }
 
-/// The chunks to send for all batches of one partition in a response to a follower. Regions of up to `copy_bytes_max` bytes are copied if they are in memory. The send queue reads the others from their files.
+/// The chunks to send for all batches of one partition in a response to a follower. Regions of up to `copy_max` bytes are copied if they are in memory. The send queue reads the others from their files.
 pub(crate) fn replication_chunks(
     partition: &FollowerResponse,
     copy_max: usize,

@@ -135,6 +135,7 @@ fn to_produce_error(error: VerificationError, version: i16) -> ErrorCode {
         VerificationError::Concurrent | VerificationError::Unavailable => {
             ErrorCode::NotEnoughReplicas
         }
+        // The client has not added the partition to its transaction, and has to abort.
         VerificationError::Missing if version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
         VerificationError::Missing
         | VerificationError::InvalidState
