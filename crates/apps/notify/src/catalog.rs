@@ -17,8 +17,7 @@ use crate::input::{Data, values_as_text};
 use crate::views::{App, Channel, Template};
 
 impl LedgerClient {
-    /// Fails unless the application may use all these channels with `template`. The error does not reveal the channels of other
-    /// applications.
+    /// Fails unless the application may deliver notifications of `template` through all the channels in `names`, such as webhooks or mail. A channel of another application gets the same error as a missing one, so that its existence stays hidden.
     pub(crate) fn require_channels(
         &self,
         app: &str,
@@ -59,7 +58,7 @@ impl NotifyAgent {
         self.is_allowed(action, Resource::topic(&format!("{NOTIFY_APP_ACL_PREFIX}{app}")))
     }
 
-    /// An application, if the caller has a permission on it.
+    /// Looks up the notification application `name`. Fails if it does not exist, or if the caller lacks the permission for `action` on it.
     pub(crate) fn authorized_app(
         &self,
         action: Action,
@@ -110,7 +109,7 @@ impl NotifyAgent {
         self.change_catalog("EndUserTokens", app, CatalogRequest::EndTokens(app.to_owned())).await
     }
 
-    /// The channels that an application may use. It need not exist yet.
+    /// Lists the delivery channels, such as webhooks or mail, that an application may use for notifications. The application need not exist yet.
     pub fn notify_channels(&self, app: &str) -> NotifyResult<Vec<Channel>> {
         self.require_on_app(Action::Describe, app)?;
         let allowed = self.ledgers().channels.iter().filter(|channel| channel.allows_app(app));
@@ -122,7 +121,7 @@ impl NotifyAgent {
             .collect())
     }
 
-    /// The current versions of an application's templates.
+    /// Lists the current version of each notification template of an application.
     pub fn templates(&self, app: &str) -> NotifyResult<Vec<Template>> {
         self.authorized_app(Action::Describe, app)?;
         self.ledgers()
@@ -201,9 +200,10 @@ impl NotifyAgent {
         template_view(&*ledgers.template(app, name)?, None)
     }
 
-    /// Deletes a template with its consents and its messages.
+    /// Deletes a notification template, with the users' consents to it and its messages.
     pub async fn delete_template(&self, app: &str, name: &str) -> NotifyResult<()> {
         self.authorized_app(Action::Delete, app)?;
+        // Fail with "not found" if it does not exist.
         self.ledgers().template(app, name)?;
         self.change_catalog(
             "DeleteTemplate",
@@ -213,8 +213,7 @@ impl NotifyAgent {
         .await
     }
 
-    /// Fails if another application or template version would exceed the caller's per-user limit. All applications that it may alter
-    /// count as its own.
+    /// Fails if one more notification application or template version would exceed the caller's share of the cluster-wide limits. Every application that the caller may alter counts towards that share.
     fn check_per_user_limits(&self, app: &str) -> Result<()> {
         let catalog = self.ledgers().catalog();
         let versions = |app: &str| {
@@ -243,7 +242,7 @@ impl NotifyAgent {
         require(&versions, ALL_VERSIONS_MAX, "versions of templates")
     }
 
-    /// Fails if a long-term template lacks a category that `notify.long.term.categories` allows.
+    /// Fails if a notification template with long-term consent, which allows any number of messages, lacks a category that `notify.long.term.categories` allows. One-time templates need none.
     fn require_category(&self, definition: &Definition) -> Result<()> {
         let allowed = &self.gateway().config().notify.long_term_categories;
         Kind::Invalid.ensure(
@@ -263,7 +262,7 @@ impl NotifyAgent {
         Kind::Conflict.ensure(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
     }
 
-    /// Applies a change to the catalog of notification templates in the cluster's metadata, and audits it. Returns once all live nodes know the change.
+    /// Applies a change to the catalog of notification templates in the cluster's metadata. Returns once all live nodes know the change. `change` and `subject` name the operation and its target in the audit log.
     async fn change_catalog(
         &self,
         change: &str,

@@ -190,7 +190,7 @@ pub(crate) fn values_as_text(data: &Data) -> Result<BTreeMap<String, String>, Fi
         .collect()
 }
 
-/// A time that is given either as a moment, or as milliseconds after `base`. `names` names the two fields for an error.
+/// Resolves a time that a request gives either as an absolute `moment`, or as `after_ms` after `base`, to milliseconds since 1970. `None` if it gives neither. `names` names the two fields for an error.
 fn resolve_time(
     names: &str,
     moment: Option<&Moment>,
@@ -239,7 +239,9 @@ impl Sending {
         }
     }
 
-    /// A digest of the request. Each repetition has the same one, also after the template or the time has changed.
+    /// A hash of this request to send a notification. It tells a retry from another request that reuses the idempotency key. `data` is the request's values as text.
+    ///
+    /// It hashes the times as they were given, and leaves out the template's version, so that a later retry has the same hash.
     pub(crate) fn fingerprint(&self, data: &BTreeMap<String, String>) -> [u8; 8] {
         let Sending {
             user: _,

@@ -37,15 +37,15 @@ pub use self::views::{
     App, Broadcast, Cancelled, Export, Message, Paged, Results, Template, Token,
 };
 
-/// Starts what every node runs for notices.
+/// Starts the notification service on a node: the state of the `__notify` partitions that it leads, a delivery task for each of the `channels`, and the admin handler and metrics.
 pub fn attach(gateway: &Gateway, channels: Channels) {
-    let remote = gateway.internal_client();
-    let ledgers = Arc::new(LedgerClient::new(remote.clone(), channels));
-    remote.router.serve(&ledgers, LedgerClient::handle_request);
-    remote.run_coordinator(&ledgers.ledgers.coordinator);
-    remote.spawn(sender::warn_about_stuck_deliveries(ledgers.clone()));
+    let internal_client = gateway.internal_client();
+    let ledgers = Arc::new(LedgerClient::new(internal_client.clone(), channels));
+    internal_client.router.serve(&ledgers, LedgerClient::handle_request);
+    internal_client.run_coordinator(&ledgers.ledgers.coordinator);
+    internal_client.spawn(sender::warn_about_stuck_deliveries(ledgers.clone()));
     for channel in ledgers.channels.iter() {
-        remote.spawn(sender::run_sender(ledgers.clone(), channel.clone()));
+        internal_client.spawn(sender::run_sender(ledgers.clone(), channel.clone()));
     }
 
     gateway.attach_extension(&ledgers);

@@ -35,7 +35,7 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// Decodes the page cursor that a client has sent. A missing or empty one is the start of the list.
+    /// Decodes the page cursor of a list of an application's users or notifications. It names a partition, a user in it, and how many of that user's messages to skip. A missing or empty cursor is the start of the list.
     pub fn parse(app: &str, text: Option<&str>) -> NotifyResult<Cursor> {
         let Some(text) = text.filter(|text| !text.is_empty()) else {
             return Ok(Cursor::default());
@@ -55,7 +55,7 @@ impl Cursor {
         };
     }
 
-    /// Makes a page of `items`, with this cursor unless the list is complete.
+    /// Makes a page of `items`, with this cursor encoded as the start of the next page. There is no next page once the cursor is past the last partition.
     pub fn into_page<T>(self, ledgers: &LedgerClient, items: Vec<T>) -> Paged<T> {
         let parts =
             (u16::try_from(self.partition).unwrap_or(u16::MAX), self.skip, user_id_of(&self.key));
@@ -129,17 +129,17 @@ impl LedgerClient {
         })
     }
 
-    /// Sends an operation whose reply is one message of the user. Also returns whether the operation has created that message.
+    /// Sends an operation to the leader of an end user's partition, and returns the notification message in its reply. The bool says whether the operation has created that message. Fails if the message's template was deleted.
     pub(crate) async fn call_for_message(
         &self,
-        person: &AppUser,
-        ask: UserOperation,
+        app_user: &AppUser,
+        operation: UserOperation,
     ) -> NotifyResult<(Message, bool)> {
-        let Reply::Message(id, message, is_new) = self.call_user(person, ask).await? else {
+        let Reply::Message(id, message, is_new) = self.call_user(app_user, operation).await? else {
             return Err(unexpected_reply());
         };
         Ok((
-            Message::from_stored(&self.catalog(), &person.user, id, *message)?
+            Message::from_stored(&self.catalog(), &app_user.user, id, *message)?
                 .ok_or(LedgerError::Deleted)?,
             is_new,
         ))
@@ -162,18 +162,18 @@ impl NotifyAgent {
     ) -> NotifyResult<(Message, bool)> {
         let ledgers = self.ledgers();
         let app = self.authorized_app(Action::Write, app)?;
-        let person = AppUser::new(
+        let app_user = AppUser::new(
             app,
             sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
         )?;
         let effective_key = ledgers.key_or_random(key)?;
 
-        match ledgers.build_message(&person.app.name, sending) {
+        match ledgers.build_message(&app_user.app.name, sending) {
             Ok(message) => {
                 self.charge_quota_and_wait(QuotaKind::Produce, quota_bytes(&message)).await;
                 let (message, is_new) = ledgers
                     .call_for_message(
-                        &person,
+                        &app_user,
                         UserOperation::Send(NewMessage { idempotency_key: effective_key, message }),
                     )
                     .await?;
@@ -188,9 +188,9 @@ impl NotifyAgent {
                 };
                 match ledgers
                     .call_user(
-                        &person,
+                        &app_user,
                         UserOperation::Read(ReadSelection::Message(
-                            MessageId::from_idempotency_key(person.app.id, &person.key, key),
+                            MessageId::from_idempotency_key(app_user.app.id, &app_user.key, key),
                         )),
                     )
                     .await
@@ -199,7 +199,7 @@ impl NotifyAgent {
                         if message.fingerprint == sending.fingerprint(&data) =>
                     {
                         Ok((
-                            Message::from_stored(&ledgers.catalog(), &person.user, id, *message)?
+                            Message::from_stored(&ledgers.catalog(), &app_user.user, id, *message)?
                                 .ok_or(failure)?,
                             false,
                         ))
@@ -211,7 +211,7 @@ impl NotifyAgent {
         }
     }
 
-    /// Submits a message for everyone who has a consent to its template and its item.
+    /// Sends a notification to every end user who has consented to its template and its item, which is what the message is about. `key` is the idempotency key. The caller's produce quota is charged for every copy.
     pub async fn broadcast_notice(
         &self,
         app: &str,
@@ -224,7 +224,7 @@ impl NotifyAgent {
             return Err(invalid("A broadcast has no user."));
         }
 
-        let draft = NewMessage {
+        let new_message = NewMessage {
             idempotency_key: ledgers.key_or_random(key)?,
             message: ledgers.build_message(&app.name, sending)?,
         };
@@ -232,9 +232,9 @@ impl NotifyAgent {
             return Err(LedgerError::Banned.into());
         }
 
-        let bytes = quota_bytes(&draft.message);
+        let bytes = quota_bytes(&new_message.message);
         self.charge_quota_and_wait(QuotaKind::Produce, bytes).await;
-        let counts = ledgers.scan_all(&app, &Scan::Broadcast(draft)).await?;
+        let counts = ledgers.scan_all(&app, &Scan::Broadcast(new_message)).await?;
 
         // Charge for all copies afterwards. The caller's next request waits for that.
         self.charge_quota(
@@ -248,7 +248,7 @@ impl NotifyAgent {
         })
     }
 
-    /// Cancels waiting messages, and returns their credits to their users.
+    /// Cancels the scheduled notifications of a template, for one user or for all. `item` narrows that to the messages about one thing. A one-time consent that a cancelled message had used up is given back to its user.
     pub async fn cancel_notices(
         &self,
         app: &str,
@@ -265,6 +265,7 @@ impl NotifyAgent {
             Cancellation { template: ledgers.template(&app.name, &template)?.id, item };
         let Some(user) = user else {
             return Ok(ledgers
+                // The random number is the request's id, by which a partition recognizes a retry.
                 .scan_all(&app, &Scan::Cancel(cancellation, ledgers.random()))
                 .await?
                 .into());
@@ -295,16 +296,16 @@ impl NotifyAgent {
         self.change_notice(app, user, UserOperation::Resend(parse_message_id(id)?, channel)).await
     }
 
-    /// Changes one message of a user, and returns it. Its data, page and attempt log are left out unless the caller may read them.
+    /// Applies `operation` to one notification message of a user, and returns the message. Its data, its link and its attempt log are left out unless the caller may read them.
     async fn change_notice(
         &self,
         app: &str,
         user: &str,
-        ask: UserOperation,
+        operation: UserOperation,
     ) -> NotifyResult<Message> {
         let (mut message, _) = self
             .ledgers()
-            .call_for_message(&AppUser::new(self.authorized_app(Action::Write, app)?, user)?, ask)
+            .call_for_message(&AppUser::new(self.authorized_app(Action::Write, app)?, user)?, operation)
             .await?;
         if !self.is_allowed_on_app(Action::Read, app) {
             (message.data, message.page) = Default::default();
@@ -313,13 +314,13 @@ impl NotifyAgent {
         Ok(message)
     }
 
-    /// One message with its attempts.
+    /// Returns one notification message of an end user, with its delivery attempts.
     pub async fn notice(&self, app: &str, user: &str, id: &str) -> NotifyResult<Message> {
-        let person = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
+        let app_user = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
         Ok(self
             .ledgers()
             .call_for_message(
-                &person,
+                &app_user,
                 UserOperation::Read(ReadSelection::Message(parse_message_id(id)?)),
             )
             .await?

@@ -51,7 +51,7 @@ pub struct InboxStream {
 }
 
 impl LedgerClient {
-    /// Polls a partition for changed inboxes, and wakes their streams. It runs while the partition has streams on this node.
+    /// Long-polls a partition of `__notify` for the end users whose notification inboxes have changed, and wakes their live streams on this node. It is aborted when the last such stream ends.
     async fn watch_inboxes(self: Arc<LedgerClient>, partition: i32) {
         let mut cursor = None;
         loop {
@@ -63,17 +63,17 @@ impl LedgerClient {
             };
 
             cursor = Some(next);
-            if let Some(InboxWatch { wakeups_by_user: by_tag, .. }) =
+            if let Some(InboxWatch { wakeups_by_user, .. }) =
                 self.inbox_watches.lock().get(&partition)
             {
                 match changed_users {
                     Some(changed_users) => changed_users
                         .iter()
-                        .filter_map(|user_hash| by_tag.get(user_hash))
+                        .filter_map(|user_hash| wakeups_by_user.get(user_hash))
                         .flatten()
                         .for_each(|wakeup| wakeup.notify_one()),
-                    // The ledger cannot tell which inboxes have changed, so wake all.
-                    None => by_tag.values().flatten().for_each(|wakeup| wakeup.notify_one()),
+                    // The leader cannot tell which inboxes have changed, as after a failover, so wake all.
+                    None => wakeups_by_user.values().flatten().for_each(|wakeup| wakeup.notify_one()),
                 }
             }
             sleep(CHANGE_BATCH_PAUSE).await;
@@ -136,11 +136,11 @@ impl InboxStream {
     pub async fn next(&mut self) -> InboxEvent {
         let idle_deadline = Deadline::after(IDLE_PERIOD);
         loop {
-            let Subscriber { ledgers, app_user: person, expires, .. } = &self.subscriber;
+            let Subscriber { ledgers, app_user, expires, .. } = &self.subscriber;
             let token_ms_left = u64::try_from(expires - ledgers.remote.now_ms()).unwrap_or(0);
             if token_ms_left == 0
                 || self.subscriber.is_revoked()
-                || ledgers.catalog().app(&person.app.name) != Some(&person.app)
+                || ledgers.catalog().app(&app_user.app.name) != Some(&app_user.app)
             {
                 return InboxEvent::Expired;
             }
@@ -160,6 +160,7 @@ impl InboxStream {
             .is_some()
                 && Box::pin(self.fetch_events()).await.is_err()
             {
+                // The read has failed. Wake this stream again, so that it retries.
                 sleep(RETRY_BACKOFF).await;
                 self.wakeup.notify_one();
             }
@@ -188,18 +189,18 @@ impl InboxStream {
 }
 
 impl Drop for InboxStream {
-    /// Unregisters the stream. The last stream of a partition also stops the task that polls it.
+    /// Unregisters this live stream of a user's notifications. The last stream of a partition also stops the task that polls the partition for changes.
     fn drop(&mut self) {
         let mut watches = self.subscriber.ledgers.inbox_watches.lock();
         let (partition, user_hash) = (self.partition, self.user_hash);
-        let Some(feed) = watches.get_mut(&partition) else { return };
-        let wakeups = feed.wakeups_by_user.entry(user_hash).or_default();
+        let Some(watch) = watches.get_mut(&partition) else { return };
+        let wakeups = watch.wakeups_by_user.entry(user_hash).or_default();
         wakeups.retain(|wakeup| !Arc::ptr_eq(wakeup, &self.wakeup));
         if wakeups.is_empty() {
-            feed.wakeups_by_user.remove(&user_hash);
+            watch.wakeups_by_user.remove(&user_hash);
         }
-        if feed.wakeups_by_user.is_empty() {
-            watches.remove(&partition).and_then(|feed| feed.task).inspect(|task| task.abort());
+        if watch.wakeups_by_user.is_empty() {
+            watches.remove(&partition).and_then(|watch| watch.task).inspect(|task| task.abort());
         }
     }
 }

@@ -53,22 +53,22 @@ impl Subscriber {
                 login.check(&policy).is_err() || !self.may_issue(login, *address)
             }
             Issuer::Anonymous => false,
-            // Any deleted user may have made it.
+            // An old token does not name its issuer, so it is void as soon as any broker user has been deleted.
             Issuer::Unknown => !policy.deletions().is_empty(),
         };
         has_lost_issuer || self.is_erased()
     }
 
-    /// Whether a login could still make this token.
+    /// Whether the broker user `login`, connecting from `address`, still has the permissions to issue tokens for this application's end users. That takes read and write, unless authorization is off.
     fn may_issue(&self, login: &Login, address: std::net::IpAddr) -> bool {
         let guard = &self.ledgers.remote.guard;
-        let (principal, app) = (
+        let (principal, acl_name) = (
             principal_of(login.user()),
             format!("{NOTIFY_APP_ACL_PREFIX}{}", self.app_user.app.name),
         );
-        let may =
-            |action| guard.permits_principal((&principal, address), action, Resource::topic(&app));
-        guard.is_open() || (may(Action::Read) && may(Action::Write))
+        let is_allowed =
+            |action| guard.permits_principal((&principal, address), action, Resource::topic(&acl_name));
+        guard.is_open() || (is_allowed(Action::Read) && is_allowed(Action::Write))
     }
 
     /// Whether the user was erased after the token was made.
@@ -104,8 +104,10 @@ impl NotifyAgent {
                 let (login, address) = tokens::unseal(&app, &sealed).ok_or_else(bad_token)?;
                 (epoch, expires, erased_at, Issuer::Login(login, address))
             }
+            // The token of a mail's unsubscribe link allows nothing else.
             Grant::Unsubscribe(_) => return Err(bad_token()),
         };
+        // Revoking all tokens of an application raises its token epoch.
         if epoch != app.token_epoch || self.ledgers.remote.now_ms() >= expires {
             return Err(bad_token());
         }
@@ -148,12 +150,15 @@ impl NotifyAgent {
 }
 
 impl LedgerClient {
-    /// Looks up and checks the templates of a consent prompt. Each comes with a fixed answer if the user is not asked about it, because it is banned or has the title of an earlier one.
+    /// Looks up and checks the notification templates that a consent prompt offers to a user.
+    ///
+    /// Each comes with `None` if the user is to be asked. Otherwise it has a fixed result: `Ban` for a banned template, and `Filter` for one with the same title as an earlier one.
     fn resolve_prompt<'a>(
         &self,
         app: &str,
         names: impl Iterator<Item = &'a str>,
     ) -> NotifyResult<Vec<(Arc<Template>, Option<Answer>)>> {
+        // Take one more than the limit, to notice a list that is too long.
         let names = Vec::from_iter(names.take(PROMPT_MAX + 1));
         if !(1..=PROMPT_MAX).contains(&names.len()) {
             return Err(invalid(format_args!("A prompt has 1 to {PROMPT_MAX} templates.")));
@@ -185,15 +190,15 @@ impl LedgerClient {
     /// Records a user's answers to a consent prompt, and returns the result for each template. A banned or duplicate template has a fixed result. `key` is the idempotency key.
     pub(crate) async fn record_answers(
         &self,
-        person: &AppUser,
-        prompted: &Prompted,
+        app_user: &AppUser,
+        answers: &Prompted,
         origin: Origin,
         key: Option<&[u8]>,
     ) -> NotifyResult<Results> {
-        check_item(prompted.item.as_ref())?;
+        check_item(answers.item.as_ref())?;
         let offered = self.resolve_prompt(
-            &person.app.name,
-            prompted.accept.iter().chain(&prompted.reject).map(String::as_str),
+            &app_user.app.name,
+            answers.accept.iter().chain(&answers.reject).map(String::as_str),
         )?;
         let mut results = BTreeMap::from_iter(
             offered
@@ -203,7 +208,7 @@ impl LedgerClient {
 
         // A rejection is recorded also for a template with a fixed answer.
         let is_recorded = |(template, answer): &&(Arc<Template>, Option<Answer>)| {
-            answer.is_none() || prompted.reject.contains(&template.name)
+            answer.is_none() || answers.reject.contains(&template.name)
         };
         let to_record =
             Vec::from_iter(offered.iter().filter(is_recorded).map(|(template, _)| template));
@@ -215,17 +220,17 @@ impl LedgerClient {
         if !to_record.is_empty() {
             let templates = to_record
                 .iter()
-                .map(|template| (template.id, prompted.accept.contains(&template.name)))
+                .map(|template| (template.id, answers.accept.contains(&template.name)))
                 .collect();
-            let ask = UserOperation::RecordAnswers(Answers {
+            let operation = UserOperation::RecordAnswers(Answers {
                 templates,
-                item: prompted.item.clone(),
-                are_saved: prompted.always,
+                item: answers.item.clone(),
+                are_saved: answers.always,
                 origin,
             });
 
             let Reply::Accepted(accepted) = self
-                .call_user_with_id(person.app.id, &person.key, u64::from_be_bytes(request_id), ask)
+                .call_user_with_id(app_user.app.id, &app_user.key, u64::from_be_bytes(request_id), operation)
                 .await?
             else {
                 return Err(unexpected_reply());
@@ -252,8 +257,8 @@ impl Subscriber {
         selection: ReadSelection,
     ) -> NotifyResult<(UserProfile, Vec<(ledger::MessageId, ledger::Message)>, usize)> {
         match self.ledgers.call_user(&self.app_user, UserOperation::Read(selection)).await? {
-            Reply::User { profile: head, messages, unread, .. } => {
-                Ok((*head.unwrap_or_default(), messages, unread))
+            Reply::User { profile, messages, unread, .. } => {
+                Ok((*profile.unwrap_or_default(), messages, unread))
             }
             _ => Err(unexpected_reply()),
         }
@@ -263,16 +268,16 @@ impl Subscriber {
         Ok(self.ledgers.template(&self.app_user.app.name, name)?.id)
     }
 
-    /// The user's consents, remembered answers and waiting messages.
+    /// Returns the end user's notification settings: consents, saved answers to consent prompts, scheduled messages and the unread count.
     pub async fn overview(&self) -> NotifyResult<Standing> {
-        let (head, waiting, unread) = self.read_user(ReadSelection::ProfileAndWaiting).await?;
+        let (profile, waiting, unread) = self.read_user(ReadSelection::ProfileAndWaiting).await?;
         let catalog = self.ledgers.catalog();
-        let (consents, choices) = views::consents_and_choices(&catalog, &head);
+        let (consents, choices) = views::consents_and_choices(&catalog, &profile);
         let app = self.app_user.app.name.clone();
         let user = self.app_user.user.clone();
         let waiting =
             views::to_views(waiting, |(id, message)| Upcoming::from_stored(&catalog, id, message))?;
-        Ok(Standing { app, user, enabled: !head.is_disabled, unread, consents, choices, waiting })
+        Ok(Standing { app, user, enabled: !profile.is_disabled, unread, consents, choices, waiting })
     }
 
     /// Builds the questions of a consent prompt for `templates`, whose names commas separate. A question has its answer already if the user has saved one, or cannot be asked.
@@ -281,21 +286,21 @@ impl Subscriber {
             &self.app_user.app.name,
             templates.split(',').map(str::trim).filter(|name| !name.is_empty()),
         )?;
-        let (head, ..) = self.read_user(ReadSelection::Profile).await?;
+        let (profile, ..) = self.read_user(ReadSelection::Profile).await?;
         let question = |(template, answer): (Arc<Template>, Option<Answer>)| Question {
             template: template.name.clone(),
             title: template.latest.title.clone(),
             kind: template.latest.kind,
             labels: template.latest.fields.iter().map(|field| field.label().to_owned()).collect(),
             answer: answer.or_else(|| {
-                head.saved_answers
+                profile.saved_answers
                     .iter()
                     .find(|&&(id, _)| id == template.id)
                     .map(|&(_, accepts)| accepts.into())
             }),
         };
         Ok(Prompt {
-            enabled: !head.is_disabled,
+            enabled: !profile.is_disabled,
             templates: offered.into_iter().map(question).collect(),
         })
     }
@@ -309,7 +314,9 @@ impl Subscriber {
         self.ledgers.record_answers(&self.app_user, prompted, Origin::User, key).await
     }
 
-    /// Withdraws the consents to a template, and cancels their waiting messages. An empty item names the consent without one.
+    /// Withdraws the end user's consents to a notification template, and cancels their scheduled messages.
+    ///
+    /// A consent can be for one `item`, such as a course. `None` withdraws all, and an empty item the consent that has no item.
     pub async fn withdraw(&self, template: &str, item: Option<String>) -> NotifyResult<Cancelled> {
         check_item(item.as_ref().filter(|item| !item.is_empty()))?;
         match self
@@ -386,7 +393,7 @@ impl Subscriber {
         })
     }
 
-    /// Marks the notices with these ids, and all up to the position `until`, as read. Returns how many are still unread.
+    /// Marks the user's notifications with these ids as read, and also all up to the inbox position `until`. Returns how many are still unread.
     pub async fn mark_read(&self, ids: &[String], until: i64) -> NotifyResult<usize> {
         let ids = ids
             .iter()

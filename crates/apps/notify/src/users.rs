@@ -24,21 +24,22 @@ impl NotifyAgent {
         lifetime_ms: Option<u64>,
     ) -> NotifyResult<Token> {
         self.authorized_app(Action::Read, app)?;
-        let person = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
+        let app_user = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
         let lifetime_ms = Some(lifetime_ms.unwrap_or(TOKEN_MS_DEFAULT))
             .filter(|ms| (1..=TOKEN_MS_MAX).contains(ms));
         let lifetime_ms = lifetime_ms
             .ok_or_else(|| invalid(format_args!("A token lives for 1 to {TOKEN_MS_MAX} ms.")))?;
         let expires = self.ledgers().remote.now_ms().saturating_add_unsigned(lifetime_ms);
 
-        let epoch = person.app.token_epoch;
-        let erased_at = self.ledgers().catalog().erased_at(&tokens::erasure_tag(&person.app, user));
-        let sealed = self.caller().login().map(|login| {
-            tokens::seal(&person.app, &(login.clone(), self.caller().address()))
+        // The token ends when the application revokes all tokens, which raises this epoch, or when the user is erased again.
+        let epoch = app_user.app.token_epoch;
+        let erased_at = self.ledgers().catalog().erased_at(&tokens::erasure_tag(&app_user.app, user));
+        let encrypted_login = self.caller().login().map(|login| {
+            tokens::seal(&app_user.app, &(login.clone(), self.caller().address()))
                 .ok_or_else(|| invalid("The login fits into no token."))
         });
-        let grant = Grant::Issued { epoch, expires, erased_at, login: sealed.transpose()? };
-        Ok(Token { token: tokens::sign(&person.app, user, grant), expires })
+        let grant = Grant::Issued { epoch, expires, erased_at, login: encrypted_login.transpose()? };
+        Ok(Token { token: tokens::sign(&app_user.app, user, grant), expires })
     }
 
     /// Lists a page of an application's end users, by partition and id.
@@ -65,6 +66,7 @@ impl NotifyAgent {
                 return Err(unexpected_reply());
             };
             items.extend(users);
+            // A list of users has no messages to skip.
             position.advance(next.map(|key| (key, 0)));
         }
         Ok(position.into_page(ledgers, items))
@@ -73,21 +75,21 @@ impl NotifyAgent {
     /// Exports all that is stored about an end user: addresses, consents and their history, and messages.
     pub async fn export_user(&self, app: &str, user: &str) -> NotifyResult<Export> {
         let ledgers = self.ledgers();
-        let person = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
-        let Reply::User { profile: head, history, messages, .. } =
-            ledgers.call_user(&person, UserOperation::Read(ReadSelection::All)).await?
+        let app_user = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
+        let Reply::User { profile, history, messages, .. } =
+            ledgers.call_user(&app_user, UserOperation::Read(ReadSelection::All)).await?
         else {
             return Err(unexpected_reply());
         };
 
-        let head = head.ok_or_else(|| not_found("user", user))?;
+        let profile = profile.ok_or_else(|| not_found("user", user))?;
         let catalog = ledgers.catalog();
-        let (consents, choices) = views::consents_and_choices(&catalog, &head);
+        let (consents, choices) = views::consents_and_choices(&catalog, &profile);
         Ok(Export {
-            user: person.user,
-            enabled: !head.is_disabled,
-            email: head.email,
-            openid: head.openid,
+            user: app_user.user,
+            enabled: !profile.is_disabled,
+            email: profile.email,
+            openid: profile.openid,
             consents,
             choices,
             history: history.into_iter().map(Change::from).collect(),
@@ -97,28 +99,27 @@ impl NotifyAgent {
         })
     }
 
-    /// Deletes everything about a user. The audit log does not name the user, because nobody could erase that.
-    /// Returns whether there was anything.
+    /// Deletes all notification data of an end user, and returns whether there was any. The audit log does not name the user, because its entries cannot be erased.
     pub async fn erase_user(&self, app: &str, user: &str) -> NotifyResult<bool> {
-        let person = AppUser::new(self.authorized_app(Action::Delete, app)?, user)?;
+        let app_user = AppUser::new(self.authorized_app(Action::Delete, app)?, user)?;
         // Revoke the tokens first, so that none stores the user again. The data is erased even if this fails.
-        let revoked = self.revoke_tokens_of(&person).await;
+        let revoked = self.revoke_tokens_of(&app_user).await;
         let erased = self
             .ledgers()
-            .call_user(&person, UserOperation::Erase)
+            .call_user(&app_user, UserOperation::Erase)
             .await
             .map(|reply| matches!(reply, Reply::Counts(counts, _) if counts.applied > 0))
             .map_err(|failure| failure.error);
         Ok(self.audit("EraseUser", app, revoked.and(erased))?)
     }
 
-    /// Invalidates all present tokens of one user on all nodes.
-    async fn revoke_tokens_of(&self, person: &AppUser) -> gateway::Result<()> {
+    /// Revokes all existing tokens of one end user, and waits until all live nodes know it. The cluster's metadata stores only a keyed hash of the user's id, with the time.
+    async fn revoke_tokens_of(&self, app_user: &AppUser) -> gateway::Result<()> {
         let remote = &self.ledgers().remote;
 
-        let tag = tokens::erasure_tag(&person.app, &person.user);
+        let user_hash = tokens::erasure_tag(&app_user.app, &app_user.user);
         let request =
-            templates::CatalogRequest::EndTokensOf(person.app.name.clone(), tag, remote.now_ms());
+            templates::CatalogRequest::EndTokensOf(app_user.app.name.clone(), user_hash, remote.now_ms());
         Box::pin(remote.node().change_notification_catalog(request))
             .await?
             .map_err(gateway::unavailable)?;
@@ -126,7 +127,7 @@ impl NotifyAgent {
         Ok(())
     }
 
-    /// Replaces a user's addresses. A caller could get the user's mail that way, so it needs the permission to read.
+    /// Replaces the addresses at which an end user gets notifications: the email address and the id at WeChat (`openid`). A caller could redirect the user's messages to itself that way, so it also needs the permission to read.
     pub async fn set_contact(
         &self,
         app: &str,
@@ -134,7 +135,7 @@ impl NotifyAgent {
         Contact { email, openid }: Contact,
     ) -> NotifyResult<()> {
         self.authorized_app(Action::Read, app)?;
-        let person = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
+        let app_user = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
         let non_blank = |text: Option<String>| {
             text.map(|text| text.trim_matches(' ').to_owned()).filter(|text| !text.is_empty())
         };
@@ -142,7 +143,7 @@ impl NotifyAgent {
         let openid = non_blank(openid);
         email.iter().try_for_each(|email| channels::check_address(email)).map_err(invalid)?;
         openid.iter().try_for_each(|openid| check_id("The openid", openid))?;
-        self.ledgers().call_user(&person, UserOperation::SetContact(email, openid)).await.map(drop)
+        self.ledgers().call_user(&app_user, UserOperation::SetContact(email, openid)).await.map(drop)
     }
 
     /// Records answers to a consent prompt that a user has given elsewhere. The consent history names the caller.
@@ -150,14 +151,14 @@ impl NotifyAgent {
         &self,
         app: &str,
         user: &str,
-        prompted: &Prompted,
+        answers: &Prompted,
         key: Option<&[u8]>,
     ) -> NotifyResult<Results> {
-        let person = AppUser::new(self.authorized_app(Action::Alter, app)?, user)?;
+        let app_user = AppUser::new(self.authorized_app(Action::Alter, app)?, user)?;
         self.ledgers()
             .record_answers(
-                &person,
-                prompted,
+                &app_user,
+                answers,
                 Origin::Import(self.caller().principal().to_owned()),
                 key,
             )

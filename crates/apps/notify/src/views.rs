@@ -286,6 +286,7 @@ impl Message {
 }
 
 impl From<ledger::Delivery> for Delivery {
+    /// Converts the stored state of a notification's delivery through one channel to its API form. `next` is the time of the next attempt.
     fn from(
         ledger::Delivery { channel, progress, attempts, log, .. }: ledger::Delivery,
     ) -> Delivery {
@@ -328,6 +329,7 @@ impl Notice {
         Ok(Some(Notice {
             id,
             position,
+            // The position in the inbox is the time at which the message was sent.
             sent: position,
             read: is_read,
             template,
@@ -358,6 +360,7 @@ impl Upcoming {
 }
 
 impl From<HistoryEntry> for Change {
+    /// Converts an entry of a user's consent history to its API form. `by` is the principal that imported the consent, if any.
     fn from(entry: HistoryEntry) -> Change {
         let (source, by) = match entry.origin {
             Origin::User => ("user", None),
@@ -389,12 +392,12 @@ impl From<ledger::MessageCounts> for Cancelled {
     }
 }
 
-/// The views of a user's consents and remembered answers.
+/// Converts an end user's notification consents, and the answers that the user has saved for later consent prompts, to their API forms. Those of deleted templates are left out.
 pub(crate) fn consents_and_choices(
     catalog: &TemplateCatalog,
-    head: &UserProfile,
+    profile: &UserProfile,
 ) -> (Vec<Consent>, Vec<Choice>) {
-    let consents = head.consents.iter().filter_map(|consent| {
+    let consents = profile.consents.iter().filter_map(|consent| {
         let template = catalog.by_id(consent.template)?;
         Some(Consent {
             template: template.name.clone(),
@@ -405,7 +408,7 @@ pub(crate) fn consents_and_choices(
             since: consent.since,
         })
     });
-    let choices = head.saved_answers.iter().filter_map(|(id, accepts)| {
+    let choices = profile.saved_answers.iter().filter_map(|(id, accepts)| {
         catalog.by_id(*id).map(|template| Choice {
             template: template.name.clone(),
             title: template.latest.title.clone(),

@@ -24,6 +24,7 @@ impl AdminRequest for RegistryRequest {
     #[cfg(not(feature = "schemas"))]
     async fn handle(self, _: Agent) -> Vec<u8> {
         let reason = "This node is built without the feature 'registry'.";
-        json(&Ok(Err::<(), _>(registry::Code::NOT_PERMITTED.because(reason))))
+        let error = registry::RegistryErrorCode::NOT_PERMITTED.with_message(reason);
+        encode_response(&Ok(Err::<(), _>(error)))
     }
 }

@@ -94,15 +94,15 @@ impl RegistryAgent {
             RegistryCall::Register { subject, submission, normalize } => {
                 return reply_to_json(self.register_schema(subject, submission, normalize).await?);
             }
-            RegistryCall::LookUp { subject, submission, normalize, shown } => {
+            RegistryCall::LookUp { subject, submission, normalize, shown: deleted_filter } => {
                 self.require_subject(Read, &subject)?;
                 let digest =
                     self.prepare_submission(&subject, submission, normalize).await?.0.digest;
-                Request::LookUp { subject, digest, shown }
+                Request::LookUp { subject, digest, shown: deleted_filter }
             }
-            RegistryCall::WithMetadata { subject, properties, shown } => {
+            RegistryCall::WithMetadata { subject, properties, shown: deleted_filter } => {
                 self.require_subject(Read, &subject)?;
-                Request::WithMetadata { subject, properties, shown }
+                Request::WithMetadata { subject, properties, shown: deleted_filter }
             }
             RegistryCall::Check { subject, submission, normalize, against } => {
                 self.require_subject(Read, &subject)?;
@@ -114,25 +114,25 @@ impl RegistryAgent {
                 };
                 return Ok(json!(self.check_compatibility(schema, earlier).await?.0));
             }
-            RegistryCall::Subjects { prefix, shown } => {
+            RegistryCall::Subjects { prefix, shown: deleted_filter } => {
                 let Reply::Names(mut names) =
-                    self.call_leader(&Request::Subjects { prefix, shown }).await?
+                    self.call_leader(&Request::Subjects { prefix, shown: deleted_filter }).await?
                 else {
                     return Err(unexpected_reply());
                 };
                 names.retain(|subject| self.is_allowed_on_subject(Describe, subject));
                 return Ok(json!(names));
             }
-            RegistryCall::Versions { subject, shown } => {
+            RegistryCall::Versions { subject, shown: deleted_filter } => {
                 self.require_subject(Describe, &subject)?;
-                Request::Versions { subject, shown }
+                Request::Versions { subject, shown: deleted_filter }
             }
-            RegistryCall::Version { subject, which, shown } => {
-                return Ok(json!(self.get_version(subject, which, shown).await?));
+            RegistryCall::Version { subject, which: selector, shown: deleted_filter } => {
+                return Ok(json!(self.get_version(subject, selector, deleted_filter).await?));
             }
-            RegistryCall::All { prefix, shown, latest_only, page: Page { offset, limit } } => {
+            RegistryCall::All { prefix, shown: deleted_filter, latest_only, page: Page { offset, limit } } => {
                 let Reply::Uses(uses) =
-                    self.call_leader(&Request::Listing { prefix, shown, latest_only }).await?
+                    self.call_leader(&Request::Listing { prefix, shown: deleted_filter, latest_only }).await?
                 else {
                     return Err(unexpected_reply());
                 };
@@ -143,23 +143,23 @@ impl RegistryAgent {
                     readable.skip(offset).take(limit.unwrap_or(PAGE_MAX).min(PAGE_MAX)).collect(),
                 )
             }
-            RegistryCall::Referrers { subject, which } => {
+            RegistryCall::Referrers { subject, which: selector } => {
                 self.require_subject(Describe, &subject)?;
-                Request::Referrers { subject, which }
+                Request::Referrers { subject, which: selector }
             }
-            RegistryCall::Schema { mark } => {
+            RegistryCall::Schema { mark: schema_id } => {
                 return Ok(json!(
-                    self.fetch_schema(mark, Imports::Omit, NODE_TIMEOUT).await?.0.definition
+                    self.fetch_schema(schema_id, Imports::Omit, NODE_TIMEOUT).await?.0.definition
                 ));
             }
-            RegistryCall::Bundle { mark } => {
-                return Ok(json!(self.fetch_schema(mark, Imports::Include, NODE_TIMEOUT).await?.0));
+            RegistryCall::Bundle { mark: schema_id } => {
+                return Ok(json!(self.fetch_schema(schema_id, Imports::Include, NODE_TIMEOUT).await?.0));
             }
-            RegistryCall::Uses { id, shown } => {
+            RegistryCall::Uses { id, shown: deleted_filter } => {
                 let (_, uses) =
                     self.fetch_schema(SchemaId::Id(id), Imports::Omit, NODE_TIMEOUT).await?;
                 let visible = uses.into_iter().filter(|(version, is_deleted)| {
-                    shown.includes(*is_deleted)
+                    deleted_filter.includes(*is_deleted)
                         && self.is_allowed_on_subject(Describe, &version.subject)
                 });
                 return Ok(json!(Vec::from_iter(visible.map(|(version, _)| version))));
@@ -178,8 +178,8 @@ impl RegistryAgent {
                 self.client.remote.replicas.schema_gate.expire_everywhere(subject).await;
                 return reply_to_json(deleted?);
             }
-            RegistryCall::DeleteVersion { subject, which, permanent } => {
-                return self.delete_version(subject, which, permanent).await;
+            RegistryCall::DeleteVersion { subject, which: selector, permanent } => {
+                return self.delete_version(subject, selector, permanent).await;
             }
             RegistryCall::Config { subject, default_to_global } => {
                 self.require_for_settings(DescribeConfigs, subject.as_deref())?;
@@ -232,8 +232,9 @@ impl RegistryAgent {
         )
     }
 
-    /// Parses a schema, checks its compatibility with the versions that the leader names, and registers it. Repeats the check if the
-    /// subject has changed meanwhile.
+    /// Registers a schema under a subject.
+    ///
+    /// The leader only stores, so it first replies with the earlier versions, and this node checks the compatibility. The next request carries the stamp of the versions that were checked. If the subject has changed since, the leader replies with the versions again, and the check is repeated.
     async fn register_schema(
         &self,
         subject: String,
@@ -282,20 +283,23 @@ impl RegistryAgent {
             .with_message("Others keep changing the subject. Try again."))
     }
 
+    /// Fetches one version of a subject from the registry's leader, if the caller may read the subject. `deleted_filter` says whether soft-deleted versions count.
     pub(crate) async fn get_version(
         &self,
         subject: String,
-        which: VersionSelector,
-        shown: DeletedFilter,
+        selector: VersionSelector,
+        deleted_filter: DeletedFilter,
     ) -> Result<Version, SchemaRegistryError> {
         self.require_subject(Action::Read, &subject)?;
-        match self.call_leader(&Request::Version { subject, which, shown }).await? {
+        match self.call_leader(&Request::Version { subject, which: selector, shown: deleted_filter }).await? {
             Reply::Version(version) => Ok(version),
             _ => Err(unexpected_reply()),
         }
     }
 
-    /// Fetches a schema by its id, and the subject versions that have it, each with whether it is soft-deleted. The caller must be allowed to read one subject that has the schema, and the subjects of all imports.
+    /// Fetches a schema by its id, with the schemas that it references if `imports` says so. Also returns the subject versions that use it, each with whether it is soft-deleted.
+    ///
+    /// The caller must be allowed to read one subject that uses the schema, and the subjects of all fetched references.
     pub(crate) async fn fetch_schema(
         &self,
         schema_id: SchemaId,
@@ -340,12 +344,12 @@ impl RegistryAgent {
     ) -> Result<Value, SchemaRegistryError> {
         self.require_subject(Action::Delete, &subject)?;
         // The router may repeat the request, and the latest version would be another one by then. So look up its number first.
-        let shown = if permanent { DeletedFilter::All } else { DeletedFilter::Live };
+        let deleted_filter = if permanent { DeletedFilter::All } else { DeletedFilter::Live };
         let version = match selector {
             VersionSelector::Number(number) => number,
             VersionSelector::Latest => {
                 match self
-                    .call_leader(&Request::Versions { subject: subject.clone(), shown })
+                    .call_leader(&Request::Versions { subject: subject.clone(), shown: deleted_filter })
                     .await?
                 {
                     Reply::Numbers(numbers) => {

@@ -111,7 +111,7 @@ impl RegistryAgent {
         let ((draft, schema), unsorted) =
             self.run_blocking(move || parse_submitted(submission, resolved, normalize)).await?;
 
-        // Release 4a70d7a normalized Protobuf without sorting its fields, and such a version is still the caller's schema.
+        // An earlier release normalized Protobuf without sorting its fields. If the subject has the schema in that form, use that form, so that no duplicate version is made.
         if let Some(unsorted) = unsorted {
             let subject = subject.to_owned();
             let digest = unsorted.digest;
@@ -126,7 +126,7 @@ impl RegistryAgent {
         Ok((draft, schema))
     }
 
-    /// Checks a new schema against the subject's earlier versions, on a blocking thread. Also returns their stamp, by which the leader notices if the subject has changed since.
+    /// Checks a new schema against the subject's earlier versions, on a blocking thread. Also returns the stamp that identifies those versions and the compatibility level. With it, the leader notices if the subject has changed since the check.
     pub(crate) async fn check_compatibility(
         &self,
         new: Arc<Schema>,

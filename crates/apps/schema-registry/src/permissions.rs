@@ -25,6 +25,7 @@ impl RegistryAgent {
     ) -> Result<(), SchemaRegistryError> {
         let is_valid = (1..=SUBJECT_BYTES_MAX).contains(&subject.len())
             && !subject.contains(char::is_control)
+            // These names are reserved, and `:.` begins a Confluent schema context, which is not supported.
             && !["*", "__GLOBAL", "__EMPTY", ".", ".."].contains(&subject)
             && !subject.starts_with(":.");
         RegistryErrorCode::BAD_SUBJECT.ensure(

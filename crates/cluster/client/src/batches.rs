@@ -47,6 +47,7 @@ impl Cluster {
     #[env::boxed]
     pub async fn init_producer_id(&self) -> Result<(ProducerId, ProducerEpoch), ClientError> {
         let request = InitProducerIdRequest {
+            // The producer has no transactions, so their timeout does not matter.
             transaction_timeout_ms: i32::MAX,
             ..InitProducerIdRequest::default()
         };
@@ -54,6 +55,7 @@ impl Cluster {
         let api = InitProducerIdRequest::KEY.name();
         let code = ErrorCode::from_wire(response.error_code);
         code.ok()
+            // Record the failure: if such failures continue, the client moves to another broker.
             .inspect_err(|_| self.suspect_stale_metadata())
             .map_err(|code| ClientError::broker(api, "this client", code, None))?;
         Ok((ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch)))
@@ -78,6 +80,7 @@ impl Cluster {
 
         let connection = self.connect_to_node(node).await?;
         let max_version = connection.version::<ProduceRequest>()?;
+        // Later versions of Produce need the topic's id.
         let version = if topic.id.is_some() {
             max_version
         } else {

@@ -109,6 +109,7 @@ fn check_listener_name(name: &str, security: ClientSecurity) -> Result<(), Strin
     Ok(())
 }
 
+/// Fails unless `host` is an IPv6 address. A zone such as `%eth0` is allowed.
 fn check_ipv6(host: &str) -> Result<(), String> {
     let address = host.split_once('%').map_or(host, |(address, _zone)| address);
     match address.parse::<Ipv6Addr>() {

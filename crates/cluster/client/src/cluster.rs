@@ -98,6 +98,7 @@ impl Cluster {
         options: ClientOptions,
     ) -> Result<Self, ClientError> {
         let security = bootstrap::ClientSecurity {
+            // A layered network is one with TLS on top.
             has_tls: matches!(env.net, env::Net::Layered(..)),
             has_sasl: options.login.is_some(),
         };
@@ -148,7 +149,7 @@ impl Cluster {
             let mut cache = self.inner.cache.lock();
             let mut addresses =
                 Vec::from_iter(cache.info.brokers.iter().map(crate::metadata::Broker::address));
-            // An isolated node may list no other.
+            // Add the bootstrap servers, because a broker that is cut off from its cluster may list only itself.
             for address in &self.inner.bootstrap {
                 if !addresses.contains(address) {
                     addresses.push(address.clone());
@@ -234,14 +235,14 @@ impl Cluster {
         }
 
         if slot.take().is_some() {
-            // An isolated node closes its connections, so that its clients look for the new leaders.
+            // A broker that is cut off from its cluster closes its connections, so the cached leaders may be stale.
             self.inner.cache.lock().topics.clear();
             self.suspect_stale_metadata();
         }
 
         let connection =
             match Connection::connect(&self.inner.env, address, &self.inner.options).await {
-                // The cluster has answered before, so this is no other service, but a node that has died during the handshake.
+                // The cluster has responded before, so the address is a broker's. It has probably died during the handshake, which is retriable.
                 Err(ClientError::NotKafka { address, reason })
                     if !self.inner.cache.lock().info.brokers.is_empty() =>
                 {

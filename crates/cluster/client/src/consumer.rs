@@ -110,6 +110,7 @@ impl Consumer {
         match self.partitions.get_mut(topic_partition) {
             Some(state) => {
                 state.position = position;
+                // The caller has chosen the position, so there is no leader epoch to check it against for truncation.
                 state.validated_epoch = None;
                 true
             }
@@ -250,6 +251,7 @@ impl Consumer {
                 }
             }
 
+            // The position now holds in the current epoch. One that was never validated stays so until a fetch succeeds.
             state.validated_epoch =
                 state.validated_epoch.map(|validated_epoch| validated_epoch.max(epoch));
             let partition = FetchPartition {

@@ -56,8 +56,7 @@ impl GroupConsumer {
         }
     }
 
-    /// The next records of the assigned partitions. Returns none if none arrive within `wait`.
-    /// Takes longer while the group rebalances.
+    /// Returns the next records of the assigned partitions, or none if none arrive within `max_wait`. First joins the group if this consumer is not a member or the group rebalances, which takes longer.
     ///
     /// If the coordinator rejects this member permanently, this and every later call return that error. It does so when another member takes over the instance id, or when the permission to read in the group is missing.
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {

@@ -82,7 +82,7 @@ pub enum ReplicaFetchError {
 impl Connection {
     /// Sends a message of Walser's inter-node protocol, wrapped in a Kafka Envelope request, and returns the response's payload.
     #[env::boxed]
-    pub async fn ask_node(
+    #[deprecated = "RN:pub:5996421:ask_node:send_node_request"] pub async fn ask_node(
         &self,
         message: Vec<u8>,
         timeout: Duration,
@@ -121,6 +121,7 @@ async fn exchange_envelope(
     message: Vec<u8>,
 ) -> io::Result<ErrorCode> {
     let request = EnvelopeRequest { request_data: message.into(), ..EnvelopeRequest::default() };
+    // This is the connection's only request, so its correlation id is 0.
     let encoded = frame::encode_request(ENVELOPE_VERSION, 0, Some(client_id), &request)
         .map_err(io::Error::other)?;
     stream.write_all(&encoded.to_bytes().unwrap_or_default()).await?;

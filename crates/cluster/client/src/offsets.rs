@@ -26,6 +26,7 @@ impl Cluster {
         partition: i32,
         epoch: LeaderEpoch,
     ) -> Result<Option<Offset>, ClientError> {
+        // An epoch of -1 skips the check of the current leader epoch. The replica id -1 below stands for a consumer.
         let request_partition =
             OffsetForLeaderPartition { partition, current_leader_epoch: -1, leader_epoch: epoch.0 };
         let topics =
@@ -91,7 +92,7 @@ pub struct ListedOffset {
 }
 
 impl OffsetSpec {
-    /// The timestamp that encodes this lookup in a request. `None` if no request is needed.
+    /// The value of ListOffsets' timestamp field for this lookup. The negative ones are Kafka's special values. `None` if no request is needed.
     const fn timestamp(self) -> Option<i64> {
         match self {
             OffsetSpec::Latest => Some(-1),

@@ -336,10 +336,12 @@ impl FakeBroker {
 }
 
 impl FakePartition {
+    /// Appends an encoded batch to the fake partition's log, and returns its base offset.
     fn append(&mut self, bytes: &[u8]) -> Offset {
         let batch = Batch::parse(bytes).unwrap();
         batch.check_crc().unwrap();
         let base = self.end;
+        // The stored batch gets its base offset and a leader epoch. This broker never changes leaders, so that is always 0.
         self.log.extend_from_slice(&patched_prefix(&batch, base, LeaderEpoch::ZERO));
         self.log.extend_from_slice(&batch.bytes[records::PREFIX_LEN..]);
         self.end = base.plus(i64::from(batch.header.last_offset_delta) + 1);

@@ -121,7 +121,7 @@ impl Schema {
         decoder.finish().map(|()| cells)
     }
 
-    /// Whether the row's cells represent the whole payload. They do not for a null in a top-level union with a record.
+    /// Whether the table row for this payload holds all its data. It does not if the schema is a nullable record and the value is null: that row looks like a record whose fields are all null.
     pub(crate) fn is_row_lossless(&self, payload: &[u8]) -> bool {
         let is_null = |branch: &types::Type| matches!(branch.kind, types::TypeKind::Null);
         !matches!(self.types.kind(self.root), types::TypeKind::Union(_))

@@ -19,7 +19,7 @@ impl Float for f64 {}
 pub(crate) struct RoundedNumbers<'a>(HashMap<u64, Option<&'a str>>);
 
 impl<'a> RoundedNumbers<'a> {
-    /// Finds the numbers in `json` that a double cannot hold exactly. `json` has to be valid.
+    /// Finds the numbers in `json` that lose digits when they are parsed as doubles. It maps the bits of each such double to the number's original text. `json` has to be valid.
     pub(crate) fn from_json(json: &'a str) -> RoundedNumbers<'a> {
         // A double holds any 15 digits.
         let long_numbers =
@@ -72,8 +72,7 @@ impl<'a> RoundedNumbers<'a> {
     }
 }
 
-/// Parses a number into the nearest float. `None` if that is infinite, if it is 0 for a number that is not, or if it changes a number
-/// that is written as an integer.
+/// Parses a decimal number into the nearest float. `None` if it overflows to infinity or underflows to 0. Also `None` if the text is an integer that the float cannot hold exactly.
 pub(crate) fn parse_nearest_float<T: Float>(text: &str) -> Option<T> {
     let float: T = text.parse().ok()?;
     let double: f64 = float.into();

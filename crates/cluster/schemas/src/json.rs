@@ -66,7 +66,9 @@ impl Schema {
         self.normalized().into_bytes()
     }
 
-    /// Lists why this schema cannot read what `writer` accepts. Empty if they are compatible. If several dynamic anchors share a name, the target of a reference depends on the path to it. Such schemas cannot be compared, and have to be equal.
+    /// Lists why this JSON Schema, as the reader, rejects values that `writer` allows. Empty if they are compatible.
+    ///
+    /// `overriding_anchors` are the `$dynamicAnchor`s that share a name. With those, the target of a reference depends on the path that leads to it, which the comparison does not track. So such schemas pass only if they are equal.
     pub(crate) fn incompatibilities(
         &self,
         writer: &Schema,
@@ -112,7 +114,7 @@ impl Schema {
             return Err(ValidationError::at_path("", values::too_deep_message()));
         }
 
-        // With such anchors, the target of a reference depends on the path to it, which the validator does not track.
+        // If several `$dynamicAnchor`s share a name, the target of a reference depends on the path to it, which the validator does not track.
         if !self.overriding_anchors.is_empty() {
             return Err(ValidationError::at_path(
                 "",

@@ -157,7 +157,9 @@ impl Schema {
         self.encode_parsed(value, "", message)
     }
 
-    /// Encodes `value` as a payload. `text` is the JSON that it was parsed from, which alone has all digits of a long number, and duplicate keys. `message` names a Protobuf message other than the first.
+    /// Encodes `value` as a record's payload. `message` names a Protobuf message other than the first.
+    ///
+    /// `text` is the JSON that `value` was parsed from. It is needed because parsing rounds long numbers and drops duplicate keys.
     pub fn encode_parsed(
         &self,
         value: &Value,

@@ -60,6 +60,9 @@ impl Display for Incompatibility {
     }
 }
 
+/// Reading or hashing this many bytes of text costs one step of a [`WorkBudget`].
+pub(crate) const BYTES_PER_STEP: usize = 64;
+
 /// The steps that comparisons may still take.
 #[derive(Debug)]
 pub struct WorkBudget(usize);

@@ -61,22 +61,22 @@ enum Sender {
 impl Channel {
     /// Builds a channel from its table in the channel file, with the defaults of its kind. An error is the text for the operator.
     pub(crate) fn from_table(name: &str, table: &ChannelTable<'_>) -> Result<Channel, String> {
-        let (kind, profile) = match table.string("kind")? {
+        let (kind, defaults) = match table.string("kind")? {
             Some("webhook") => (ChannelKind::Webhook, Webhook::DEFAULTS),
             Some("mail") => (ChannelKind::Mail, Mail::DEFAULTS),
             Some("wechat") => (ChannelKind::WeChat, WeChat::DEFAULTS),
             _ => return Err("kind must be \"webhook\", \"mail\" or \"wechat\"".to_owned()),
         };
 
-        table.reject_unknown_keys(&[COMMON_KEYS, profile.keys].concat())?;
+        table.reject_unknown_keys(&[COMMON_KEYS, defaults.keys].concat())?;
         let apps = table
             .string_list("apps")?
             .filter(|apps| !apps.is_empty() && apps.iter().all(|app| *app == "*" || is_valid_name(app)))
             .ok_or("apps must list the names of the applications that may use the channel, or be [\"*\"] for all")?;
-        let timeout = parse_duration(table.string("timeout")?.unwrap_or(profile.timeout))
+        let timeout = parse_duration(table.string("timeout")?.unwrap_or(defaults.timeout))
             .filter(|timeout| TIMEOUT.contains(timeout))
             .ok_or_else(|| format!("timeout must be a time such as \"15s\" (ms, s, m or h), above 0 and up to {:?}", TIMEOUT.end()))?;
-        let retries = table.string_list("retries")?.unwrap_or_else(|| profile.retries.to_vec());
+        let retries = table.string_list("retries")?.unwrap_or_else(|| defaults.retries.to_vec());
         let retries = retries
             .into_iter()
             .map(|pause| parse_duration(pause).filter(|pause| PAUSE.contains(pause)))
@@ -87,7 +87,7 @@ impl Channel {
                 format!("retries must list up to {RETRIES_MAX} times such as \"5m\" (ms, s, m or h), each up to {hours}h")
             })?;
 
-        let parallel = table.integer("parallel", &PARALLEL)?.unwrap_or(profile.parallel);
+        let parallel = table.integer("parallel", &PARALLEL)?.unwrap_or(defaults.parallel);
         let sender = match kind {
             ChannelKind::Webhook => Sender::Webhook(Webhook::from_table(table, parallel)?),
             ChannelKind::Mail => Sender::Mail(Mail::from_table(table)?),
@@ -111,9 +111,9 @@ impl Channel {
         self.apps.iter().any(|allowed| allowed == "*" || allowed == app)
     }
 
-    /// Tries once to deliver a notice. Ends within [`Channel::timeout`].
+    /// Tries once to deliver a notification by webhook, mail or WeChat. Ends within [`Channel::timeout`].
     pub async fn attempt(&self, notice: &Notice) -> AttemptOutcome {
-        // A sender replaces this when it passes a point after which a timeout means something else.
+        // The outcome if time runs out. The protocol's code replaces it as it goes on, for example once the server has accepted the message.
         let mut on_timeout = AttemptOutcome::retry(format!("no answer within {:?}", self.timeout));
         let attempt = Box::pin(async {
             match &self.sender {

@@ -66,7 +66,9 @@ impl WeChat {
         })
     }
 
-    /// Sends a notice, and once more with a new access token if WeChat rejects the first. `Err` is an attempt that ended without an error code from WeChat. `on_timeout` is kept at the outcome that the caller uses if time runs out.
+    /// Sends a notification through WeChat, and once more with a new access token if WeChat rejects the token. `Err` is an attempt that ended without an error code from WeChat.
+    ///
+    /// The caller applies the timeout. `on_timeout` is the outcome that it then reports, and sending updates it.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
@@ -171,6 +173,7 @@ impl WeChat {
     }
 }
 
+/// Posts a JSON `body` to WeChat's API, and parses the JSON response. An error is a short text for the log of attempts.
 async fn post_json(mut connection: Connection, url: &Uri, body: Bytes) -> Result<Value, String> {
     let headers = [("content-type", "application/json")];
     let response = connection.send(Method::POST, url, &headers, body).await;
@@ -187,6 +190,7 @@ async fn post_json(mut connection: Connection, url: &Uri, body: Bytes) -> Result
 fn verdict_for_errcode(code: i64, now_ms: i64) -> Verdict {
     match code {
         0 => Verdict::Delivered,
+        // The user has not subscribed to this template.
         43101 => Verdict::NoConsent,
         // The quota of a day. It starts anew at midnight in China.
         45009 => {

@@ -20,7 +20,7 @@ impl Consent {
     }
 }
 
-/// Handles a retry of a user's answers to a consent prompt. `earlier` has the history entries that the first try made, and they decide the reply. Fails if the idempotency key is being reused for other answers.
+/// Builds the reply to a retry of a user's answers to a consent prompt: for each notification template, whether it was accepted. `earlier` has the entries that the first try added to the consent history. Fails if the idempotency key is being reused for other answers.
 fn reply_to_retry(
     answers: &Answers,
     templates: &[&Arc<Template>],
@@ -36,6 +36,7 @@ fn reply_to_retry(
     let has_same_options = earlier
         .iter()
         .all(|entry| entry.item == answers.item && entry.is_saved == answers.are_saved);
+    // An acceptance may have been recorded as a rejection, because a saved rejection overrides it. The reverse means other answers.
     let has_same_answers = accepted
         .iter()
         .zip(&answers.templates)
@@ -48,6 +49,7 @@ fn reply_to_retry(
 }
 
 impl<'b> UserUpdate<'_, 'b> {
+    /// Looks up a notification template. A missing one was either deleted, or this node's metadata does not have it yet.
     pub fn template(&self, id: u32) -> Result<&'b Arc<Template>, LedgerError> {
         let catalog = self.step.catalog;
         catalog.by_id(id).ok_or(if catalog.was_assigned(id) {
@@ -114,7 +116,9 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Applies a user's acceptance or rejection of one notification template to the consents and the remembered answers. Returns the entry for the consent history.
+    /// Applies a user's acceptance or rejection of one notification template. Returns the entry for the consent history.
+    ///
+    /// A one-time consent has credits, each of which allows one message. With `answers.are_saved`, the answer is also remembered for later prompts.
     fn apply_answer(
         &mut self,
         template: &Template,
@@ -135,7 +139,7 @@ impl<'b> UserUpdate<'_, 'b> {
             (false, ConsentKind::OneTime) => {}
         }
 
-        // Any rejection ends a remembered acceptance, or a page would subscribe again without asking.
+        // Drop a remembered answer that this one overrides. Any rejection ends a remembered acceptance, or a page would subscribe again without asking. A remembered rejection ends only with a remembered acceptance.
         self.profile.saved_answers.retain(|&(saved_id, saved_accepts)| {
             saved_id != id || saved_accepts == accepts || (accepts && !answers.are_saved)
         });
@@ -162,12 +166,13 @@ impl<'b> UserUpdate<'_, 'b> {
         if recent < CHANGES_PER_MINUTE_MAX { Ok(()) } else { Err(LedgerError::RateLimited) }
     }
 
-    /// Fails unless the user can add a consent to each of these templates: notifications must be switched on, and the ledger's memory and the user's limits on consents and credits must allow it.
+    /// Fails unless the user can consent to each of these notification templates, for `item`. Notifications must be switched on, and the partition must have memory left. The user must also stay within the limits on consents, and on credits, each of which allows one message.
     fn check_consent_limits(
         &self,
         templates: impl Iterator<Item = u32>,
         item: Option<&str>,
     ) -> Result<(), LedgerError> {
+        // One entry for each template: the consent that the user has already, if any.
         let existing = Vec::from_iter(
             templates
                 .map(|id| self.profile.consents.iter().find(|consent| consent.is_for(id, item))),
@@ -176,6 +181,7 @@ impl<'b> UserUpdate<'_, 'b> {
             return Err(LedgerError::SwitchedOff);
         }
 
+        // With no template to accept, little is stored, so only a new user needs free memory.
         if existing.is_empty() { self.check_memory_for_new_user() } else { self.check_memory() }?;
         let new_consents = existing.iter().filter(|consent| consent.is_none()).count();
         let has_max_credits =
@@ -219,12 +225,13 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Returns the credit of a message that is not sent.
+    /// Gives the user back the one-time consent that a notification has used up, because the message ends without being sent. A long-term consent is not used up, so it needs no refund.
     pub fn refund_credit(&mut self, message: &Message) {
         if self
             .template(message.template)
             .is_ok_and(|template| template.latest.kind == ConsentKind::OneTime)
         {
+            // The credit goes back where it came from: the consent to the message's item, or the consent to any item.
             let item = if message.uses_item_consent { message.item.as_deref() } else { None };
             self.add_credit(message.template, item, ConsentKind::OneTime, message.created);
         }
@@ -370,7 +377,7 @@ impl<'b> UserUpdate<'_, 'b> {
         }
     }
 
-    /// Whether the first of these history entries is the latest acceptance of a consent that the user still has. Such an entry is kept as evidence of the consent.
+    /// Whether the first of `entries`, a tail of the consent history, is the latest acceptance of a consent that the user still has. Such an entry must be kept as evidence of that consent.
     fn proves_current_consent(&self, entries: &[HistoryEntry]) -> bool {
         let Some((
             first @ HistoryEntry {
@@ -397,6 +404,7 @@ impl<'b> UserUpdate<'_, 'b> {
             history.remove(
                 (0..history.len())
                     .find(|index| !self.proves_current_consent(&history[*index..]))
+                    // If all entries are evidence, drop the oldest anyway.
                     .unwrap_or(0),
             );
         }

@@ -17,14 +17,13 @@ impl Delivery {
         self.log.push((now, result));
     }
 
-    /// Counts a running attempt as failed, because its outcome is lost. The delivery is due again at once, unless it must not be
-    /// repeated.
+    /// Counts a running attempt to deliver a notification as failed, because its outcome was never reported. The delivery is due again at once. If it must not be repeated, it ends as unknown instead.
     fn mark_attempt_lost(&mut self, now: i64) {
-        if let DeliveryProgress::Trying { is_at_most_once: is_once, .. } = self.progress {
+        if let DeliveryProgress::Trying { is_at_most_once, .. } = self.progress {
             self.log_attempt(now, OUTCOME_LOST.to_owned());
             self.failures += 1;
             self.progress =
-                if is_once { DeliveryProgress::Unknown } else { DeliveryProgress::Waiting(now) };
+                if is_at_most_once { DeliveryProgress::Unknown } else { DeliveryProgress::Waiting(now) };
         }
     }
 
@@ -72,6 +71,7 @@ impl Ledger {
 }
 
 impl UserUpdate<'_, '_> {
+    /// Whether an attempt to deliver one of this user's notifications through `channel` is under way, and its lease has not ended.
     fn has_running_attempt(&self, channel: &str) -> bool {
         let is_running = |delivery: &Delivery| {
             delivery.channel == channel
@@ -131,7 +131,9 @@ impl UserUpdate<'_, '_> {
         })
     }
 
-    /// Records the outcome of a delivery attempt, and schedules a retry if one follows. It ignores a report that comes twice, or after a later attempt has begun: only the latest attempt's ticket matches.
+    /// Records the outcome of an attempt to deliver a notification, and schedules a retry if one follows.
+    ///
+    /// The `ticket` is a random number that identifies the attempt. A report is ignored if it comes twice, or after a later attempt has begun.
     pub fn record_attempt_result(
         &mut self,
         AttemptReport { id, channel, ticket, verdict, result }: AttemptReport,
@@ -145,12 +147,14 @@ impl UserUpdate<'_, '_> {
             _ if delivery.channel != channel || delivery.ticket != ticket => false,
             // An attempt that counted as lost may still report late.
             DeliveryProgress::Trying { .. } | DeliveryProgress::Unknown => true,
+            // Otherwise a late report counts only if it is a success.
             _ => verdict == Verdict::Delivered,
         };
         let Some(delivery) = message.deliveries.iter_mut().find(is_awaited) else {
             return Reply::Done;
         };
 
+        // No attempt has the ticket 0, so a duplicate of this report will not match.
         delivery.ticket = 0;
         if delivery.progress == DeliveryProgress::Unknown {
             // The attempt was counted as a failure when it was presumed lost.
@@ -172,6 +176,7 @@ impl UserUpdate<'_, '_> {
             Verdict::Unknown => DeliveryProgress::Unknown,
         };
         self.store_message(id, &message);
+        // WeChat knows of no consent of this user, so ours are void too.
         if verdict == Verdict::NoConsent {
             self.revoke_for_wechat(message.template, request_id);
         }
@@ -199,6 +204,7 @@ impl UserUpdate<'_, '_> {
         delivery.failures = 0;
         message.expires = message.expires.max(now + self.step.clock_skew_ms + RESEND_MS);
         self.store_message(id, &message);
+        // `false`: the message is not new.
         Ok(Reply::Message(id, Box::new(message), false))
     }
 }

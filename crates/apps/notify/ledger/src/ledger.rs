@@ -37,7 +37,7 @@ pub struct StepContext<'a> {
     pub(crate) users_visited: usize,
     pub(crate) bytes_written: usize,
     /// The messages of the visited users.
-    pub(crate) messages_scanned: usize,
+    #[deprecated = "RN:own:8059637:messages_scanned:messages_visited"] pub(crate) messages_scanned: usize,
 }
 
 impl StepContext<'_> {
@@ -120,8 +120,8 @@ impl Ledger {
 
     /// Applies the next record of the partition's log to the state of the user in its key. `None` is a tombstone. Returns false if the record cannot be decoded.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
-        let Some((part, Ok(user))) =
-            RecordKind::parse_key(key).map(|(part, user)| (part, str::from_utf8(user)))
+        let Some((kind, Ok(user))) =
+            RecordKind::parse_key(key).map(|(kind, user)| (kind, str::from_utf8(user)))
         else {
             return false;
         };
@@ -130,7 +130,8 @@ impl Ledger {
             Some(user_state) => user_state,
             None => self.users.entry(user.into()).or_default(),
         };
-        match (part, value) {
+        match (kind, value) {
+            // The head record holds the user's profile.
             (RecordKind::Head, None) => user_state.profile = Box::default(),
             (RecordKind::History, None) => user_state.history = Box::default(),
             (RecordKind::Message(id), None) => {
@@ -156,7 +157,7 @@ impl Ledger {
         true
     }
 
-    /// Ends the replay of the log, and builds the indexes over all users: timers, consents, delivery queues and stats.
+    /// Ends the replay of the partition's log, and builds the in-memory indexes over its users' notification state: the timers, the users by consent, the delivery queue of each channel, and the stats.
     pub fn finish_replay(&mut self) {
         let mut users = std::mem::take(&mut self.users);
         users.retain(|_, user_state| !user_state.is_empty());
@@ -195,18 +196,18 @@ impl Ledger {
         };
 
         match request {
-            Request::User { app, key, request_id, operation: ask } => {
+            Request::User { app, key, request_id, operation } => {
                 check_app(app_of(&key), app)?;
-                match ask {
-                    UserOperation::Read(reading) => self.read_user(step.catalog, &key, reading),
-                    ask => self.update_user(step, &key, |update| update.apply(ask, request_id)),
+                match operation {
+                    UserOperation::Read(selection) => self.read_user(step.catalog, &key, selection),
+                    operation => self.update_user(step, &key, |update| update.apply(operation, request_id)),
                 }
             }
             Request::Scan { app: (id, name), from, scan } => {
                 check_app(&name, id)?;
                 let range = UserRange { app: &name, from: &from };
                 match scan {
-                    Scan::Broadcast(draft) => self.broadcast(step, range, &draft),
+                    Scan::Broadcast(new_message) => self.broadcast(step, range, &new_message),
                     Scan::Cancel(cancellation, request_id) => {
                         Ok(self.cancel_all(step, range, &cancellation, request_id))
                     }
@@ -224,7 +225,7 @@ impl Ledger {
         }
     }
 
-    /// Sends, expires and removes the messages that are due. Then it goes through all users to remove the data of deleted templates and applications. It stops at the step's work limit, and the next tick goes on.
+    /// Runs the timers of a partition's notification state. First it sends, expires and removes the messages that are due. Then, if templates or applications were deleted, it sweeps through all users to remove their data. It stops at the step's work limit, and the next tick goes on.
     pub fn tick(&mut self, step: &mut StepContext<'_>) {
         while !step.is_exhausted() {
             let Some(key) = self.timers.due(step.now).next().cloned() else { break };
@@ -232,6 +233,7 @@ impl Ledger {
             self.update_user(step, &key, |_| ());
         }
         while self.applied_deletions != step.catalog.deletion_count() && !step.is_exhausted() {
+            // Continue the running sweep after its last user, or start one for all deletions so far.
             let (deletions, last_key) =
                 self.deletion_sweep.take().unwrap_or((step.catalog.deletion_count(), "".into()));
             match self
@@ -245,12 +247,13 @@ impl Ledger {
                     self.update_user(step, &key, |_| ());
                     self.deletion_sweep = Some((deletions, key));
                 }
+                // No user is left, so the sweep is complete.
                 None => self.applied_deletions = deletions,
             }
         }
     }
 
-    /// The milliseconds until the next [`Ledger::tick`]: at least one, so that requests are not starved. `None` without users.
+    /// The milliseconds until the timers of this partition's notifications have to run again. It is at least one, so that requests are not starved. `None` if the partition has no users.
     #[must_use]
     pub fn next_tick_delay_ms(&self, step: &StepContext<'_>) -> Option<i64> {
         let wait = match self.timers.first() {
@@ -259,6 +262,7 @@ impl Ledger {
             _ if self.applied_deletions != step.catalog.deletion_count() => 0,
             first => first.map_or(i64::MAX, |(due_ms, _)| due_ms.saturating_sub(step.now)),
         };
+        // The wait has an upper limit, because the wall clock and the templates can change without a signal.
         Some(wait.clamp(1, TICK_MS_MAX))
     }
 
@@ -282,7 +286,7 @@ impl Ledger {
         Some(self.delivery_queues.get(channel)?.first()?.0)
     }
 
-    /// The users of an application, from a key on.
+    /// Iterates over the end users of the application `range.app`, from the key `range.from` on. A user's key is `APPLICATION/USER`.
     pub(crate) fn users_of(
         &self,
         range: UserRange<'_>,
@@ -294,7 +298,7 @@ impl Ledger {
             .take_while(move |(key, _)| key.starts_with(&prefix))
     }
 
-    /// Adds the open deliveries of a message to their channels' queues.
+    /// Adds the unfinished deliveries of a notification to the queues of their channels, which are ordered by due time. `key` is the key of the message's user.
     pub(crate) fn enqueue(&mut self, key: &Arc<str>, stored_message: &StoredMessage) {
         for (channel, due_ms) in stored_message.due_times() {
             self.delivery_queues.entry(channel).or_default().insert((
@@ -305,7 +309,7 @@ impl Ledger {
         }
     }
 
-    /// Removes the open deliveries of a message from their channels' queues.
+    /// Removes the unfinished deliveries of a notification from the queues of their channels. `key` is the key of the message's user.
     pub(crate) fn dequeue(&mut self, key: &Arc<str>, stored_message: &StoredMessage) {
         for (channel, due_ms) in stored_message.due_times() {
             self.delivery_queues.entry(channel).or_default().remove(&(
@@ -347,17 +351,20 @@ impl Ledger {
         self.change_count += 1;
     }
 
-    /// Replies with the next cursor, and the hashes of the users whose inboxes have changed since the cursor `since`. The hashes are `None` if that cursor is too old or from another instance of the ledger, and then any inbox may have changed.
+    /// Lists the hashes of the users whose notification inboxes have changed since the cursor `since`, and returns the next cursor.
+    ///
+    /// Only the latest changes are kept, in memory. So the list is `None` if the cursor is missing, too old, or from before a change of leader. Then any inbox may have changed.
     fn changes_since(&mut self, since: Option<ChangeCursor>) -> Reply {
+        // Changes are recorded only from the first such request on.
         let changes = self.changed_inboxes.get_or_insert_default();
-        let count =
+        let missed_count =
             since.filter(|&ChangeCursor(instance_id, _)| instance_id == self.instance_id).and_then(
                 |ChangeCursor(_, seen)| usize::try_from(self.change_count.checked_sub(seen)?).ok(),
             );
-        let first = count.and_then(|count| changes.len().checked_sub(count));
+        let first_missed = missed_count.and_then(|missed_count| changes.len().checked_sub(missed_count));
         Reply::InboxChanges(
             ChangeCursor(self.instance_id, self.change_count),
-            first.map(|start| changes.range(start..).copied().collect()),
+            first_missed.map(|start| changes.range(start..).copied().collect()),
         )
     }
 }

@@ -28,21 +28,21 @@ impl UserState {
 }
 
 impl StoredMessage {
-    /// Whether a list with this filter shows the message.
+    /// Whether this notification message belongs in a list with `filter`, by its state or that of its deliveries.
     fn matches_filter(&self, filter: Filter) -> bool {
-        let ending = || match self.stage == MessageStage::Unsent {
-            true if let State::Unsent(_, ending) = self.decode().state => Some(ending),
+        let unsent_reason = || match self.stage == MessageStage::Unsent {
+            true if let State::Unsent(_, unsent_reason) = self.decode().state => Some(unsent_reason),
             _ => None,
         };
         match filter {
             Filter::Waiting => self.stage == MessageStage::Waiting,
             Filter::Sent => self.is_in_inbox(),
             Filter::Cancelled => {
-                matches!(ending(), Some(UnsentReason::Cancelled(_) | UnsentReason::Withdrawn(_)))
+                matches!(unsent_reason(), Some(UnsentReason::Cancelled(_) | UnsentReason::Withdrawn(_)))
             }
-            Filter::Expired => ending() == Some(UnsentReason::Expired),
+            Filter::Expired => unsent_reason() == Some(UnsentReason::Expired),
             Filter::Dropped => {
-                matches!(ending(), Some(UnsentReason::SwitchedOff | UnsentReason::Banned))
+                matches!(unsent_reason(), Some(UnsentReason::SwitchedOff | UnsentReason::Banned))
             }
             Filter::Failed => self.failed_deliveries > 0,
             Filter::Retrying => self.open_deliveries > 0,
@@ -151,7 +151,7 @@ impl Ledger {
         Reply::Users(page.collect(), users.next().map(|(key, _)| key.to_string()))
     }
 
-    /// Lists up to `limit` messages of an application's users that match `filter`, after the first `skip` messages of the first user. The reply has the user key and the offset for the next page, unless the list is complete.
+    /// Lists up to `limit` notification messages of an application's users that match `filter`. It skips the first `skip` messages of the first user, which the previous page had. The reply has the user key and the offset for the next page, unless the list is complete.
     pub(crate) fn list_messages(
         &self,
         range: UserRange<'_>,
@@ -173,6 +173,7 @@ impl Ledger {
         // Skip the scan if the stats show that nothing can match.
         for (key, user_state) in self.users_of(range).take_while(|_| candidate_count > 0) {
             let skip = if **key == *range.from { skip } else { 0 };
+            // Bound the work of one call, even if the page is still short.
             if examined >= STEP_MESSAGES_MAX {
                 return Reply::Messages(page, Some((key.to_string(), skip)));
             }

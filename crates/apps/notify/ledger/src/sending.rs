@@ -10,7 +10,7 @@ use crate::user_state::{MessageStage, StoredMessage};
 use crate::user_update::UserUpdate;
 
 impl Cancellation {
-    /// Whether this cancellation selects a message.
+    /// Whether this cancellation selects a notification message: by its template, and optionally by its item, which is what the message is about.
     pub(crate) fn matches(&self, message: &Message) -> bool {
         message.template == self.template
             && match self.item.as_deref() {
@@ -28,9 +28,9 @@ impl Ledger {
         &mut self,
         step: &mut StepContext<'_>,
         range: UserRange<'_>,
-        draft: &NewMessage,
+        new_message: &NewMessage,
     ) -> LedgerResult {
-        let Message { template, item, .. } = &draft.message;
+        let Message { template, item, .. } = &new_message.message;
         let index_key = consent_hash(*template, item.as_deref());
         let mut counts = MessageCounts::default();
         let users = self
@@ -38,6 +38,7 @@ impl Ledger {
             .range((index_key, Arc::from(range.from))..)
             .take_while(|(hash, _)| *hash == index_key);
 
+        // Take one user more than a step may visit. Its key is where the next step goes on.
         for key in Vec::from_iter(users.take(STEP_MAX + 1).map(|(_, key)| key.clone())) {
             if step.is_exhausted() {
                 return Ok(Reply::Counts(counts, Some(key.to_string())));
@@ -49,7 +50,7 @@ impl Ledger {
                     .consents
                     .iter()
                     .any(|consent| consent.is_for(*template, item.as_deref()));
-                (has_consent && app_of(&key) == range.app).then(|| update.submit(draft))
+                (has_consent && app_of(&key) == range.app).then(|| update.submit(new_message))
             });
             match outcome {
                 None => {}
@@ -71,7 +72,7 @@ impl Ledger {
         Ok(Reply::Counts(counts, None))
     }
 
-    /// Runs one step of a cancellation for all users of an application. The reply has the key at which the next step goes on.
+    /// Cancels the selected scheduled notifications of an application's users in this partition, from `range.from` on. The work of one call is limited. The reply has the counts, and the user key to continue from if any users are left.
     pub(crate) fn cancel_all(
         &mut self,
         step: &mut StepContext<'_>,
@@ -81,6 +82,7 @@ impl Ledger {
     ) -> Reply {
         let mut counts = MessageCounts::default();
         let mut examined = 0;
+        // Take one user more than a call may visit, so that its key can be returned.
         let users = self.users_of(range).take(STEP_MAX + 1).map(|(key, user_state)| {
             (
                 key.clone(),
@@ -113,29 +115,30 @@ impl UserUpdate<'_, '_> {
     /// Returns the id, the message, and whether it is new.
     pub fn submit(
         &mut self,
-        draft: &NewMessage,
+        new_message: &NewMessage,
     ) -> Result<(MessageId, Message, bool), LedgerError> {
         let id =
-            MessageId::from_idempotency_key(self.app_id(), &self.user_key, &draft.idempotency_key);
+            MessageId::from_idempotency_key(self.app_id(), &self.user_key, &new_message.idempotency_key);
         if let Some(existing) = self.message(id) {
-            return if existing.fingerprint == draft.message.fingerprint {
+            return if existing.fingerprint == new_message.message.fingerprint {
                 Ok((id, existing, false))
             } else {
                 Err(LedgerError::IdempotencyKeyReused)
             };
         }
 
-        if self.template(draft.message.template)?.is_banned() {
+        if self.template(new_message.message.template)?.is_banned() {
             return Err(LedgerError::Banned);
         }
         if self.profile.is_disabled {
             return Err(LedgerError::SwitchedOff);
         }
 
-        let consent_index = self.find_consent(&draft.message)?;
+        let consent_index = self.find_consent(&new_message.message)?;
         self.check_memory()?;
         self.evict_if_full()?;
-        let mut message = draft.message.clone();
+        let mut message = new_message.message.clone();
+        // The nodes' clocks may disagree, so the message lasts that much longer.
         message.expires = message.expires.saturating_add(self.step.clock_skew_ms);
         self.spend_credit(consent_index, &mut message);
 
@@ -148,8 +151,7 @@ impl UserUpdate<'_, '_> {
         Ok((id, message, true))
     }
 
-    /// Removes the oldest finished message if the user has `MESSAGES_MAX`. Fails if none is older than the lifetime of an idempotency
-    /// key.
+    /// Makes space for a new notification if the user has `MESSAGES_MAX`, by removing the oldest finished one. A stored message is what detects a retry of its request, so it stays for at least `KEY_LIFETIME_MS`. Fails if none is that old.
     fn evict_if_full(&mut self) -> Result<(), LedgerError> {
         if self.user_state.messages.len() >= MESSAGES_MAX {
             let is_done = |stored_message: &&StoredMessage| {
@@ -173,6 +175,7 @@ impl UserUpdate<'_, '_> {
     /// Why a message must not reach the user now: a withdrawn consent, switched-off notifications or a banned template. `None` if it may.
     pub fn blocking_reason(&self, message: &Message) -> Option<UnsentReason> {
         match message.state {
+            // The id of the request that withdrew the consent is not stored here, so 0 stands in.
             State::Sent { is_withdrawn: true, .. } => Some(UnsentReason::Withdrawn(0)),
             _ if self.profile.is_disabled => Some(UnsentReason::SwitchedOff),
             _ if self.template(message.template).is_ok_and(|template| template.is_banned()) => {
@@ -185,11 +188,11 @@ impl UserUpdate<'_, '_> {
     /// Puts a message into the user's inbox, and makes its deliveries through channels due. If it has expired or is blocked, ends it instead.
     fn send(&mut self, message: &mut Message) {
         let now = self.step.now;
-        if let Some(ending) = (now >= message.expires)
+        if let Some(reason) = (now >= message.expires)
             .then_some(UnsentReason::Expired)
             .or_else(|| self.blocking_reason(message))
         {
-            return self.end_unsent(message, ending);
+            return self.end_unsent(message, reason);
         }
 
         // The inbox position is a time, and must be above that of every earlier message.
@@ -212,9 +215,10 @@ impl UserUpdate<'_, '_> {
             .for_each(|delivery| delivery.progress = DeliveryProgress::Waiting(now));
     }
 
-    /// Ends a message without sending it: cancels its deliveries, and refunds its credit.
-    fn end_unsent(&mut self, message: &mut Message, ending: UnsentReason) {
-        message.state = State::Unsent(self.step.now + self.step.clock_skew_ms, ending);
+    /// Ends a notification without sending it. Cancels its deliveries, and gives the user back the one-time consent that it had used up.
+    fn end_unsent(&mut self, message: &mut Message, reason: UnsentReason) {
+        // The end time allows for the skew of the nodes' clocks, as the time of a sent message does.
+        message.state = State::Unsent(self.step.now + self.step.clock_skew_ms, reason);
         message
             .deliveries
             .iter_mut()
@@ -250,15 +254,16 @@ impl UserUpdate<'_, '_> {
         });
     }
 
-    /// Ends the user's waiting messages that `cancellation` selects, with the reason `ending`.
+    /// Cancels the user's scheduled notifications that `cancellation` selects, and stores `reason` in them.
     ///
-    /// Returns the counts, and whether the most recently finished of the selected messages had been sent.
+    /// Returns the counts, and whether the selected message that finished last had been sent. The caller uses that to tell whether the cancellation came too late.
     pub fn cancel(
         &mut self,
         cancellation: &Cancellation,
-        ending: UnsentReason,
+        reason: UnsentReason,
     ) -> (MessageCounts, bool) {
         let mut counts = MessageCounts::default();
+        // The time at which a selected message last finished, and whether that one was sent.
         let mut last_finished = (i64::MIN, false);
         for (id, mut message) in self
             .select_messages(|stored_message| stored_message.template == cancellation.template)
@@ -267,13 +272,13 @@ impl UserUpdate<'_, '_> {
         {
             match message.state {
                 State::Waiting => {
-                    self.end_unsent(&mut message, ending);
+                    self.end_unsent(&mut message, reason);
                     self.store_message(id, &message);
                     counts.applied += 1;
                 }
-                State::Unsent(time, earlier_ending) => {
-                    // `ending` has the request's id, so a retry counts what its first try has cancelled.
-                    counts.applied += u64::from(earlier_ending == ending);
+                State::Unsent(time, earlier_reason) => {
+                    // `reason` has the request's id, so a retry counts what its first try has cancelled.
+                    counts.applied += u64::from(earlier_reason == reason);
                     last_finished = last_finished.max((time, false));
                 }
                 State::Sent { position, .. } => {
@@ -306,6 +311,7 @@ impl UserUpdate<'_, '_> {
             State::Unsent(..) => {}
         }
         self.store_message(id, &message);
+        // `false`: the message is not new.
         Ok(Reply::Message(id, Box::new(message), false))
     }
 

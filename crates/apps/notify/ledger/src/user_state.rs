@@ -114,6 +114,7 @@ impl StoredMessage {
         let attempt_deadlines = || {
             message.deliveries.iter().filter_map(|delivery| delivery.progress.attempt_deadline())
         };
+        // How long after `time` the deliveries can stay unfinished: until the message expires, or a running attempt's lease ends.
         let open_ms =
             attempt_deadlines().fold(message.expires, i64::max).saturating_sub(time).max(0);
         let is_trying = attempt_deadlines().next().is_some();
@@ -196,6 +197,7 @@ impl UserState {
             return NotifyStats::default();
         }
 
+        // Allocations are rounded up to 16 bytes.
         let allocated = |bytes: usize| bytes.next_multiple_of(16);
         let part_bytes = [key.len(), self.profile.len(), self.history.len()].map(allocated);
         let bytes = USER_BYTES

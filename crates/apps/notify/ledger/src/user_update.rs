@@ -18,7 +18,9 @@ pub(crate) struct UserUpdate<'a, 'b> {
 }
 
 impl Ledger {
-    /// Runs `change` on the state of one user, who need not exist yet. Before it, the user's data of deleted templates is removed, and after it, the due messages are processed. Then the ledger's timers and stats are updated.
+    /// Runs `change` on the notification state of the end user `key`, who need not exist yet. The records to append go into `step`.
+    ///
+    /// Before the change, the user's data of deleted templates is removed. After it, the due messages are processed, and the partition's timers and stats are updated.
     pub(crate) fn update_user<R>(
         &mut self,
         step: &mut StepContext<'_>,
@@ -45,14 +47,14 @@ impl Ledger {
         update.process_due_messages();
         update.save_profile(&old_profile);
 
-        let UserUpdate { user_key: key, mut user_state, has_inbox_changed: has_new_inbox, .. } =
+        let UserUpdate { user_key: key, mut user_state, has_inbox_changed, .. } =
             update;
         let deadline = user_state.next_deadline(self.retention_ms);
         if deadline != user_state.timer_ms {
             self.timers.reschedule(&key, user_state.timer_ms, deadline);
             user_state.timer_ms = deadline;
         }
-        if has_new_inbox {
+        if has_inbox_changed {
             self.record_inbox_change(&key);
             step.wakes_watchers = true;
         }
@@ -82,8 +84,8 @@ impl UserUpdate<'_, '_> {
                 self.profile.openid = openid;
                 Ok(Reply::Done)
             }
-            UserOperation::Send(draft) => self
-                .submit(&draft)
+            UserOperation::Send(new_message) => self
+                .submit(&new_message)
                 .map(|(id, message, is_new)| Reply::Message(id, Box::new(message), is_new)),
             UserOperation::Cancel(cancellation) => {
                 self.cancel_unless_sent(&cancellation, request_id)
@@ -93,9 +95,9 @@ impl UserUpdate<'_, '_> {
             UserOperation::Resend(id, channel) => self.resend(id, &channel),
             UserOperation::Report(report) => Ok(self.record_attempt_result(report, request_id)),
             UserOperation::Erase => {
-                let done = (!self.user_state.is_empty()).into();
+                let erased_users = (!self.user_state.is_empty()).into();
                 self.erase();
-                Ok(Reply::Counts(MessageCounts { applied: done, ..MessageCounts::default() }, None))
+                Ok(Reply::Counts(MessageCounts { applied: erased_users, ..MessageCounts::default() }, None))
             }
             UserOperation::Read(_) => unreachable!("reading needs no visit"),
         }
@@ -113,13 +115,14 @@ impl UserUpdate<'_, '_> {
         }
     }
 
-    /// Fails if the ledger's memory, or the application's part of it, is used up.
+    /// Fails if the memory for this partition's notifications is used up, or the application has its share of it. Without authentication there are no shares, and only the total counts.
     pub fn check_memory(&self) -> Result<(), LedgerError> {
         let bytes_of_app =
             || self.ledger.stats_by_app.get(app_of(&self.user_key)).map_or(0, |stats| stats.bytes);
         let app_bytes = || if self.step.has_authentication { bytes_of_app() } else { 0 };
         let has_capacity = share::fits_user_limit(
             (self.ledger.total_stats.bytes, self.step.bytes_max),
+            // Ask for a single byte: the check is only whether any memory is left.
             1,
             app_bytes,
         );
@@ -208,14 +211,15 @@ impl UserUpdate<'_, '_> {
         self.profile.saved_answers.retain(|&(template, _)| !catalog.has_deleted(template));
     }
 
-    /// Stores the user's profile if it differs from `before`, and updates the index of consents.
+    /// Stores the user's notification profile if it differs from `before`, and updates the index of users by consent.
     ///
-    /// A user with any history or message keeps a profile, because that names the application.
+    /// A user with no settings, history or messages gets a tombstone. Any other user keeps a profile, because that holds the application's id.
     fn save_profile(&mut self, before: &UserProfile) {
         let is_blank =
             self.profile == UserProfile { app: self.profile.app, ..UserProfile::default() };
         let is_gone =
             is_blank && self.user_state.history.is_empty() && self.user_state.messages.is_empty();
+        // With the application id 0, the profile equals that of a user who does not exist.
         self.profile.app = if is_gone { 0 } else { self.app_id() };
         if self.profile == *before {
             return;

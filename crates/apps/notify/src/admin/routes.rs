@@ -110,6 +110,7 @@ async fn templates(call: Call, (): ()) -> Result<Json<List<Template>>> {
     Ok(Json(List { items: notify_agent(&call).templates(call.path_param("app"))? }))
 }
 
+/// Handles a request for one version of a notification template, by default the current one.
 async fn template(
     call: Call,
     Query(Version { version }): Query<Version>,
@@ -128,6 +129,7 @@ struct IfVersion {
     if_version: Option<u32>,
 }
 
+/// Handles a request to store a notification template. With `if_version`, it fails unless that is the template's current version.
 async fn put_template(
     call: Call,
     (Query(IfVersion { if_version }), Json(definition)): (Query<IfVersion>, Json<Definition>),
@@ -151,6 +153,7 @@ async fn preview(call: Call, Json(Content { data }): Json<Content>) -> Result<Js
     )?))
 }
 
+/// Handles a request for a token with which one end user reads notifications and manages consents.
 async fn token(call: Call, Json(request): Json<NewUserToken>) -> Result<Json<Token>> {
     Ok(Json(notify_agent(&call).issue_user_token(
         call.path_param("app"),
@@ -182,6 +185,7 @@ async fn cancel(call: Call, Json(request): Json<Cancel>) -> Result<Json<Cancelle
     Ok(Json(notify_agent(&call).cancel_notices(call.path_param("app"), request).await?))
 }
 
+/// Handles a request for a page of an application's notification messages, 100 by default.
 async fn messages(call: Call, Query(query): Query<Messages>) -> Result<Json<Paged<Message>>> {
     let cursor = query.cursor.as_deref();
     let limit = page_limit(query.limit, 100)?;
@@ -192,6 +196,7 @@ async fn messages(call: Call, Query(query): Query<Messages>) -> Result<Json<Page
     ))
 }
 
+/// Handles a request for one notification message of a user, with its delivery attempts.
 async fn message(call: Call, (): ()) -> Result<Json<Message>> {
     Ok(Json(
         notify_agent(&call)
@@ -200,6 +205,7 @@ async fn message(call: Call, (): ()) -> Result<Json<Message>> {
     ))
 }
 
+/// Handles a request to cancel one notification message that is not sent yet.
 async fn cancel_one(call: Call, (): ()) -> Result<Json<Message>> {
     Ok(Json(
         notify_agent(&call)
@@ -208,6 +214,7 @@ async fn cancel_one(call: Call, (): ()) -> Result<Json<Message>> {
     ))
 }
 
+/// Handles a request to retry a notification's failed delivery through one channel, such as a webhook.
 async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Result<Json<Message>> {
     Ok(Json(
         notify_agent(&call)
@@ -221,6 +228,7 @@ async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Res
     ))
 }
 
+/// Handles a request for a page of the end users who get an application's notifications, 100 by default.
 async fn users(call: Call, Query(query): Query<Users>) -> Result<Json<Paged<Summary>>> {
     Ok(Json(
         notify_agent(&call)
@@ -250,13 +258,14 @@ async fn contact(call: Call, Json(contact): Json<Contact>) -> Result<()> {
         .await?)
 }
 
-async fn import(call: Call, Json(prompted): Json<Prompted>) -> Result<Json<Results>> {
+/// Handles a request to record the notification consents that an end user has given outside the broker. The body lists the accepted and the rejected templates.
+async fn import(call: Call, Json(answers): Json<Prompted>) -> Result<Json<Results>> {
     Ok(Json(
         notify_agent(&call)
             .import_consents(
                 call.path_param("app"),
                 call.path_param("user"),
-                &prompted,
+                &answers,
                 idempotency_key_header(&call)?,
             )
             .await?,
@@ -264,6 +273,7 @@ async fn import(call: Call, Json(prompted): Json<Prompted>) -> Result<Json<Resul
 }
 
 impl From<NotifyError> for Error {
+    /// Converts a notification error into an HTTP error. A specific reason replaces the general error code, so that clients can tell the cases apart.
     fn from(NotifyError { error, reason }: NotifyError) -> Error {
         let error = Error::from(error);
         let code = match reason {

@@ -140,17 +140,19 @@ async fn list(call: Call, Query(query): Query<InboxQuery>) -> Result<Json<Inbox>
     Ok(Json(subscriber(&call)?.inbox(query.before, page_limit(query.limit, 20)?).await?))
 }
 
+/// Handles an end user's request to mark notifications as read, by their `ids` or up to the inbox position `until`. Returns the new unread count.
 async fn mark_read(
     call: Call,
     Json(ReadNotices { ids, until }): Json<ReadNotices>,
 ) -> Result<Json<UnreadCount>> {
+    // Without `until`, a list of ids marks only those, and an empty request marks all.
     let until = until.unwrap_or(if ids.is_some() { i64::MIN } else { i64::MAX });
     Ok(Json(UnreadCount {
         unread: subscriber(&call)?.mark_read(&ids.unwrap_or_default(), until).await?,
     }))
 }
 
-/// Streams the user's inbox as Server-Sent Events, after the position in `Last-Event-ID` or `after`.
+/// Streams an end user's new notifications as Server-Sent Events. It resumes after the inbox position in `Last-Event-ID` or `after`.
 async fn follow(
     call: Call,
     Query(StreamQuery { after, .. }): Query<StreamQuery>,
@@ -167,6 +169,7 @@ async fn follow(
     // An application can make tokens for any number of users, so the limit on streams counts for the application.
     let quota_owner =
         (!call.gateway().guard().is_open()).then_some(subscriber(&call)?.app().into());
+    // Move the connection from the limit on HTTP connections to the limit on streams. That fails if the latter is reached.
     let slot = call.head.extensions.get::<ConnectionSlot>();
     let counts_as_stream =
         slot.is_some_and(|slot| slot.move_to(&stream_counts(&call.app), quota_owner));
@@ -198,7 +201,7 @@ async fn follow(
     });
 
     let mut response = event_stream_response(Body::from_stream(events));
-    // The connection no longer counts as one for requests.
+    // The connection now counts as a stream, so it must not be reused for ordinary requests.
     set_header(&mut response, "connection", "close");
     Ok(response)
 }
@@ -214,6 +217,7 @@ async fn ask_to_unsubscribe(call: Call, (): ()) -> Result<Response> {
     })))
 }
 
+/// Handles the unsubscribe link of a notification mail: withdraws the user's consents to that template, and returns a page that confirms it.
 async fn unsubscribe(call: Call, (): ()) -> Result<Response> {
     let title = NotifyAgent::new(call.agent.clone())
         .unsubscribe(call.path_param("token"))
@@ -274,18 +278,20 @@ fn subscriber(call: &Call) -> Result<&Subscriber> {
     call.head.extensions.get().ok_or_else(|| internal("the route asks for no token"))
 }
 
-/// The node's counter of the HTTP connections that have become inbox streams, with the limit `notify.max.streams`. It has no lower limit for each address, because a proxy has all of them from one.
+/// Returns the node's shared counter of the HTTP connections that stream notifications, and creates it on first use. Its limit is `notify.max.streams`.
 fn stream_counts(app: &AppState) -> Arc<Counts> {
     struct Streams(Arc<Counts>);
     let weak_gateway = Arc::downgrade(&app.gateway);
     let open_files_max = app.open_files_max;
     let initial_config = app.gateway.config();
+    // The limits follow the current config. The gateway owns this closure, so it is held weakly.
     let limits = move |_| {
         let config = weak_gateway
             .upgrade()
             .map_or_else(|| initial_config.clone(), |gateway| gateway.config());
         let streams_max = (config.notify.streams_max, "notify.max.streams");
         let limits = Limits::capped_by_open_files(&config, streams_max, open_files_max);
+        // No lower limit for each address: behind a proxy, all end users have the same one.
         Limits { per_ip: limits.total, ..limits }
     };
     app.gateway.extension_or_init(|| Streams(Counts::new("http", limits, Some(&STREAMS)))).0.clone()

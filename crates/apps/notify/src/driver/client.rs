@@ -132,6 +132,7 @@ impl LedgerClient {
         let router = &self.remote.router;
         let ledger_request = LedgerRequest(partition, request);
         let mut deadlines = router.deadlines_after(CALL_TIME_MAX);
+        // Retries end after `NODE_TIMEOUT`, but a request that has reached the leader may take longer.
         deadlines.retry_deadline = router.now() + NODE_TIMEOUT;
         let LedgerReply(reply) = Box::pin(router.call_leader(
             &(NOTIFY_TOPIC.into(), partition),
@@ -144,29 +145,28 @@ impl LedgerClient {
 
     pub(crate) async fn call_user(
         &self,
-        person: &AppUser,
-        ask: UserOperation,
+        app_user: &AppUser,
+        operation: UserOperation,
     ) -> NotifyResult<Reply> {
-        self.call_user_with_id(person.app.id, &person.key, self.random(), ask).await
+        self.call_user_with_id(app_user.app.id, &app_user.key, self.random(), operation).await
     }
 
-    /// Sends an operation for the user `key` to the leader of that user's partition. A retry must have the same `request_id`, so that it is applied once.
+    /// Sends an operation on an end user's notifications to the leader of that user's partition. `key` is `APPLICATION/USER`, and `app` the application's id. A retry must have the same `request_id`, so that it is applied once.
     pub(crate) async fn call_user_with_id(
         &self,
         app: u32,
         key: &str,
         request_id: u64,
-        ask: UserOperation,
+        operation: UserOperation,
     ) -> NotifyResult<Reply> {
         self.call_partition(
             self.partition_of(key)?,
-            Request::User { app, key: key.to_owned(), request_id, operation: ask },
+            Request::User { app, key: key.to_owned(), request_id, operation },
         )
         .await
     }
 
-    /// Runs one step of a scan over an application's users in one partition, from the key `from`, which is empty at first. The reply has
-    /// the key for the next step, if one is needed.
+    /// Runs `scan`, such as a broadcast or a listing, over the next of an application's end users in one partition of `__notify`. It starts at the user key `from`, which is empty at first. The leader limits the work of one call, so the reply has the key to continue from, unless the partition is done.
     pub(crate) async fn scan_step(
         &self,
         partition: i32,
@@ -181,7 +181,7 @@ impl LedgerClient {
         .await
     }
 
-    /// Runs a broadcast or a cancellation over all users of an application, in all partitions, and sums the counts. A failure in one partition does not stop the others.
+    /// Broadcasts or cancels a notification for all end users of an application, and sums the counts. It pages through all partitions of `__notify` concurrently. A failure in one does not stop the others.
     pub(crate) async fn scan_all(&self, app: &App, scan: &Scan) -> NotifyResult<MessageCounts> {
         let scan_partition = |partition| async move {
             let mut total = MessageCounts::default();
@@ -207,13 +207,15 @@ impl LedgerClient {
 }
 
 impl LedgerClient {
-    /// Handles a request for a partition of `__notify` that this node leads. A request for inbox changes is a long poll: it waits up to `CHANGES_WAIT` for one.
+    /// Handles a request for a partition of `__notify` that this node leads. The ledger is that partition's state: the end users with their consents and notifications.
+    ///
+    /// A request for the users whose inboxes have changed is a long poll. It waits up to `CHANGES_WAIT` for a change.
     pub(crate) async fn handle_request(
         self: Arc<LedgerClient>,
         LedgerRequest(partition, request): LedgerRequest,
     ) -> Result<LedgerReply> {
         let call_local = async |request| match self.ledgers.handle(partition, request).await {
-            // This node's metadata lags. That is reported as a failure of the call and not as the ledger's reply.
+            // This node's metadata lacks the template so far. Fail the call itself as unavailable, because that is temporary.
             Ok(Err(LedgerError::StaleMetadata)) => {
                 Err(NotifyError::from(LedgerError::StaleMetadata).error)
             }

@@ -42,11 +42,11 @@ fn to_millis(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
-/// Stops the senders of all channels, and waits up to `STOP_TIME` for running delivery attempts to report. Each attempt holds the lock `is_closed` for reading.
+/// Stops the delivery of notifications on this node, and waits up to `STOP_TIME` for running attempts to finish. Each attempt holds the lock `is_closed` for reading, so getting it for writing means that all have finished.
 pub(crate) async fn stop_senders(client: &LedgerClient) {
     let closing = client.is_closed.clone();
     let (closed, is_closed) = tokio::sync::oneshot::channel();
-    // A writer that waits keeps new attempts from beginning, so it must outlast this call.
+    // A waiting writer blocks new readers, and so new attempts. It runs in its own task, so that it keeps waiting after the timeout.
     client.remote.spawn(async move {
         *closing.write().await = true;
         let _ = closed.send(());
@@ -54,7 +54,7 @@ pub(crate) async fn stop_senders(client: &LedgerClient) {
     timeout(STOP_TIME, is_closed).await;
 }
 
-/// Periodically logs deliveries that wait for a channel which this node lacks, and partitions whose memory for notifications is used up. It also keeps the metric of those deliveries current.
+/// Periodically logs two problems of notifications: deliveries that wait for a channel, such as a webhook, which is not configured on this node, and partitions whose memory limit is reached. It also keeps the metric of those deliveries current.
 pub(crate) async fn warn_about_stuck_deliveries(client: Arc<LedgerClient>) {
     let mut checks_until_warning = 0;
     loop {
@@ -218,7 +218,7 @@ async fn deliver(
     }
 }
 
-/// Renders the notice for an attempt. `None` if this node does not know its template or application, or the message is not sent.
+/// Renders the notification that a delivery attempt hands to its channel. `None` if this node does not know its template or application, or if the message has not reached the user's inbox.
 fn render_notice(
     client: &LedgerClient,
     DeliveryAttempt { app, key, contact, id, message }: &DeliveryAttempt,
@@ -253,6 +253,7 @@ fn render_notice(
         text: rendered.text,
         data: rendered.fields.into_iter().map(|field| (field.name, field.value)).collect(),
         page: message.page.clone(),
+        // A message's position in the inbox is the time at which it was sent.
         sent_ms: position,
         email: contact.0.clone(),
         openid: contact.1.clone(),

@@ -42,6 +42,7 @@ pub(crate) struct HostedLedger {
 }
 
 impl Ledgers {
+    /// Creates the coordinator that runs the notification state, called a ledger, for each partition of `__notify` that this node leads.
     pub(crate) fn new(node: Arc<Node>) -> Ledgers {
         let change_signal = watch::Sender::new(());
         let env = node.env.clone();
@@ -51,6 +52,7 @@ impl Ledgers {
             (node, change_signal.clone()),
             COMMIT_TIMEOUT,
             quorum,
+            // Ledgers start no background tasks, so nobody receives from this channel.
             mpsc::unbounded_channel().0,
         );
         Ledgers { coordinator: Arc::new(coordinator), change_signal }
@@ -71,7 +73,7 @@ impl Ledgers {
         self.change_signal.subscribe()
     }
 
-    /// The partitions with open deliveries to a channel, each with the time of the first.
+    /// Lists the partitions that have unfinished notification deliveries through `channel`, such as a webhook. Each comes with the time in milliseconds at which its next attempt is due.
     #[must_use]
     pub fn next_attempts(&self, channel: &str) -> Vec<(i32, i64)> {
         let mut due_times = Vec::new();
@@ -113,7 +115,7 @@ impl HostedLedger {
         self.node.config().notify.state_bytes_max / partitions
     }
 
-    /// Runs `change` on the partition's notification state, and schedules the next timer tick. Returns the records to append, and the reply, which waits until they and all earlier ones are committed.
+    /// Runs `change`, which is a request or a timer tick, on the partition's notification state (the ledger). Returns the records to append, and the reply if `change` gives one. The reply waits until these and all earlier records are committed.
     fn run_step(
         &mut self,
         now: Duration,
@@ -131,7 +133,7 @@ impl HostedLedger {
             .next_tick_delay_ms(&context)
             .map(|ms| now + Duration::from_millis(ms.unsigned_abs()));
 
-        // A stream of requests must not push the next tick away.
+        // After a request, keep an earlier tick that is scheduled already. Otherwise a stream of requests would postpone it forever.
         self.next_tick =
             if replies.is_empty() { due } else { due.into_iter().chain(self.next_tick).min() };
         if context.wakes_watchers {
@@ -160,9 +162,9 @@ impl Machine for HostedLedger {
     type Reply = LeaderResult;
     type Task = ();
 
-    fn create((node, news): Self::Config) -> HostedLedger {
+    fn create((node, change_signal): Self::Config) -> HostedLedger {
         let ledger = Ledger::new(node.config().notify.retention_ms, node.env.random.next_u64());
-        HostedLedger { node, change_signal: news, ledger, next_tick: None, unreadable_records: 0 }
+        HostedLedger { node, change_signal, ledger, next_tick: None, unreadable_records: 0 }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -172,6 +174,7 @@ impl Machine for HostedLedger {
         }
     }
 
+    /// Runs after a new leader has replayed the partition. Logs the unreadable records, builds the indexes of the notification state, and runs the timers at once.
     fn finish_replay(&mut self, now: Duration) {
         if self.unreadable_records > 0 {
             tracing::error!(
@@ -221,11 +224,12 @@ impl Machine for HostedLedger {
         let for_client = match request {
             // It writes only tombstones, which a full disk takes.
             Some(Request::User { operation: UserOperation::Erase, .. }) => return true,
-            Some(Request::User { operation: ask, .. }) => match ask {
+            Some(Request::User { operation, .. }) => match operation {
                 UserOperation::RecordAnswers(answers) => {
+                    // Each pair is a notification template, and whether the user accepts it. An answer with a rejection must get through.
                     answers.templates.iter().all(|&(_, accepts)| accepts)
                 }
-                ask => matches!(ask, UserOperation::Send(_) | UserOperation::SetContact(..)),
+                operation => matches!(operation, UserOperation::Send(_) | UserOperation::SetContact(..)),
             },
             Some(Request::Scan { scan, .. }) => matches!(scan, Scan::Broadcast(_)),
             _ => false,
@@ -248,7 +252,9 @@ impl Machine for HostedLedger {
         Err(unavailable_message(cause))
     }
 
-    /// Replaces a reply whose records may not have been committed. Delivery attempts are still handed to the sender, which has to report them as not tried in case the records survive.
+    /// Replaces a reply whose records may not have been committed with an error.
+    ///
+    /// A reply that starts notification deliveries is the exception. Its records may still survive, and would then show attempts that nobody makes. So the attempts are returned as uncommitted, and the sender reports them as not tried.
     fn fail_reply(result: LeaderResult, cause: ShardError) -> LeaderResult {
         match result {
             Ok(Ok(Reply::Attempts(attempts))) => Ok(Ok(Reply::UncommittedAttempts(attempts))),

@@ -72,6 +72,7 @@ impl SchemaDecoder {
             response.as_ref().is_err_and(|error| error.error_code.status() >= 500);
 
         let schema = response.ok().flatten().map(Arc::new);
+        // Each entry counts a fixed overhead, so that unknown ids fill the cache too.
         cache.bytes += 64 + schema.as_ref().map_or(0, |parsed| parsed.bytes);
         cache.schemas.insert(schema_id, schema.clone());
         schema
@@ -101,10 +102,10 @@ impl Decoder for SchemaDecoder {
     }
 }
 
-/// Encodes the JSON keys and values of the records in `drafts` with the chosen schemas, and puts the schema id before each. A null key or value stays null.
+/// Encodes the JSON keys and values of `records` with the chosen schemas, and puts the schema id before each. A null key or value stays null.
 pub(super) async fn encode(
     call: &Call,
-    mut drafts: Vec<RecordInput>,
+    mut records: Vec<RecordInput>,
     choices: KeyValueSchemas,
 ) -> Result<Vec<RecordInput>> {
     for (side, choice) in [RecordSide::Key, RecordSide::Value].into_iter().zip(choices) {
@@ -119,10 +120,10 @@ pub(super) async fn encode(
             .map_err(to_http_error)?;
         let encoding = call.app.run_blocking(move || {
             let mut bytes = 0;
-            for (record_number, draft) in (1..).zip(&mut drafts) {
+            for (record_number, record) in (1..).zip(&mut records) {
                 let (part, is_text) = match side {
-                    RecordSide::Key => (&mut draft.key, draft.is_key_text),
-                    RecordSide::Value => (&mut draft.value, draft.is_value_text),
+                    RecordSide::Key => (&mut record.key, record.is_key_text),
+                    RecordSide::Value => (&mut record.value, record.is_value_text),
                 };
                 let Some(input) = part else { continue };
                 let message = message.as_deref();
@@ -154,18 +155,18 @@ pub(super) async fn encode(
 
                 *part = Some(SchemaId::Id(parsed.id).prepend_to(&payload));
                 // Consumers would prefer an old schema id in a header to the new one.
-                let old_headers = std::mem::take(&mut draft.headers);
+                let old_headers = std::mem::take(&mut record.headers);
                 for (name, value) in
                     old_headers.iter().filter(|&(name, _)| name != side.schema_id_header())
                 {
-                    draft.headers.push(name, value).map_err(invalid)?;
+                    record.headers.push(name, value).map_err(invalid)?;
                 }
             }
-            Ok(drafts)
+            Ok(records)
         });
-        drafts = encoding.await?;
+        records = encoding.await?;
     }
-    Ok(drafts)
+    Ok(records)
 }
 
 fn to_http_error(SchemaRegistryError { error_code, message }: SchemaRegistryError) -> Error {

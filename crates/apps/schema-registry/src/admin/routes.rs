@@ -101,11 +101,11 @@ fn check_compatibility(request: &Request<'_>) -> Result<RouteAction> {
     let normalize = request.flag("normalize");
     Ok(RouteAction::Call(
         RegistryCall::Check { subject, submission, normalize, against },
-        |request, verdict| {
+        |request, result| {
             if request.flag("verbose") {
-                verdict
+                result
             } else {
-                json!({ "is_compatible": verdict["is_compatible"] })
+                json!({ "is_compatible": result["is_compatible"] })
             }
         },
     ))
@@ -240,6 +240,7 @@ impl Request<'_> {
         })
     }
 
+    /// Builds the registry call that gets the version of a subject which the request's path names. The query says whether soft-deleted versions count.
     fn version_call(&self) -> Result<RegistryCall> {
         Ok(RegistryCall::Version {
             subject: self.subject(),
@@ -354,22 +355,23 @@ impl SchemaRegistry for RegistryApi {
     }
 }
 
-/// The routes of the registry. Confluent documents them.
+/// Builds the HTTP routes of Confluent's schema registry API. Each is served under `/registry`, with and without a trailing slash, and under `/api/v1/registry`.
 #[must_use]
 pub fn routes() -> Vec<Route> {
     let all_spellings = |&(line, parser): &(&str, RouteParser)| {
         [(PATH_PREFIXES[0], ""), (PATH_PREFIXES[0], "/"), (PATH_PREFIXES[1], "")].map(
             |(prefix, suffix)| {
+                // A line is like `GET /subjects`, so the prefix goes after the space.
                 let line = line.replacen(' ', &format!(" {prefix}"), 1) + suffix;
                 let handler: Box<Handler> =
                     Box::new(move |call, body| Box::pin(handle(call, body, parser)));
                 let route = Route::new(&line, RequiredAccess::Authenticated, "", |_| {}, handler);
-                // A look-up and a check change nothing.
-                let is_brief = route.path.contains("/compatibility/")
+                // A look-up and a compatibility check are POSTs that change nothing, so they can be cancelled.
+                let is_read_only = route.path.contains("/compatibility/")
                     || line.starts_with("POST") && !line.contains("/versions");
                 Route {
                     body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX,
-                    is_cancellable: is_brief,
+                    is_cancellable: is_read_only,
                     ..route
                 }
             },

@@ -69,6 +69,7 @@ impl RegistryClient {
         }
     }
 
+    /// Handles a registry request that a node has sent to this node as the leader of `__schemas`. The request and the response travel as JSON.
     async fn handle(self: Arc<Self>, encoded: LeaderRequest) -> gateway::Result<JsonResponse> {
         let request =
             serde_json::from_str(&encoded.json).map_err(|error| Kind::Invalid.error(error))?;
@@ -110,6 +111,7 @@ pub(crate) async fn call_leader(
     }
 
     if !has_schemas_topic(client) {
+        // Run the request on an empty registry. The time 0 does not matter, because a request that would write records is rejected.
         let (reply, records) = Registry::default().handle(0, request.clone());
         RegistryErrorCode::NO_LEADER
             .ensure(records.is_empty(), "The topic of the registry does not exist yet.")?;

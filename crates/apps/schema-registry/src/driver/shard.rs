@@ -56,6 +56,7 @@ impl LocalRegistry {
             self.coordinator.shard(0).ok_or(unavailable_message(ShardError::NotCoordinator))?;
         // While the topic takes no records, a producer must still be able to start, so a schema that is registered already is only looked up.
         if let Request::Register { subject, draft, .. } = &request
+            // The id is 0 unless the client has chosen one, as for an import.
             && draft.definition.id == 0
             && !RegistryMachine::has_capacity(shard.partition(), None)
         {
@@ -80,13 +81,14 @@ fn unavailable_message(cause: ShardError) -> &'static str {
     }
 }
 
-/// The prefix of the subjects that count towards the same per-user limit as `subject`. The ACLs of topics count for their subjects.
+/// The name prefix of the schema subjects that share one per-user limit with `subject`. It comes from the longest prefix that an ACL allows, for the subject itself or for its topic. `None` if there is no such prefix, as when an ACL allows the exact name.
 fn quota_scope(acls: &Acls, subject: &str) -> Option<String> {
     let name = format!("{SCHEMA_ACL_PREFIX}{subject}");
     let subject_scope = acls
         .longest_allowed_prefix(Resource::topic(&name))
         .map(|prefix| prefix.strip_prefix(SCHEMA_ACL_PREFIX).unwrap_or(""));
     let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+    // Both are prefixes of the subject, so the greater one is the longer.
     subject_scope
         .max(topic.and_then(|topic| acls.longest_allowed_prefix(Resource::topic(topic))))
         .map(str::to_owned)
@@ -147,6 +149,7 @@ impl Machine for RegistryMachine {
         }
     }
 
+    /// Handles one request in the schema registry, within the per-user limits, and counts a rejection at a limit in the metrics. Returns the records to append, and the reply, which waits until they and all earlier records are committed.
     fn handle_request(
         &mut self,
         _: Duration,

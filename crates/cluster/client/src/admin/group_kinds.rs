@@ -102,7 +102,7 @@ impl Admin {
                 )
             });
 
-            // The broker reports `Empty` while only RocketMQ 5 clients consume, so that Kafka's tools can still reset the group.
+            // RocketMQ 5 clients also consume through share groups. With only such members, the broker reports `Empty`, so that Kafka's tools can still reset the group. Report the real state here.
             let (state, assignor) = match (&*group.group_state, group.members.is_empty()) {
                 ("Empty", false) => ("Stable", ROCKETMQ_PROTOCOL),
                 (state, _) => (state, &*group.assignor_name),
@@ -135,6 +135,7 @@ impl Admin {
                 .members
                 .iter()
                 .map(|described| streams_member(described, topology.unwrap_or_default()));
+            // Streams groups report no assignor.
             Ok(GroupKind::Streams.description(group_id, &group.group_state, "", members.collect()))
         })
         .await
@@ -146,6 +147,7 @@ impl Admin {
         let build_request = |_| DescribeOffsets {
             groups: vec![DescribeShareGroupOffsetsRequestGroup {
                 group_id: group_id.into(),
+                // `None` requests all topics.
                 topics: None,
             }],
         };

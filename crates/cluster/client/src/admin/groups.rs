@@ -188,8 +188,7 @@ impl Admin {
         .await
     }
 
-    /// Commits offsets that were read from another cluster, with their metadata strings. Drops their leader epochs, which mean
-    /// nothing here.
+    /// Commits offsets that were read from another cluster, with their metadata strings, from outside the group. Drops their leader epochs, which only have a meaning in the source cluster.
     #[env::boxed]
     pub async fn copy_group_offsets(
         &self,

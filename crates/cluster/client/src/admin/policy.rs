@@ -29,7 +29,7 @@ const DENY: i8 = 2;
 const ALLOW: i8 = 3;
 
 impl Admin {
-    /// Lists all users, each with the SCRAM hash functions for which it has a credential. A mechanism that SCRAM does not define stands for an imported password hash.
+    /// Lists all users, each with the hash functions of its SCRAM credentials. Walser also stores password hashes that were imported from other systems. They have a mechanism number that Kafka does not define, and appear as `Imported`.
     pub async fn list_users(&self) -> Result<BTreeMap<String, Vec<ScramHash>>, ClientError> {
         let response = self
             .send_to_controller(

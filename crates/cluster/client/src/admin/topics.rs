@@ -171,6 +171,7 @@ impl Admin {
                 name: (&*topic_partition.topic).into(),
                 partitions: vec![DeleteRecordsPartition {
                     partition_index: topic_partition.partition,
+                    // -1 stands for the high watermark.
                     offset: before.map_or(-1, |offset| offset.0),
                 }],
             }],

@@ -41,9 +41,11 @@ impl Link {
         options: &ClientOptions,
     ) -> Result<Self, ClientError> {
         let stream = match &options.in_process_broker {
+            // `pipes` holds the function that opens such a pipe.
             Some((local_address, pipes)) if local_address == address => pipes.0(),
             _ => io::connect(&env.net, address).await?,
         };
+        // A layered stream is one with TLS on top.
         let has_tls = matches!(stream, env::net::Stream::Layered(_));
         let (read_half, write_half) = tokio::io::split(stream);
         let (queue, outgoing) = mpsc::channel(QUEUE_LEN);

@@ -101,6 +101,7 @@ pub(super) async fn negotiate(link: &Link, timeout: Duration) -> Result<Versions
                 let lower_versions = 0..=version - 1;
                 version = broker_versions
                     .highest_common(ApiKey::ApiVersions, &lower_versions)
+                    // If the broker has not listed its versions, fall back on version 0.
                     .unwrap_or(0);
             }
             code => {

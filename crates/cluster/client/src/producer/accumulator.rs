@@ -305,7 +305,7 @@ impl Sender {
         }
     }
 
-    /// Returns the producer id and epoch that all partitions share, or requests new ones.
+    /// Returns the producer id and epoch for a partition's batches. Normally all partitions share one, which is requested on first use. A partition whose sequence numbers are broken gets a new, dedicated one.
     async fn producer_id(
         &self,
         scope: ProducerIdScope,

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use super::schema::Schema;
 use super::types::{Enum, Field, Record, Type, TypeId, TypeKind, Types};
 use crate::limits::{BREAKS_MAX, WALK_DEPTH_MAX};
-use crate::outcomes::{BudgetExceeded, Incompatibility, WorkBudget};
+use crate::outcomes::{BudgetExceeded, Incompatibility, BYTES_PER_STEP, WorkBudget};
 use crate::values::{excerpt, join_path, list_names};
 
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.
@@ -71,7 +71,7 @@ pub(super) fn find_incompatibilities(
 }
 
 impl<'a> Comparison<'a> {
-    /// Whether the reader's type of `pair` can read the writer's. Results for composite types are cached, which also ends recursion.
+    /// Whether the reader's Avro type in `pair` can read the writer's. Results for records, arrays, maps and unions are cached, which also ends the recursion of recursive types. Fails if the comparison takes too much work or goes too deep.
     fn can_read(&mut self, pair: TypePair, depth: usize) -> Result<bool, BudgetExceeded> {
         self.budget.spend(1)?;
         if depth > WALK_DEPTH_MAX {
@@ -87,6 +87,7 @@ impl<'a> Comparison<'a> {
         // A recursive type finds this empty entry, and so counts as compatible with itself.
         self.mismatches_by_pair.insert(pair, Vec::new());
         let mut mismatches = self.find_mismatches(pair, depth + 1)?;
+        // No more than this many incompatibilities are ever reported.
         mismatches.truncate(BREAKS_MAX);
         mismatches.shrink_to_fit();
         self.budget.spend(STEPS_PER_PAIR + mismatches.len())?;
@@ -184,6 +185,7 @@ impl<'a> Comparison<'a> {
         mismatches: &mut Vec<Mismatch<'a>>,
     ) -> Result<(), BudgetExceeded> {
         let name = self.writer.get(writer_type).short_name();
+        // Charge the search by name to the limit on the comparison's work.
         self.budget.spend(branches.len() * name_cost(name))?;
         let same_named_branch =
             branches.iter().find(|&&branch| self.reader.get(branch).short_name() == name);
@@ -198,6 +200,7 @@ impl<'a> Comparison<'a> {
         let (Some(reader_name), Some(writer_name)) = (&reader.named, &writer.named) else {
             return Ok(true);
         };
+        // Charge the comparisons of names to the limit on the comparison's work.
         self.budget.spend(
             name_cost(&reader_name.name.0)
                 + (1 + reader_name.aliases.len()) * name_cost(&writer_name.name.0),
@@ -244,7 +247,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Follows the recorded mismatches down from the `root` types, and turns them into at most [`BREAKS_MAX`] messages with their field paths.
+    /// Turns the mismatches that the comparison of two Avro schemas has recorded into at most [`BREAKS_MAX`] messages. It walks depth-first from the `root` pair of types, whose field path is `path`, and describes each pair once.
     fn describe_mismatches(
         &mut self,
         root: TypePair,
@@ -337,5 +340,5 @@ fn missing_symbols<'a>(reader: &'a Enum, writer: &'a Enum) -> impl Iterator<Item
 
 /// The steps for hashing or comparing a name.
 fn name_cost(name: &str) -> usize {
-    1 + name.len() / 64
+    1 + name.len() / BYTES_PER_STEP
 }

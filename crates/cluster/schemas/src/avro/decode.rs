@@ -60,7 +60,9 @@ impl<'a> Decoder<'a> {
         self.decode_branch(id, branch, depth)
     }
 
-    /// Decodes a value of the type `id`, whose union index [`Decoder::read_branch`] has already resolved to `branch`. Wraps a union's value in an object with the branch's name if it would otherwise be re-encoded as another branch.
+    /// Decodes an Avro value of the type `id` to JSON. If that type is a union, [`Decoder::read_branch`] has already read its index, and `branch` is the chosen type.
+    ///
+    /// A union's value is normally bare. It is wrapped, as in `{"int": 1}`, if the encoder would otherwise pick another branch for it.
     pub(super) fn decode_branch(
         &mut self,
         id: TypeId,
@@ -82,6 +84,7 @@ impl<'a> Decoder<'a> {
             return Ok(value);
         }
 
+        // The wrapper's key is not in the payload, but counts towards the limit on the decoded size.
         self.charge_schema_text(branch.full_name())?;
         Ok(Value::Object(Map::from_iter([(branch.full_name().to_owned(), value)])))
     }
@@ -162,9 +165,10 @@ impl<'a> Decoder<'a> {
         record: &'a Record,
         depth: usize,
     ) -> Result<Value, ValidationError> {
-        // Records are many and often small, and a map would otherwise start with spare room.
+        // Most records are small, and get their exact capacity. The map of a large one grows as its fields are decoded.
         let mut object = Map::with_capacity(record.fields.len().min(16));
         for field in &record.fields {
+            // Field names are not in the payload, but count towards the limit on the decoded size.
             self.charge_schema_text(&field.name)?;
             let value = self
                 .decode_value(field.type_id, depth)

@@ -53,7 +53,7 @@ struct DefaultChecker<'a> {
 }
 
 impl DefaultChecker<'_> {
-    /// Whether `value` is a valid default for a field. `NaN` and the infinities are valid only as the field's own default.
+    /// Whether `value` is valid for an Avro field inside a default. The strings `NaN`, `Infinity` and `-Infinity` pass for a float or a double only if `value` is the default that this very field declares.
     fn is_valid_for_field(
         &mut self,
         field: &Field,

@@ -13,7 +13,7 @@ use super::schema::Schema;
 use super::types::{LogicalType, Record, Type, TypeId, TypeKind, Types};
 use crate::digits::{Float, RoundedNumbers};
 use crate::limits::{DECODED_BYTES_MAX, DEPTH_MAX};
-use crate::outcomes::{ValidationError, WorkBudget, expected_error};
+use crate::outcomes::{BYTES_PER_STEP, ValidationError, WorkBudget, expected_error};
 use crate::values::{as_integer, list_names, too_deep_message};
 
 /// Encodes JSON as Avro binary. `rounded` has the original text of the numbers that lost digits when the JSON was parsed.
@@ -52,8 +52,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Whether the decoder must wrap `value`, which belongs to the union's branch `branch`, in an object with that branch's name. It
-    /// must if the bare value could be encoded as another branch, or be taken for a wrapper.
+    /// Whether the Avro decoder must wrap a union's JSON `value` in an object that names its `branch`, as in `{"int": 1}`. It must if the encoder would pick another of the `branches` for the bare value, or would take the value itself for a wrapper.
     pub(super) fn needs_wrapper(
         &mut self,
         branches: &[TypeId],
@@ -62,6 +61,7 @@ impl<'a> Encoder<'a> {
         depth: usize,
     ) -> bool {
         let types = self.types;
+        // The encoder tries branches in this order: by how well they suit the value (lower is better), and then by position.
         let precedence = |id: TypeId| {
             Some((
                 branch_rank(types.get(id), value)?,
@@ -105,6 +105,7 @@ impl<'a> Encoder<'a> {
         is_encodable
     }
 
+    /// Charges `steps` to the work budget. Fails from then on once the budget is used up or the output is too large.
     fn spend(&mut self, steps: usize) -> Result<(), ValidationError> {
         self.is_over_budget |=
             self.budget.spend(steps).is_err() || self.out.len() > DECODED_BYTES_MAX;
@@ -122,7 +123,7 @@ impl<'a> Encoder<'a> {
         value: &Value,
         depth: usize,
     ) -> Result<(), ValidationError> {
-        self.spend(1 + value.as_str().map_or(0, |text| text.len() / 64))?;
+        self.spend(1 + value.as_str().map_or(0, |text| text.len() / BYTES_PER_STEP))?;
         let ty = self.types.get(id);
         match (&ty.kind, value) {
             (TypeKind::Union(branches), _) => return self.write_union(branches, value, depth),
@@ -145,7 +146,7 @@ impl<'a> Encoder<'a> {
             (TypeKind::Map(id), Value::Object(object)) => {
                 self.write_count(object.len());
                 for (key, item) in object {
-                    self.spend(key.len() / 64)?;
+                    self.spend(key.len() / BYTES_PER_STEP)?;
                     self.write_bytes(key.as_bytes());
                     self.write_value(*id, item, depth + 1).map_err(|error| error.in_field(key))?;
                 }
@@ -157,7 +158,7 @@ impl<'a> Encoder<'a> {
                 let before = self.out.len();
                 self.write_scalar(ty, value)
                     .ok_or_else(|| expected_error(self.describe_expected(ty), value))?;
-                self.spend((self.out.len() - before) / 64)?;
+                self.spend((self.out.len() - before) / BYTES_PER_STEP)?;
             }
         }
         Ok(())
@@ -170,7 +171,7 @@ impl<'a> Encoder<'a> {
         object: &Map<String, Value>,
         depth: usize,
     ) -> Result<(), ValidationError> {
-        self.spend(object.keys().map(|key| 1 + key.len() / 64).sum())?;
+        self.spend(object.keys().map(|key| 1 + key.len() / BYTES_PER_STEP).sum())?;
         let unknown_key = object.keys().find(|key| !record.positions.contains_key(*key));
         // Java's parser accepts extra keys in a default.
         if !self.is_encoding_default
@@ -185,7 +186,7 @@ impl<'a> Encoder<'a> {
         }
 
         for field in &record.fields {
-            self.spend(field.name.len() / 64)?;
+            self.spend(field.name.len() / BYTES_PER_STEP)?;
             let result = match (object.get(&field.name), &field.default) {
                 (Some(value), _) => self.write_value(field.type_id, value, depth),
                 (None, Some(default)) => {
@@ -310,7 +311,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// The integer for a JSON number, or for the text of a logical date or time. `None` if parsing has rounded the number.
+    /// Converts JSON to the integer of an Avro `int` or `long`. A string has to be the date or time of a logical type. `None` if the value does not fit, or if the number lost digits when the JSON was parsed.
     fn to_integer(&self, ty: &Type, value: &Value) -> Option<i64> {
         match value {
             Value::String(text) => ty.logical?.parse_time(text),
@@ -323,7 +324,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// The bytes for a value of the type `bytes` or `fixed`: from a default's characters, a decimal, a UUID or base64.
+    /// Converts JSON to the bytes of an Avro `bytes` or `fixed` value. The JSON is a decimal or a UUID for those logical types, and otherwise Base64. `None` if it is invalid.
     fn to_bytes(&self, ty: &Type, value: &Value) -> Option<Vec<u8>> {
         match ty.logical {
             // In a schema's default, each character up to U+00FF stands for one byte.
@@ -339,6 +340,7 @@ impl<'a> Encoder<'a> {
                     _ => decimal.parse(value.as_str()?)?,
                 };
                 match ty.kind {
+                    // A fixed decimal is padded to its size. A huge size is not allocated, and the caller then rejects the length.
                     TypeKind::Fixed(size) if size <= DECODED_BYTES_MAX => sign_extend(&bytes, size),
                     _ => Some(bytes),
                 }
@@ -396,7 +398,7 @@ fn only_entry(value: &Value) -> Option<(&String, &Value)> {
 /// another scale of a decimal.
 fn prints_as(logical: LogicalType, text: &str) -> bool {
     let printed = match logical {
-        // Ranking has no budget, so it does not read a long text for each branch.
+        // This runs for each branch of a union and has no limit on its work, so it skips long texts.
         _ if text.len() > 64 => None,
         LogicalType::Decimal(decimal) => {
             decimal.parse(text).and_then(|bytes| decimal.format(&bytes))
@@ -406,8 +408,7 @@ fn prints_as(logical: LogicalType, text: &str) -> bool {
     printed.is_some_and(|printed| printed == text)
 }
 
-/// How well a union's branch suits an unwrapped value: lower is better, and the lowest ranks keep the value as it is. `None` if the
-/// branch cannot take it.
+/// Ranks how well a branch of an Avro union suits a bare JSON `value`. The encoder tries lower ranks first. Exact matches rank lowest, and conversions, such as from text to a timestamp, rank higher. `None` if the branch cannot take the value.
 fn branch_rank(branch: &Type, value: &Value) -> Option<u8> {
     let is_logical = branch.logical.is_some();
     Some(match (&branch.kind, value) {

@@ -138,6 +138,7 @@ impl Decimal {
         let scale = properties.get("scale").map_or(Some(0), to_usize)?;
         let fits_size = match kind {
             TypeKind::Fixed(size) => {
+                // The digits that fit into `size` bytes, less one bit for the sign.
                 precision as f64 <= (*size as f64 * 8.0 - 1.0) * std::f64::consts::LOG10_2
             }
             _ => true,
@@ -149,6 +150,7 @@ impl Decimal {
     /// Formats an unscaled big-endian number in two's complement as decimal text. `None` if it has more bytes than any supported precision allows.
     pub(super) fn format(self, bytes: &[u8]) -> Option<String> {
         let mut rest = Some(trim_sign_bytes(bytes))
+            // Two digits always fit into a byte, so no valid value is longer.
             .filter(|significant| significant.len() <= DECIMAL_DIGITS_MAX / 2)?
             .to_vec();
         let is_negative = is_negative(&rest);
@@ -187,6 +189,7 @@ impl Decimal {
 
         let digits = all_digits.trim_matches('0');
         let trailing_zeros = all_digits.len() - all_digits.trim_end_matches('0').len();
+        // The unscaled number is `digits` followed by `zeros` zeros. A negative count means more decimal places than the scale allows.
         let shift =
             (self.scale + trailing_zeros).checked_add_signed(exponent.parse::<i16>().ok()?.into());
         let zeros = if digits.is_empty() { 0 } else { shift?.checked_sub(fraction.len())? };
@@ -194,6 +197,7 @@ impl Decimal {
             return None;
         }
 
+        // Two digits always fit into a byte. The extra bytes are for an odd digit and the sign.
         let mut bytes = vec![0; self.precision / 2 + 2];
         // Multiply the big-endian number by ten, and add the digit.
         for digit in digits.bytes().chain(std::iter::repeat_n(b'0', zeros)) {

@@ -122,6 +122,7 @@ impl Parser {
         Ok(if is_full { name.to_owned() } else { format!("{namespace}.{name}") })
     }
 
+    /// Parses the name or an alias of an Avro type into a full name. `namespace` applies unless the name has a dot.
     fn parse_name(&mut self, declared_name: &str, namespace: &str) -> Result<Name, String> {
         let full_name = self.qualify_name(declared_name, namespace)?;
         let name = Name(match full_name.rsplit_once('.') {
@@ -220,7 +221,8 @@ impl Parser {
         let missing_error = |what| format!("the record {} needs {what}", excerpt(&name.0));
         let list = object.get("fields").and_then(Value::as_array);
         let mut fields = Vec::new();
-        let first_inner = TypeId(self.types.len());
+        // Types are numbered in the order of parsing, so those defined inside this record start here.
+        let first_nested_type = TypeId(self.types.len());
         for json in list.ok_or_else(|| missing_error("an array \"fields\""))? {
             let named_field = json
                 .as_object()
@@ -241,13 +243,13 @@ impl Parser {
             })?;
         Ok(TypeKind::Record(Box::new(Record {
             is_error,
-            first_nested_type: first_inner,
+            first_nested_type,
             fields,
             positions,
         })))
     }
 
-    /// Parses one field of a record, and checks that its default fits its type.
+    /// Parses one field of an Avro record, and checks that its default fits its type. `namespace` is the record's.
     fn parse_field(
         &mut self,
         object: &Object,
@@ -276,6 +278,7 @@ impl Parser {
             aliases: distinct(parse_aliases(object)?).into_iter().map(str::to_owned).collect(),
             properties: custom_properties(object, &FIELD_KEYS),
         };
+        // `None`: the enclosing record is still being parsed, and has no id yet.
         defaults::check_default(&self.types, None, &field, &mut self.budget).map(|()| field)
     }
 }

@@ -50,6 +50,7 @@ impl Rng {
             write_long(branch_index.into(), out);
             return self.write_random_value(&branches[usize::from(branch_index)], out);
         }
+        // 9999-12-31, in days since 1970.
         let last_day = 2_932_896;
         match schema.as_str().or(schema["type"].as_str()).unwrap() {
             "null" => {}

@@ -52,6 +52,7 @@ impl Table {
             return Ok(vec![Cell::Null; self.columns.len()]);
         }
 
+        // The record itself is at depth 0, so its fields are at depth 1.
         let mut cells = Vec::with_capacity(self.columns.len());
         for (column, &id) in self.columns.iter().zip(&self.fields) {
             cells.push(
@@ -82,6 +83,7 @@ fn column_type(types: &Types, id: TypeId) -> ColumnType {
                 (Ok(precision @ ..=PRECISION_MAX), Ok(scale)) => {
                     ColumnType::Decimal { precision, scale }
                 }
+                // A decimal column holds at most 38 digits.
                 _ => ColumnType::Text,
             }
         }

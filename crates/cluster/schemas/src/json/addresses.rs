@@ -5,7 +5,7 @@ pub(super) fn split_fragment(reference: &str) -> (&str, &str) {
     reference.split_once('#').unwrap_or((reference, ""))
 }
 
-/// The scheme with the host, and the path.
+/// Splits a URI into its scheme with the host, and its path. The first part is empty for a relative URI.
 fn origin_and_path(address: &str) -> (&str, &str) {
     let Some((scheme, rest)) = address.split_once(':').filter(|(scheme, _)| !scheme.contains('/'))
     else {
@@ -13,6 +13,7 @@ fn origin_and_path(address: &str) -> (&str, &str) {
     };
     let host_len = rest
         .strip_prefix("//")
+        // The 2 is for the slashes before the host.
         .map_or(0, |authority| 2 + authority.find('/').unwrap_or(authority.len()));
     address.split_at_checked(scheme.len() + 1 + host_len).unwrap_or((address, ""))
 }

@@ -126,11 +126,14 @@ impl<'a> Comparison<'a> {
         Ok(self.compare(pair)?.is_empty())
     }
 
-    /// Finds why the pair's reader does not accept all values of its writer. Results are cached for each pair. A pair counts as compatible while it is being compared, which ends the recursion of recursive schemas.
+    /// Lists why the reader's JSON subschema in `pair` rejects values that the writer's allows. Empty if they are compatible.
+    ///
+    /// Results are cached. A pair counts as compatible while it is being compared, which ends the recursion of recursive schemas.
     pub(super) fn compare(&mut self, pair: SchemaPair<'a>) -> Budgeted<Incompatibilities> {
         self.validator.budget.spend(1)?;
         let pair = SchemaPair { depth: pair.depth + 1, ..pair.restrict_to(pair.writer.types()) };
         let mut incompatibilities = Incompatibilities::default();
+        // The writer allows no value of the JSON types in question, or the reader accepts anything.
         if pair.types == 0 || matches!(pair.reader.kind(), NodeKind::Any) {
             return Ok(incompatibilities);
         }
@@ -161,7 +164,9 @@ impl<'a> Comparison<'a> {
         Ok(incompatibilities)
     }
 
-    /// Chooses the comparison for the keywords of the reader's and the writer's subschema. The order of the cases matters: a reader's `allOf` and a writer's `enum` or union, of which every member must pass, are split before those of which one is enough.
+    /// Compares a reader's and a writer's JSON subschema, with the method that suits their keywords.
+    ///
+    /// The order of the cases matters. The first three split a schema into members that must all pass. Only then come the cases in which one passing member is enough.
     fn compare_by_kind(
         &mut self,
         pair: SchemaPair<'a>,
@@ -209,6 +214,7 @@ impl<'a> Comparison<'a> {
         for &part in parts {
             incompatibilities.add_nested("", self.compare(pair.with_reader(part))?);
         }
+        // If a part failed and the reader has more parts than the writer, also report that as the likely cause.
         if matches!(pair.writer.kind(), NodeKind::AllOf(writer_parts) if writer_parts.len() < parts.len())
             && !incompatibilities.is_empty()
         {
@@ -218,7 +224,9 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Compares a writer with `allOf`. Its values meet all `parts`, so one part that the reader accepts is enough. Otherwise this reports the incompatibilities of the closest part: preferably one of the reader's kind, and then the one with the fewest.
+    /// Compares a writer's JSON Schema `allOf` with the reader. The writer's values meet all `parts`, so it is enough that the reader accepts one part.
+    ///
+    /// If it accepts none, this reports the incompatibilities of the closest part. A part with the same keyword as the reader is closest, and then the one with the fewest incompatibilities.
     fn compare_writer_all_of(
         &mut self,
         pair: SchemaPair<'a>,
@@ -227,6 +235,7 @@ impl<'a> Comparison<'a> {
     ) -> Budgeted {
         let mut closest = Incompatibilities::default();
         let mut closest_is_same_kind = false;
+        // An empty `allOf` allows any value, like the schema `true`.
         for &part in if parts.is_empty() { &[TRUE_SCHEMA] } else { parts } {
             let part_result = self.compare(pair.with_writer(part))?;
             if part_result.is_empty() {

@@ -223,7 +223,7 @@ impl<'a> Parser<'a> {
         Ok(type_keywords)
     }
 
-    /// Parses the keywords that get a node of their own: `enum`, `const`, the combinators, `if`, `contains` and `propertyNames`.
+    /// Parses the JSON Schema keywords that become separate nodes of the schema graph: `enum`, `const`, `allOf`, `anyOf`, `oneOf`, `not`, `if`, `contains` and `propertyNames`. `scope` has the base URI and the draft.
     fn parse_applicators(
         &mut self,
         map: &'a Object,
@@ -239,6 +239,7 @@ impl<'a> Parser<'a> {
         }
 
         parts.extend(self.parse_subschema(map, "not", scope)?.map(NodeKind::Not));
+        // An absent `then` or `else` allows any value.
         let then = self.parse_subschema(map, "then", scope)?.unwrap_or(TRUE_SCHEMA);
         let otherwise = self.parse_subschema(map, "else", scope)?.unwrap_or(TRUE_SCHEMA);
         parts.extend(

@@ -9,6 +9,7 @@ use serde_json::{Number, Value};
 
 use super::numbers::{BOUNDS, is_integer};
 use super::types::{ALL_TYPES, ARRAY, BOOLEAN, FRACTION, INTEGER, NULL, OBJECT, STRING, TypeSet};
+use crate::outcomes::BYTES_PER_STEP;
 
 pub(super) type NodeId = usize;
 /// The schema `true`, which also stands for an absent keyword.
@@ -136,7 +137,7 @@ impl Node {
 impl NodeKind {
     /// The cost of reading this node's own keywords, in steps of the work budget that limits a schema comparison.
     fn cost(&self) -> usize {
-        let steps = |text: &String| 1 + text.len() / 64;
+        let steps = |text: &String| 1 + text.len() / BYTES_PER_STEP;
         match self {
             NodeKind::Enum(values) => values.keys().map(steps).sum(),
             NodeKind::AllOf(ids) | NodeKind::Union { branches: ids, .. } => ids.len(),

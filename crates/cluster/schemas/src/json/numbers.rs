@@ -84,24 +84,25 @@ fn decimal_parts(number: &Number) -> Option<(u128, i32)> {
     }
     let text = format!("{:e}", to_f64(number).abs());
     let (digits, power) = text.split_once('e')?;
-    let places = i32::try_from(digits.len().saturating_sub(2)).ok()?;
-    Some((digits.replace('.', "").parse().ok()?, power.parse::<i32>().ok()? - places))
+    // The text is like `1.25e3`: all but the first digit and the point are the fraction.
+    let fraction_digits = i32::try_from(digits.len().saturating_sub(2)).ok()?;
+    Some((digits.replace('.', "").parse().ok()?, power.parse::<i32>().ok()? - fraction_digits))
 }
 
 /// Whether `number` is a multiple of `step`. It works on decimal digits, because as floats 0.3 is no multiple of 0.1.
 pub(super) fn is_multiple(number: &Number, step: &Number) -> bool {
-    let (Some((digits, power)), Some((unit @ 1.., unit_power))) =
+    let (Some((digits, power)), Some((step_digits @ 1.., step_power))) =
         (decimal_parts(number), decimal_parts(step))
     else {
         return false;
     };
-    if power >= unit_power {
-        // A unit has at most 64 bits, so more factors of ten change nothing.
-        return (unit_power..power).take(64).fold(digits % unit, |rest, _| rest * 10 % unit) == 0;
+    if power >= step_power {
+        // `step_digits` has at most 64 bits, so more than 64 factors of ten cannot change whether it divides the number.
+        return (step_power..power).take(64).fold(digits % step_digits, |rest, _| rest * 10 % step_digits) == 0;
     }
 
     let scaled =
-        10_u128.checked_pow(unit_power.abs_diff(power)).and_then(|factor| factor.checked_mul(unit));
+        10_u128.checked_pow(step_power.abs_diff(power)).and_then(|factor| factor.checked_mul(step_digits));
     scaled.map_or(digits == 0, |divisor| digits.is_multiple_of(divisor))
 }
 

@@ -102,6 +102,7 @@ impl<'a> Parser<'a> {
         id
     }
 
+    /// Parses the JSON Schema document `root`, and registers it under the URI `name` so that a `$ref` can find it. A document without `$schema` is draft 7.
     fn parse_document(
         &mut self,
         name: &'a str,
@@ -137,6 +138,7 @@ impl<'a> Parser<'a> {
             ));
         }
 
+        // Reserve the node first, because its anchors need the id. Its real kind is set below.
         let id = self.add(NodeKind::Any);
         self.ids_by_value.insert(value, id);
         let scope = self.enter_scope(id, value, map, outer)?;
@@ -179,6 +181,7 @@ impl<'a> Parser<'a> {
             self.anchors.insert((scope.root, percent_decode(anchor)), id);
         }
 
+        // Draft 2019-09's `$recursiveAnchor` counts as a dynamic anchor with an empty name.
         let is_recursive = map.get("$recursiveAnchor") == Some(&Value::Bool(true));
         if let Some(name) =
             read_string_keyword(map, "$dynamicAnchor")?.or(is_recursive.then_some(""))

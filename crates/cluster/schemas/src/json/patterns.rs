@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use regex_lite::{Regex, RegexBuilder};
 
-use crate::outcomes::{BudgetExceeded, WorkBudget};
+use crate::outcomes::{BYTES_PER_STEP, BudgetExceeded, WorkBudget};
 
 /// The sizes in KiB that a compiled pattern may have. The first that fits is the cost of each byte of text.
 const SIZE_LIMITS_KIB: [usize; 5] = [1, 4, 16, 64, 256];
@@ -35,10 +35,10 @@ impl<'a> RegexCache<'a> {
         text: &str,
         budget: &mut WorkBudget,
     ) -> Result<Option<bool>, BudgetExceeded> {
-        budget.spend(1 + pattern.len() / 64)?;
+        budget.spend(1 + pattern.len() / BYTES_PER_STEP)?;
         if !self.0.contains_key(pattern) {
             let mut compiled = None;
-            // The smallest size limit under which the pattern compiles is the cost of matching one byte.
+            // Try growing size limits. The first under which the pattern compiles estimates its complexity, and is later charged for each byte of text.
             for kib in SIZE_LIMITS_KIB {
                 budget.spend(kib * STEPS_PER_KIB + pattern.len())?;
                 if let Ok(regex) = compile(pattern, kib) {

@@ -40,6 +40,7 @@ impl Table {
         let column_indexes: HashMap<_, _> =
             columns.iter().map(|column| column.name.clone()).zip(0..).collect();
         if is_open {
+            // The last column collects the undeclared properties. Its name must differ from all declared ones.
             let mut name = "other_properties".to_owned();
             while column_indexes.contains_key(&name) {
                 name.push('_');
@@ -84,6 +85,7 @@ impl Table {
             }
         }
 
+        // The column for undeclared properties comes after the declared ones. A closed schema has none.
         match (&first_undeclared, cells.get_mut(self.column_indexes.len())) {
             (None, _) => {}
             (Some(_), Some(last)) => *last = Cell::Text(format!("{{{}}}", undeclared.join(","))),

@@ -146,7 +146,9 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// The subschemas that may apply to the undeclared property `name`: those of the matching patterns, or else `additionalProperties`. A pattern that cannot be evaluated may or may not match, so it adds to both.
+    /// The subschemas of `object` that may apply to a property `name` that is not among its `properties`. They are those of the matching `patternProperties`, or else `additionalProperties`.
+    ///
+    /// A pattern that cannot be evaluated may or may not match. So its subschema is included, but it does not rule out `additionalProperties`.
     fn schemas_for_undeclared(
         &mut self,
         object: &'a TypeKeywords,
@@ -227,7 +229,7 @@ impl<'a> Comparison<'a> {
         )
     }
 
-    /// Whether the schema of a pattern that only the reader has accepts each property of the writer that the pattern may match.
+    /// Checks an entry of `patternProperties` that only the reader has. Returns whether its `reader_schema` accepts every property of the writer that `pattern` may match.
     fn new_pattern_accepts_all(
         &mut self,
         pair: SchemaPair<'a>,
@@ -235,9 +237,11 @@ impl<'a> Comparison<'a> {
         reader_schema: NodeId,
         writer: &TypeKeywords,
     ) -> Budgeted<bool> {
+        // The names under the writer's own patterns and `additionalProperties` are unknown, so any of them may match.
         let mut writer_schemas = Vec::from_iter(
             writer.pattern_properties.values().copied().chain([writer.additional_properties]),
         );
+        // A pattern that cannot be evaluated (`None`) may match too.
         for (name, &writer_schema) in &writer.properties {
             writer_schemas
                 .extend((self.is_match(pattern, name)? != Some(false)).then_some(writer_schema));

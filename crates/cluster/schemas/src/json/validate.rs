@@ -12,7 +12,7 @@ use super::numbers::{BOUNDS, canonical_text, is_multiple};
 use super::patterns::RegexCache;
 use super::types::{ALL_TYPES, ARRAY, OBJECT, describe_types};
 use crate::limits::WALK_DEPTH_MAX;
-use crate::outcomes::{BudgetExceeded, ValidationError, WorkBudget, expected_error};
+use crate::outcomes::{BYTES_PER_STEP, BudgetExceeded, ValidationError, WorkBudget, expected_error};
 use crate::values::{describe_value, excerpt, list_names};
 
 /// A failed attempt builds a message, which costs more than a step.
@@ -165,7 +165,9 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Validates a value where a mismatch is no error yet, as under `not` or `anyOf`. Returns `None` if the value is valid. Otherwise it returns the mismatch, and leaves `evaluated` unchanged.
+    /// Validates a value against a JSON subschema that it is allowed to fail, as under `not` or `anyOf`. Returns why the value is invalid, or `None` if it is valid.
+    ///
+    /// `evaluated` collects the indexes of the properties or items that were checked, for `unevaluatedProperties` and `unevaluatedItems`. A failed subschema adds none.
     fn find_mismatch(
         &mut self,
         node: NodeRef<'a>,
@@ -177,6 +179,7 @@ impl<'a> Validator<'a> {
         match self.validate_node(node, value, evaluated, depth) {
             Err(Failure::Invalid(error)) => {
                 evaluated.truncate(before);
+                // Building the error took work, which grows with the length of its text.
                 self.budget
                     .spend(STEPS_PER_FAILURE + (error.path.len() + error.problem.len()) / 16)?;
                 Ok(Some(error))
@@ -185,8 +188,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Validates `anyOf`, or `oneOf` if `is_exclusive`. It tries every branch of the value's type, because each can evaluate
-    /// properties.
+    /// Validates JSON Schema's `anyOf`, or `oneOf` if `is_exclusive`. It does not stop at the first match. Each matching branch adds the properties or items that it checked to `evaluated`, which `unevaluatedProperties` and `unevaluatedItems` need.
     fn validate_union(
         &mut self,
         node: NodeRef<'a>,
@@ -240,6 +242,7 @@ impl<'a> Validator<'a> {
             let actual = match value {
                 Value::Number(number) => number.clone(),
                 Value::String(text) => {
+                    // Counting characters is cheap, so it costs few steps of the work budget.
                     self.budget.spend(text.len() / 256).map(|()| text.chars().count())?.into()
                 }
                 Value::Array(items) => items.len().into(),
@@ -309,7 +312,7 @@ impl<'a> Validator<'a> {
     ) -> ValidationResult {
         for (index, (name, value)) in map.iter().enumerate() {
             let locate = |failure: Failure| failure.map(|error| error.in_field(name));
-            self.budget.spend(1 + name.len() / 64)?;
+            self.budget.spend(1 + name.len() / BYTES_PER_STEP)?;
             let mut subschemas = Vec::from_iter(keywords.properties.get(name).copied());
             for (pattern, &id) in &keywords.pattern_properties {
                 subschemas.extend(self.is_match(pattern, name).map_err(locate)?.then_some(id));
@@ -328,6 +331,7 @@ impl<'a> Validator<'a> {
                 .map_err(locate);
             }
 
+            // An absent `additionalProperties` evaluates nothing. An explicit `true` does, which `fully_evaluated_types` records.
             if subschemas.is_empty()
                 && (keywords.additional_properties != TRUE_SCHEMA
                     || keywords.fully_evaluated_types & OBJECT != 0)
@@ -348,7 +352,7 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    /// Validates the items of an array against their subschemas, and adds the indexes of the evaluated ones to `evaluated`.
+    /// Validates the items of an array against `prefixItems` and `items`. Adds the index of each checked item to `evaluated`, which `unevaluatedItems` needs.
     fn validate_array(
         &mut self,
         node: NodeRef<'a>,
@@ -357,6 +361,7 @@ impl<'a> Validator<'a> {
         evaluated: &mut EvaluatedIndexes,
         depth: usize,
     ) -> ValidationResult {
+        // An absent `items` evaluates nothing after the prefix. An explicit `items: true` does, which `fully_evaluated_types` records.
         let evaluates_all_items =
             keywords.items != TRUE_SCHEMA || keywords.fully_evaluated_types & ARRAY != 0;
         for (index, item) in items
@@ -371,7 +376,7 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    /// Validates `contains`: between `min` and `max` items of an array must match `node`. Adds their indexes to `evaluated`.
+    /// Validates JSON Schema's `contains`: between `min` and `max` items of an array must match `node`. Adds their indexes to `evaluated`, so that `unevaluatedItems` skips them.
     fn validate_contains(
         &mut self,
         node: NodeRef<'a>,
@@ -405,7 +410,7 @@ impl<'a> Validator<'a> {
         depth: usize,
     ) -> ValidationResult {
         for name in value.as_object().into_iter().flat_map(Map::keys) {
-            self.budget.spend(name.len() / 64)?;
+            self.budget.spend(name.len() / BYTES_PER_STEP)?;
             let locate = |error: ValidationError| {
                 ValidationError::at_path("", format!("as a name, {error}")).in_field(name)
             };
@@ -441,13 +446,13 @@ impl<'a> Validator<'a> {
     }
 
     fn has_property(&mut self, map: &Map<String, Value>, name: &str) -> ValidationResult<bool> {
-        self.budget.spend(1 + name.len() / 64)?;
+        self.budget.spend(1 + name.len() / BYTES_PER_STEP)?;
         Ok(map.contains_key(name))
     }
 
     fn canonical_text(&mut self, value: &Value) -> ValidationResult<String> {
         let text = canonical_text(value);
-        self.budget.spend(1 + text.len() / if value.is_string() { 64 } else { 4 })?;
+        self.budget.spend(1 + text.len() / if value.is_string() { BYTES_PER_STEP } else { 4 })?;
         Ok(text)
     }
 

@@ -89,10 +89,10 @@ impl DescriptorChecker {
         self.spend(0)
     }
 
-    /// Adds `steps` to the estimated work of linking, and fails if the total exceeds [`WORK_MAX`].
+    /// Adds `steps` to the estimated work that `prost-reflect` will need to link the schema. Fails if the total exceeds [`WORK_MAX`], so that a hostile schema cannot take too much CPU time.
     pub(super) fn spend(&mut self, steps: usize) -> Result<(), InvalidSchema> {
         self.link_steps = self.link_steps.saturating_add(steps);
-        // These steps of the linker take the product of two counts.
+        // The library also has nested loops. Each pair is the number of items, and the longest list that it searches for each item.
         let products = [
             (self.extension_count, self.ranges_max),
             (self.enum_default_count, self.enum_values_max),
@@ -149,6 +149,7 @@ impl DescriptorChecker {
                     &format!("an option's name has more than {OPTION_PARTS_MAX} parts"),
                 );
             }
+            // An estimate: each part of the name counts once, and so do every four bytes of a value in braces.
             self.option_bytes += option.name.len() + option.aggregate_value().len() / 4;
             self.link_steps += option.name.len() * lookup_steps(scope);
         }
@@ -229,6 +230,7 @@ impl DescriptorChecker {
     ) -> Result<(), InvalidSchema> {
         let name = self.check_declaration(scope, field.name())?;
         check_options!(self, &name, field);
+        // One more byte for the leading dot of a full name.
         if field.type_name().len().max(field.extendee().len()) > NAME_BYTES_MAX + 1 {
             return reject(&name, &format!("a name has more than {NAME_BYTES_MAX} bytes"));
         }
@@ -241,6 +243,7 @@ impl DescriptorChecker {
         }
 
         if field.default_value.is_some() {
+            // A field with a default and a named type is an enum. The library searches the enum's values for the default, which adds to the work of linking.
             self.enum_default_count += usize::from(field.type_name.is_some());
             match canonical_default(field) {
                 Some(value) => field.default_value = Some(value),
@@ -270,7 +273,7 @@ impl DescriptorChecker {
             let value_name = self.check_declaration(scope, value.name())?;
             check_options!(self, &value_name, value);
         }
-        // The library inserts each value into a sorted array.
+        // The library inserts each value into a sorted array, which is quadratic. Moving values is cheap, so 32 moves count as one step.
         self.spend(values.len() * (values.len() / 32))
     }
 

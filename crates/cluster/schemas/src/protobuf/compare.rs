@@ -83,6 +83,7 @@ const FIX_NEW_FIELD_NUMBER: &str =
     "Keep the type, or reserve this number and add a field with a new one";
 
 impl Comparison<'_> {
+    /// Records a violation of the compatibility `rule` at the field `path`, unless [`BREAKS_MAX`] are recorded already.
     fn report(&mut self, rule: &'static str, path: &str, problem: String, fix: &str) {
         if self.incompatibilities.len() < BREAKS_MAX {
             self.incompatibilities.push(Incompatibility {
@@ -94,6 +95,7 @@ impl Comparison<'_> {
         }
     }
 
+    /// Queues a pair of messages for comparison, unless it was queued before. That ends the recursion of recursive messages.
     fn queue(&mut self, reader_message: &MessageDescriptor, writer_message: &MessageDescriptor) {
         if self
             .seen
@@ -181,6 +183,7 @@ impl Comparison<'_> {
             } else {
                 "FIELD_MOVED_TO_EXISTING_ONEOF"
             };
+            // The error names at most ten fields.
             let names: Vec<_> = writer_fields.iter().take(10).map(FieldDescriptor::name).collect();
             let problem = format!(
                 "the writer can set several of {}, and the reader keeps only one",

@@ -57,6 +57,7 @@ impl<'s> Decoder<'s> {
                     continue;
                 }
 
+                // The number of values in a payload is limited, to bound memory.
                 self.value_counter.add(1)?;
                 let oneof = field.and_then(|field| field.field_descriptor_proto().oneof_index);
                 if let Some(earlier) = oneof
@@ -124,6 +125,7 @@ impl<'s> Decoder<'s> {
         depth: usize,
     ) -> Result<Map<String, Value>, ValidationError> {
         let mut object = Map::new();
+        // Going through the declared fields is work even if none is set. So every eight count as one value towards the limit on decoded values.
         self.value_counter.add(message.fields().len() / 8)?;
         let messages = self.messages;
         let regular = declared_fields(message)
@@ -154,6 +156,7 @@ impl<'s> Decoder<'s> {
         fields: &Fields<'_>,
         depth: usize,
     ) -> Result<Value, ValidationError> {
+        // Field 1 of an `Any` is the type's URL, and field 2 its encoded value. Of a field that occurs twice, the last counts.
         let last = |number| fields.get(number).last().map_or(Ok(&[][..]), |raw| expect_bytes(*raw));
         let url = utf8(last(1)?)?;
         let body = last(2)?;
@@ -169,6 +172,7 @@ impl<'s> Decoder<'s> {
         };
 
         let mut object = Map::from_iter([("@type".to_owned(), url.into())]);
+        // In Protobuf's JSON, an ordinary message has its fields beside `@type`. Anything else goes under `value`.
         match value {
             Value::Object(members) if message.as_ref().and_then(well_known_type).is_none() => {
                 object.extend(members);

@@ -58,6 +58,7 @@ impl<'r> Encoder<'r> {
             (Some(WellKnownType::Timestamp | WellKnownType::Text), _) => {
                 return encode_string_form(message, value);
             }
+            // A wrapper, a `Struct` and a `ListValue` stand for their field 1. In a `google.protobuf.Value`, field 1 is null.
             (Some(WellKnownType::Wrapper | WellKnownType::Collection), _) | (_, Value::Null) => 1,
             // The fields of `google.protobuf.Value`.
             (_, Value::Number(_)) => 2,
@@ -115,6 +116,7 @@ impl<'r> Encoder<'r> {
             }
         }
 
+        // The search for required fields is work, so every eight declared fields count as one value towards the limit on values.
         self.value_counter.add(message.fields().len() / 8)?;
         let mut required =
             message.fields().filter(|field| field.cardinality() == Cardinality::Required);
@@ -167,6 +169,7 @@ impl<'r> Encoder<'r> {
             }
         };
 
+        // Field 1 of an `Any` is the type's URL, and field 2 its encoded value.
         WireValue::Bytes(url.as_bytes()).put(1, &mut out);
         if !body.is_empty() {
             WireValue::Bytes(&body).put(2, &mut out);
@@ -247,6 +250,7 @@ impl<'r> Encoder<'r> {
         depth: usize,
         buffer: &'a mut Vec<u8>,
     ) -> Result<WireValue<'a>, ValidationError> {
+        // The number of values in a payload is limited, to bound the work.
         self.value_counter.add(1)?;
         *buffer = match &field_info.kind {
             Kind::Message(message) => self.encode_message(message, value, depth + 1)?,
@@ -382,6 +386,7 @@ fn to_integer<T: TryFrom<i128>>(value: &Value, rounded: &RoundedNumbers<'_>) -> 
         },
         _ => return None,
     };
+    // From 2^53, just above 9e15, a double may be the rounded form of another integer.
     let from_float = float
         .filter(|double| double.fract() == 0.0 && double.abs() < 9e15)
         .map(|double| double as i128);

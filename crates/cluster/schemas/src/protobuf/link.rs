@@ -170,10 +170,12 @@ impl Linker<'_> {
         Ok(header)
     }
 
+    /// Parses or decodes a Protobuf file into its descriptor, and checks that it is safe to link.
     fn read_and_check(
         &mut self,
         source: &Source<'_>,
     ) -> Result<Box<FileDescriptorProto>, InvalidSchema> {
+        // Only a submitted descriptor has an encoded size. The checker estimates the size of its custom options from that.
         let (mut file, encoded_bytes) = match source {
             Source::Text(text) => (parse_text(text)?, 0),
             Source::Descriptor(bytes) => (decode_descriptor(bytes)?, bytes.len()),
@@ -182,7 +184,7 @@ impl Linker<'_> {
         Ok(Box::new(file))
     }
 
-    /// Adds a file to the descriptor pool. A submitted descriptor is added from its original bytes.
+    /// Adds a file to the descriptor pool. If the client submitted an encoded descriptor, its original bytes are added, with the name and imports of `file`.
     fn add_to_pool(
         &mut self,
         file: Box<FileDescriptorProto>,
@@ -200,8 +202,7 @@ impl Linker<'_> {
         self.pool.decode_file_descriptor_proto(&*with_header(&header, bytes))
     }
 
-    /// Returns the files that a file's imports make visible, including those that they import publicly. Also records the file's own
-    /// exports.
+    /// Returns the Protobuf files that a file can see: those that it imports, and those that they pass on with `import public`. `header` has the file's name and imports. Also records in `exports` which files this one passes on to its own importers.
     fn visible_files(
         &mut self,
         header: &FileDescriptorProto,
@@ -223,6 +224,7 @@ impl Linker<'_> {
                 return Err(InvalidSchema(format!("it imports \"{}\" twice", excerpt(name))));
             }
             for file in self.exports.get(name).into_iter().flatten() {
+                // Count each visible file towards the limit on the work of linking: a fixed estimate, plus its name.
                 self.checker.spend(256 + file.len())?;
                 visible.insert(file.clone());
                 if public.contains(&index) {
@@ -260,7 +262,7 @@ fn decode_descriptor(bytes: &[u8]) -> Result<FileDescriptorProto, InvalidSchema>
     })?;
     file.source_code_info = None;
 
-    // Values of options that are still text would reach their parser without the limits of `scan`.
+    // An uninterpreted option is still text. It would reach its parser without the limits on nesting that `.proto` text gets.
     if has_uninterpreted_options(bytes, "google.protobuf.FileDescriptorProto") {
         return Err(InvalidSchema(
             "the descriptor has uninterpreted options: send the .proto text".to_owned(),

@@ -67,6 +67,7 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
 pub(super) fn quote(text: &str) -> String {
     let mut out = String::from('"');
     for char in text.chars() {
+        // Control characters, line separators and the controls of text direction are escaped.
         match char {
             '\0'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
                 out.push_str(&escape(char.encode_utf8(&mut [0; 4]).as_bytes()));
@@ -82,6 +83,7 @@ pub(super) fn format_float<F: Copy + Display + LowerExp + Into<f64>>(value: F) -
     let magnitude = value.into().abs();
     if magnitude.is_nan() {
         "nan".to_owned()
+    // Very small and very large numbers get an exponent.
     } else if magnitude.is_finite() && magnitude != 0.0 && !(1e-5..1e15).contains(&magnitude) {
         format!("{value:e}")
     } else if magnitude.fract() == 0.0 {

@@ -21,6 +21,7 @@ pub(super) struct MessageIndex {
 }
 
 impl MessageIndex {
+    /// Indexes the messages of a Protobuf file by position, and all visible extensions by the message that they extend and their number.
     pub(super) fn for_file(file: &FileDescriptor) -> MessageIndex {
         let mut messages = MessageIndex::default();
         messages.add(&[], file.messages().collect());
@@ -70,10 +71,10 @@ impl MessageIndex {
         &self,
         payload: &'a [u8],
     ) -> Result<(usize, &MessageDescriptor, &'a [u8]), ValidationError> {
-        // kafkajs's client writes the first message without indexes. A field's tag reads as four indexes or more.
-        let has_tag = payload.first().is_none_or(|byte| *byte >= 8);
+        // kafkajs's client writes the first message without indexes, so fall back to that. Such a payload is empty or starts with a field's tag, and every tag is at least 8.
+        let may_lack_indexes = payload.first().is_none_or(|byte| *byte >= 8);
         self.split_at_indexes(payload).or_else(|error| {
-            self.get(0).filter(|_| has_tag).map(|first| (0, first, payload)).ok_or(error)
+            self.get(0).filter(|_| may_lack_indexes).map(|first| (0, first, payload)).ok_or(error)
         })
     }
 

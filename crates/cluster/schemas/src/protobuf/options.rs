@@ -46,6 +46,7 @@ enum FieldValue<'a> {
 fn set_fields(message: &DynamicMessage) -> Vec<SetField<'_>> {
     let fields = message.fields().map(|(field, value)| {
         let kind = field.kind();
+        // In Protobuf's text format, a group goes by the name of its type.
         let group = kind.as_message().filter(|_| field.is_group());
         let name = group.map_or(field.name(), |group_type| group_type.name()).to_owned();
         SetField { number: field.number(), name, is_extension: false, kind, value }
@@ -80,6 +81,7 @@ fn print_value(kind: &Kind, item: &FieldValue<'_>, out: &mut String) -> Result<(
             out.push_str("{ key: ");
             out.push_str(&format_scalar(kind, &Value::from((*key).clone())));
             out.push_str(" value: ");
+            // Field 2 of a map entry is its value.
             let value_kind =
                 kind.as_message().and_then(|entry| entry.get_field(2)).map(|field| field.kind());
             print_value(value_kind.as_ref().unwrap_or(kind), &FieldValue::One(value), out)?;
@@ -117,6 +119,7 @@ fn format_scalar(kind: &Kind, value: &Value) -> String {
             .as_enum()
             .and_then(|enumeration| super::field_info::enum_symbol(enumeration, *number))
             .unwrap_or_else(|| number.to_string()),
+        // `print_value` prints these itself, and never passes them here.
         Value::Message(_) | Value::List(_) | Value::Map(_) => "{ }".to_owned(),
     }
 }

@@ -82,7 +82,9 @@ struct PendingDeclarations<'a> {
 }
 
 impl<'a> PendingDeclarations<'a> {
-    /// Sorts the `children`, the messages declared in a file or a message, into those that are printed as `message` blocks, and those that a map or a group field defines inline. Each keeps its position, by which records name it.
+    /// Collects the nested messages and the extensions that are still to print for a Protobuf file or message.
+    ///
+    /// `children` are its messages. Those that a map or a group field defines are kept apart, because they are printed as that field. Each message keeps its position, because Confluent's wire format names a message by position.
     fn new(
         children: impl Iterator<Item = EncodedMessage<'a>>,
         fields: &[FieldDescriptor],
@@ -190,7 +192,9 @@ impl Printer {
             .try_for_each(|option| self.line(&format!("option {option};")))
     }
 
-    /// Prints the pending messages and `extend` blocks that come before the message position `end`. `usize::MAX` prints all. Records name a message by position, and a group in an extension defines a message, so the order must stay.
+    /// Prints the `message` and `extend` blocks of `scope` that belong before its message at position `end`. `usize::MAX` prints all that are left.
+    ///
+    /// Confluent's wire format names a message by position, so the order must not change. An extension that is a group defines a message, and so has a position too.
     fn print_declarations_before(
         &mut self,
         scope: &mut PendingDeclarations<'_>,
@@ -202,6 +206,7 @@ impl Printer {
                 break;
             }
             scope.extensions.pop_front();
+            // An extension that is no group has no position, so no message has to come before it.
             self.print_messages_before(scope, position.unwrap_or(0))?;
             let field = extension.field_descriptor_proto();
             self.print_block(&format!("extend {}", field.extendee()), |out| {
@@ -211,6 +216,7 @@ impl Printer {
         self.print_messages_before(scope, end)
     }
 
+    /// Prints the `message` blocks of `scope` whose position among their siblings is below `end`, and removes them from `scope`.
     fn print_messages_before(
         &mut self,
         scope: &mut PendingDeclarations<'_>,
@@ -280,9 +286,10 @@ impl Printer {
         message.child_enums().try_for_each(|enumeration| self.print_enum(&enumeration))
     }
 
-    /// Prints the `extensions` and `reserved` statements of a message.
+    /// Prints the `extensions` and `reserved` statements of a Protobuf message. `encoded` is its encoded `DescriptorProto`.
     fn print_ranges(&mut self, message: &MessageDescriptor, encoded: &[u8]) -> PrintResult {
         let proto = message.descriptor_proto();
+        // A descriptor's ranges exclude their end, and those in `.proto` text include it.
         let numbers =
             |start, end: i32| format_range(start, end.saturating_sub(1), FIELD_NUMBER_MAX);
         // Only the encoded descriptor has the custom options of a range: field 5 holds the extension ranges, and their field 3 the options.

@@ -7,7 +7,7 @@ use super::literal::escape;
 use crate::limits::proto::{COPIED_BYTES_MAX, NAME_BYTES_MAX, NESTING_MAX};
 use crate::outcomes::InvalidSchema;
 
-/// Checks that `.proto` text cannot exhaust the parser's stack or memory. Returns the text without its comments, so that this pass and the parser cannot disagree on them.
+/// Checks that `.proto` text cannot exhaust the stack or memory of the `protox` parser. Returns the text to give to that parser. Comments are removed from it, so that the parser cannot read as code what this check skipped as a comment.
 pub(super) fn sanitize(text: &str) -> Result<String, InvalidSchema> {
     let mut scan = Scanner::default();
     let mut rest = text.char_indices().peekable();
@@ -111,19 +111,23 @@ impl Scanner {
         Err("a string does not end in its line".to_owned())
     }
 
-    /// Copies the rest of the identifier or number that begins at `start` in the output. Rejects Protobuf editions and long names. Tracks `extensions` statements, whose options the parser copies for each range.
+    /// Copies the rest of a `.proto` identifier or number, which begins at `start` in the output. Rejects Protobuf editions and overlong names.
+    ///
+    /// Inside an `extensions` statement, it also remembers the words of the current range. `scan_punctuation` needs them to turn a single number into a range.
     fn scan_word(&mut self, start: usize, rest: &mut Rest<'_>) -> Result<(), String> {
         while let Some((_, char)) = rest.next_if(|&(_, next)| is_word_char(next)) {
             self.out.push(char);
         }
 
         let word = self.out.get(start..).unwrap_or_default();
+        // A word after a dot continues the qualified name before it.
         self.name_bytes = word.len()
             + if self.previous_token_start == Some('.') { self.name_bytes + 1 } else { 0 };
         match word {
             "edition" if self.previous_token_start.is_none() => {
                 return Err(EDITIONS_UNSUPPORTED.to_owned());
             }
+            // A statement begins, so start to count its commas. Inside an option's value, the word is no keyword.
             "extensions" if self.option_value_depth.is_none() => {
                 self.extension_commas = self.extension_commas.or(Some(0));
                 self.extension_range_words.clear();
@@ -134,7 +138,7 @@ impl Scanner {
             _ => {}
         }
 
-        // A label counts with the name that follows it, so the exact limit is applied later, to the descriptor.
+        // In `optional .a.B`, the label counts as part of the name. So this limit is loose, and the exact one is applied later, to the descriptor.
         if self.name_bytes > 2 * NAME_BYTES_MAX {
             return Err(format!("a name has more than {NAME_BYTES_MAX} bytes"));
         }
@@ -164,6 +168,7 @@ impl Scanner {
                     self.out.pop();
                     self.out.extend([" to ", number, " ["]);
                 }
+                // The parser copies these options once for each comma of the statement. Remember that count until the bracket closes.
                 self.option_copies = self
                     .option_copies
                     .or(self.extension_commas.take().map(|commas| (commas, depth)));

@@ -167,6 +167,7 @@ impl AsyncTokioStream for Transport {
 }
 
 impl AsyncRead for Transport {
+    /// Reads from the SMTP connection. First comes the made-up greeting that the SMTP library expects after STARTTLS, if there is one.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
