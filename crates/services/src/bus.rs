@@ -53,7 +53,7 @@ impl Bus {
         Options::default().connect(addresses).await
     }
 
-    /// Connects to `server`, and returns once it has accepted the subscription for replies.
+    /// Connects to `server`, which is a broker or an in-process NATS server. Returns once the server has accepted the subscription for replies.
     pub(crate) async fn open(env: Env, options: Options, server: Server) -> Result<Bus, Error> {
         let dialer = Dialer::new(env.clone(), options.clone(), server.clone());
         let (client, task) = Client::start(env, dialer).await?;
@@ -65,7 +65,7 @@ impl Bus {
             running: Mutex::new(Some((server, task))),
         };
         let bus = Bus { link: Arc::new(link), timeout: TIMEOUT };
-        // All nodes know the inbox before the first request.
+        // The flush makes sure that all nodes know the reply subscription before the first request is sent.
         bus.flush().await?;
         Ok(bus)
     }
@@ -108,7 +108,7 @@ impl Bus {
         self.client().flush(self.timeout).await
     }
 
-    /// Sends what is left, and ends the connection for all clones. A hub ends with the last bus of its process.
+    /// Flushes the unsent messages, and ends the connection for all clones of this bus. An in-process server (hub) stops when its last bus is closed.
     pub async fn close(&self) {
         if self.client().is_connected() {
             let _ = self.flush().await;
@@ -152,7 +152,7 @@ impl Options {
         Bus::open(env, self, Server::Hub(hub)).await
     }
 
-    /// Starts a hub that also takes other processes, at `HOST:PORT` or `unix:PATH`.
+    /// Starts a hub, which is a NATS server inside this process, and connects to it. The hub also accepts other processes, at `HOST:PORT` or `unix:PATH`. Fails if these options have credentials or TLS, which a hub does not support.
     pub async fn listen(self, address: &str) -> Result<Bus, Error> {
         let env = Env::system();
         if self.has_tls_or_credentials() {
@@ -169,7 +169,7 @@ impl Options {
         Bus::open(env, self, Server::Hub(Arc::new(hub))).await
     }
 
-    /// Connects to a hub or a broker, at `HOST:PORT` or `unix:PATH`. Commas separate several addresses.
+    /// Connects to a broker, or to a hub (the NATS server inside another process), at `HOST:PORT` or `unix:PATH`. Commas separate several addresses.
     pub async fn connect(self, addresses: &str) -> Result<Bus, Error> {
         let env = Env::system();
         #[cfg(feature = "tls")]

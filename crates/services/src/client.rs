@@ -88,6 +88,7 @@ impl Client {
         self.state.lock().send_buffer.is_some()
     }
 
+    /// Queues a NATS message for sending, without waiting for a confirmation. `timeout` limits the wait for a connection with space in its send buffer.
     pub(crate) async fn publish(
         &self,
         message: Message<'_>,
@@ -118,6 +119,7 @@ impl Client {
             state.requests.insert(id, Request { subject: message.subject.to_owned(), reply });
             Ok(id)
         });
+        // This guard removes the request's entry if the caller stops waiting.
         let _pending_request = PendingRequest(self, sending.await?);
         await_response(
             timeout.saturating_sub(self.env.clock.monotonic() - started_at),
@@ -138,6 +140,7 @@ impl Client {
         await_response(timeout, done).await
     }
 
+    /// Closes the client for good. Ends all subscriptions and the connection, and wakes the senders that wait for a connection.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -145,7 +148,7 @@ impl Client {
         subscriptions
             .values()
             .for_each(|subscription| subscription.sink.send_event(Event::Disconnected));
-        state.send_buffer.iter().for_each(|outbox| outbox.close());
+        state.send_buffer.iter().for_each(|send_buffer| send_buffer.close());
         self.connection_changed.notify_waiters();
     }
 
@@ -195,6 +198,7 @@ impl ClientState {
         Ok(())
     }
 
+    /// Sends a NATS `PING`, and returns a receiver that resolves at its `PONG`. `sid` names a subscription that was sent just before, so that an error for it fails this ping.
     fn ping(
         &mut self,
         send_buffer: &SendBuffer,

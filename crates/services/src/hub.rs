@@ -49,8 +49,8 @@ enum Socket {
 
 impl Hub {
     pub(crate) fn start(env: &Env) -> Hub {
-        let switch = Mutex::new(HubState::new(env.clock.clone()));
-        let shared = Arc::new(HubShared { env: env.clone(), switch, timer_wakeup: Notify::new() });
+        let state = Mutex::new(HubState::new(env.clock.clone()));
+        let shared = Arc::new(HubShared { env: env.clone(), switch: state, timer_wakeup: Notify::new() });
         let mut tasks = JoinSet::new();
         tasks.spawn(shared.clone().run_timers());
         Hub { address: None, shared, tasks: Mutex::new(tasks) }
@@ -88,9 +88,10 @@ impl Hub {
         Stream::Simulated(client_end)
     }
 
-    /// Stops the hub, the in-process NATS server, after it has sent the remaining output of all connections for up to `STALL`. Returns once its address is free.
+    /// Stops the hub, the in-process NATS server. Its connections first get the timeout `STALL` to send their remaining output. Returns once its address is free.
     pub(crate) async fn stop(self) {
         let all_closed = async {
+            // `close_all` returns true once no connection is left.
             while !self.shared.switch.lock().routes.close_all() {
                 sleep(Duration::from_millis(1)).await;
             }

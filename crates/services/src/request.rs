@@ -85,7 +85,7 @@ impl Bus {
         self.request(DECLARE_SUBJECT, &(pattern, mode)).await
     }
 
-    /// Sends a request under the message id `id`, and retries with backoff until it has a reply or the time is over. The broker deduplicates by that id.
+    /// Sends a request with the message id `id`, by which the broker drops duplicates. Retries with backoff until it has a reply, or until the bus's timeout. That is capped at `REPEATS`, because the broker forgets old ids.
     pub(crate) async fn request_with_retries<R: DeserializeOwned>(
         &self,
         subject: &str,
@@ -108,10 +108,11 @@ impl Bus {
                 Err(error) => error,
             };
 
-            // After one attempt that may have run, the caller must not hear that the call did not.
+            // Once an attempt may have run, the final error must say so, even if later attempts surely did not run.
             if error.is_outcome_unknown() {
                 unknown_outcome = Some(error.clone());
             }
+            // Give up if less than one more pause would be left for the next attempt.
             if !error.is_retriable() || time_left() <= 2 * pause {
                 return Err(unknown_outcome.unwrap_or(error));
             }
@@ -130,6 +131,7 @@ impl Bus {
     ) -> Result<R, Error> {
         let header_block =
             header_block.with_optional(headers::CHAIN, chain::chain_for_request(subject)?);
+        // This header asks the broker for errors with a code, which `check_headers` decodes.
         let headers = &header_block.with(headers::ERRORS, "typed").finish();
         let message = Message { subject, reply: "", headers, payload };
         let reply = self.client().request(message, self.timeout).await?;

@@ -46,7 +46,7 @@ pub(crate) trait ProtocolHandler: Sync {
     fn ping(&self);
 
     /// The other side has broken the protocol. What this writes is still sent.
-    fn on_protocol_error(&self, _fault: NatsProtocolError) {}
+    fn on_protocol_error(&self, _error: NatsProtocolError) {}
 }
 
 /// The unsent bytes of a connection.
@@ -108,7 +108,7 @@ impl SendBuffer {
         }
     }
 
-    /// Writes the buffered bytes to the socket as they come, until the buffer is closed. Fails if a write stalls for `STALL`.
+    /// Writes the buffered bytes to the socket as they come, until the buffer is closed. Fails if a write or a flush exceeds the timeout `STALL`.
     async fn write_loop(&self, mut writer: impl AsyncWrite + Unpin) -> Result<(), CloseReason> {
         let mut bytes = Vec::new();
         loop {
@@ -117,10 +117,12 @@ impl SendBuffer {
                 std::mem::swap(&mut pending.bytes, &mut bytes);
                 pending.is_closed
             };
+            // The buffer was full, so senders may be waiting for space.
             if bytes.len() >= UNSENT_BYTES_MAX {
                 self.emptied.notify_waiters();
             }
 
+            // The timeout applies to each part, so that a slow but steady reader is not cut off.
             for part in bytes.chunks(4 * BUFFER_BYTES) {
                 timeout(STALL, writer.write_all(part)).await.ok_or(CloseReason::SlowReader)??;
             }
@@ -131,6 +133,7 @@ impl SendBuffer {
             }
 
             bytes.clear();
+            // Release the memory of a burst.
             bytes.shrink_to(4 * BUFFER_BYTES);
             self.filled.notified().await;
         }
@@ -199,7 +202,7 @@ pub(crate) async fn read_until<T>(
     }
 }
 
-/// Pings a connection while it is silent. Returns once `PINGS_MAX` pings have gone unanswered.
+/// Pings a connection while its peer is silent. Returns once `PINGS_MAX` pings have had no response. The reading side resets `silent_intervals` to 0 whenever something arrives.
 async fn ping_until_dead(silent_intervals: &AtomicU8, handler: &impl ProtocolHandler) {
     loop {
         sleep(PING_INTERVAL).await;

@@ -239,6 +239,7 @@ impl Acls {
                 .or_default()
                 .insert(acl.clone());
         }
+        // A regex is compiled on first use.
         if let Some((_, regex)) = acl.amqp_pattern().filter(|_| acl.allows && !acl.is_prefix) {
             let principal_acls = self.amqp_by_principal.entry(acl.principal.clone()).or_default();
             principal_acls.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
@@ -303,7 +304,7 @@ impl Acls {
     ) -> Option<&Acl> {
         let applicable =
             self.covering(resource).filter(|acl| acl.applies_to(principal, address, action));
-        // An allow on `*` does not cover resources with other users' data: internal topics and notification apps. For example, a mirror that may use all topics must not become able to act as the users of an app. If the principal is denied any topic, `*` does not cover retry and trace topics either, because they may hold copies from that topic.
+        // An allow on `*` does not cover resources with other users' data: internal topics and push notification apps. Retry and trace topics may hold copies from any topic. So `*` does not cover them either, if the principal is denied reading any topic.
         let has_read_denial = || {
             [principal, EVERY_PRINCIPAL]
                 .iter()
@@ -338,7 +339,9 @@ impl Acls {
             .find(|acl| !acl.allows && acl.applies_to(principal, address, action))
     }
 
-    /// Finds an ACL that denies the principal reading a topic whose messages the broker copies into `target`, for example as dead letters. Returns `None` if there is none, or if an ACL exempts the principal from such inherited denials.
+    /// Finds a deny ACL that the topic `target` inherits for a principal. The broker copies messages between topics, for example as dead letters, and a denial of reading the source topic also applies to the copies.
+    ///
+    /// Returns `None` if there is none, or if an ACL exempts the principal from inherited denials.
     #[must_use]
     pub fn find_source_denial(
         &self,
@@ -358,9 +361,9 @@ impl Acls {
         (!self.is_exempt_from_source_denials(principal, address, target)).then_some(denial)
     }
 
-    /// Whether the ACLs on the topic `target` let a principal read it, but it is denied reading a source topic whose messages the broker copies into `target`.
+    /// Whether an inherited denial is the only reason why a principal may not read the topic `target`. The ACLs on `target` itself allow it, but the principal is denied a topic whose messages the broker copies into `target`. A consumer can then skip only those copies.
     ///
-    /// Never true of a retry topic, because a consumer that skipped a retry would lose it.
+    /// Never true of an internal, trace or retry topic. A consumer that skipped a retry would lose it.
     #[must_use]
     pub fn denies_only_sources(&self, principal: &str, address: IpAddr, target: &str) -> bool {
         let resource = Resource::topic(target);
@@ -428,6 +431,7 @@ impl Acls {
     #[must_use]
     pub fn denies_mqtt_read(&self, principal: &str, name: &str) -> bool {
         let covers = |text: &str| {
+            // A pattern with the client id placeholder `%c` depends on the client, so it does not count.
             !text.contains("%c")
                 && AclPattern { text, user: user_of(principal), client: "" }.covers(name)
         };
@@ -546,7 +550,9 @@ impl Acls {
         })
     }
 
-    /// Returns the longest prefix of the resource's name that an allow ACL has as its pattern. The prefix is empty for `*`. Returns `None` if an allow ACL has exactly this literal name, or if none covers the resource.
+    /// Returns the longest prefix of the resource's name that is the pattern of an allow ACL, for any principal. The ACL `*` counts as the empty prefix.
+    ///
+    /// Returns `None` if an allow ACL names exactly this resource, or if no allow ACL covers it.
     #[must_use]
     pub fn longest_allowed_prefix<'a>(&self, resource: Resource<'a>) -> Option<&'a str> {
         let prefix_len = |acl: &Acl| {
@@ -587,6 +593,7 @@ impl Acls {
 
     /// All ACLs whose pattern covers the resource: by its literal name, by `*` or by a prefix.
     pub fn covering<'a>(&'a self, resource: Resource<'_>) -> impl Iterator<Item = &'a Acl> {
+        // The second half of the key says whether the ACLs are prefixed.
         let literal = self.by_pattern.get(&(resource.kind, false));
         let prefixed = self.by_pattern.get(&(resource.kind, true));
         let literal_matches =

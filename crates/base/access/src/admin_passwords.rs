@@ -64,7 +64,9 @@ impl AdminPasswords {
         self.0.iter()
     }
 
-    /// Adds an entry to the history of admin passwords. If the entry's node is at its limit, its oldest entry is dropped. Former credentials, which have no node, share a separate limit.
+    /// Adds an entry to the history of the `admin.password` setting. An entry is either a value that a node has started with, or a replaced credential of the admin user, which has no node.
+    ///
+    /// Each node has a limit of entries, and so have the replaced credentials together. At the limit, the oldest one is dropped.
     pub(crate) fn record(&mut self, new_entry: AdminPassword) {
         let count_max = if new_entry.node.is_some() {
             ADMIN_PASSWORDS_PER_NODE_MAX
@@ -79,9 +81,9 @@ impl AdminPasswords {
         self.0.push(new_entry);
     }
 
-    /// Updates the history of the `admin.password` setting after a credential of `user` changed, so that a restart cannot bring back a replaced password.
+    /// Updates the history of the `admin.password` setting after the credential of `user` for `hash` was changed or removed. The history keeps a restarting node from bringing back an old password from its settings.
     ///
-    /// Records the replaced credentials. Then marks all entries of `user` as withdrawn, unless `new_credential` comes from a node's setting. Does nothing for a user without entries.
+    /// Adds the `replaced` credentials to the history. Then marks all passwords of `user` there as withdrawn (never to be applied again), unless the new credential itself comes from the setting.
     pub(crate) fn record_credential_change(
         &mut self,
         user: &str,
@@ -89,6 +91,7 @@ impl AdminPasswords {
         new_credential: Option<&Credential>,
         replaced: BTreeMap<ScramHash, Credential>,
     ) {
+        // Without any entry, this user is not the one that the setting manages.
         if !self.0.iter().any(|entry| entry.user == user) {
             return;
         }

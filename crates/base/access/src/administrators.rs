@@ -30,7 +30,7 @@ impl AdministratorSettings {
         after: &Policy,
         author: Option<&Login>,
     ) -> Result<(), PolicyError> {
-        // The cluster cannot see who has a certificate or a bearer token. It assumes one for a user who had no password, and it knows whether the author logged in with one.
+        // The cluster does not store certificates or bearer tokens, so it has to guess who has one. It counts the author, if the author has used one. If such logins are enabled (`trusts_issuers`), it also counts every user without a password.
         let external_author = author.filter(|login| {
             matches!(login.method(), AuthMethod::Certificate { .. } | AuthMethod::Bearer { .. })
         });
@@ -67,6 +67,7 @@ impl AdministratorSettings {
         is_external: impl Fn(&str) -> bool,
     ) -> Option<&'a str> {
         let can_log_in = |user: &str| {
+            // `listed_users` come from the settings, as in `sasl.jaas.config`. They are valid only if the user was never deleted.
             let is_listed = self.listed_users.iter().any(|listed| listed == user)
                 && Login::new(policy, user, AuthMethod::Jaas).is_ok();
             let has_external_credential = user != "ANONYMOUS" && is_external(user);

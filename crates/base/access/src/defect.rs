@@ -79,7 +79,7 @@ fn join_action_names(actions: &[Action]) -> String {
 }
 
 impl PolicyMistake {
-    /// Whether an ACL or quota with this mistake matches no request at all. Otherwise it matches an odd but legal name.
+    /// Whether an ACL or quota with this mistake matches no request at all. The listed mistakes do match, but only a client or resource that really has the odd name.
     #[must_use]
     pub fn matches_nothing(&self) -> bool {
         !matches!(
@@ -217,8 +217,10 @@ impl Resource<'_> {
         let ends_inside_vhost =
             self.name.starts_with('@') && ["/", "0/", "00/"].into_iter().any(is_valid_with_suffix);
 
+        // The name may be valid as it is, or with one more letter.
         ["", "a"].into_iter().any(is_valid_with_suffix)
             || ends_inside_vhost
+            // Or it may be the beginning of a reserved prefix.
             || kind_prefixes.iter().any(|prefix| prefix.starts_with(self.name))
     }
 }
@@ -264,8 +266,10 @@ impl Acl {
             return None;
         }
 
+        // In NATS subjects and AMQP regexes, `*` has a meaning. Elsewhere, it is probably a wildcard that will not work.
         let has_literal_star = match resource.mqtt_filter() {
             Some(filter) => filter.ends_with('*'),
+            // The topic name of an AMQP queue has `*` in an escaped form.
             None if self.name.starts_with(ESCAPED_QUEUE_PREFIX) => self.name.contains(ESCAPED_STAR),
             None => {
                 self.name.contains('*')
@@ -344,7 +348,7 @@ impl QuotaEntity {
     /// Normalizes the names of a quota entity that a person typed. Fails with a message for that person if a quota for it would not match the intended clients.
     pub fn normalize_and_check(&self) -> Result<QuotaEntity, String> {
         let entity = self.normalized();
-        // An operator who writes `User:user:7` means that name.
+        // `User:user:7` looks like a doubled prefix. But an operator who wrote the first one really means the user `user:7`.
         let user = self.user.as_ref().and_then(EntityName::text);
         let has_user_prefix = user.is_some_and(|name| name.starts_with(USER_PREFIX));
         match entity.find_mistake() {

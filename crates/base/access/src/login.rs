@@ -114,10 +114,11 @@ impl AuthMethod {
     /// Whether the credential is known to have been issued after an earlier user with the same name was deleted at `deleted_ms`.
     fn is_newer_than(&self, deleted_ms: i64) -> bool {
         match *self {
-            // The deletion has removed the older ones.
+            // The deletion has removed the user's stored passwords and tokens, so any that exists now is newer.
             AuthMethod::Password(_) | AuthMethod::Token(_) => true,
             AuthMethod::Certificate { issued_ms, .. }
             | AuthMethod::Bearer { issued_ms: Some(issued_ms) } => issued_ms > deleted_ms,
+            // Without an issue time, it may be the earlier user's.
             AuthMethod::Bearer { issued_ms: None } | AuthMethod::Jaas => false,
         }
     }

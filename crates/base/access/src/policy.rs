@@ -292,7 +292,9 @@ impl Policy {
         stored.or_else(|| self.users.contains_key(user).then(PasswordVersion::default))
     }
 
-    /// Whether a session that was valid under the `earlier` policy may be invalid under this one, or expire sooner: a user was removed, recreated or had its sessions revoked, a token was removed or shortened, or a certificate's key was revoked.
+    /// Whether open sessions have to be checked again after the policy has changed from `earlier` to this one. False means that all of them are still valid.
+    ///
+    /// True if a user's password version has changed, a delegation token was removed or shortened, or the deleted users or revoked certificate keys may have changed.
     #[must_use]
     pub fn may_end_sessions_of(&self, earlier: &Policy) -> bool {
         // Clones of a policy share their unchanged maps, so equal pointers save the comparison.
@@ -362,12 +364,14 @@ impl Policy {
         &self.node_keys
     }
 
-    /// Finds the most specific quota of this kind for a client, in Kafka's order of precedence. `client` has the client's user, client id or address. Returns the entity whose clients share the quota, and the rate per second.
+    /// Finds the most specific quota of this kind for a client, in Kafka's order of precedence. `client` has the client's user, client id or address.
+    ///
+    /// Returns the entity under which its usage is counted, and the rate per second.
     #[must_use]
     pub fn find_quota(&self, client: &QuotaEntity, kind: QuotaKind) -> Option<(QuotaEntity, f64)> {
         client.candidates().find_map(|entity| {
             let rate = self.quotas.get(&entity)?.get(&kind)?.get();
-            // A default quota is not shared: each user, client id or address gets the full rate for itself.
+            // Use the client's own names for the parts that the quota has. So under a default quota, each user, client id or address gets the full rate for itself.
             let shared_by = QuotaEntity {
                 user: entity.user.and(client.user.clone()),
                 client: entity.client.and(client.client.clone()),

@@ -44,6 +44,7 @@ impl Regex {
             let mut builder = RegexBuilder::new(&translate_pcre(text));
             builder
                 .backtrack_limit(REGEX_STEPS_MAX)
+                // The divisor is capped, so that an expression with many small parts still compiles.
                 .delegate_size_limit(REGEX_BYTES_MAX / parts.min(16));
             builder.build().map_err(|error| format!("'{text}' is no regular expression: {error}"))
         })

@@ -152,8 +152,7 @@ impl Timer {
         if self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             return if self.sleep.is_elapsed() { Poll::Ready(()) } else { Poll::Pending };
         }
-        // Without `unconstrained`, `Pending` could also mean that the task has used up its budget.
-        // Then no waker would be registered.
+        // Without `unconstrained`, `Pending` could also mean that the task has used up tokio's cooperative budget. The timer would then have no waker.
         let poll_result = pin!(tokio::task::unconstrained(self.sleep.as_mut())).poll(context);
         self.waker = poll_result.is_pending().then(|| context.waker().clone());
         poll_result

@@ -46,7 +46,7 @@ impl Event {
         }
     }
 
-    /// Waits for the next notification. Returns false if the runtime is stopping.
+    /// Waits for the next notification from another thread, through the `eventfd` or else through tokio's `Notify`. Returns false if the runtime is stopping.
     pub async fn notified(&self) -> bool {
         let Some(descriptor) = &self.descriptor else {
             self.fallback.notified().await;

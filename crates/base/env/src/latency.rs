@@ -64,8 +64,7 @@ impl Latency {
         }
     }
 
-    /// The trimmed mean of the last operations, or `None` if there were none lately. Missing samples count as zero, so it is too low at
-    /// first.
+    /// The mean latency of the last operations, without the slowest few. Samples that are still missing count as zero, so the mean is too low at first. `None` if there was no operation in the last `SAMPLE_TTL`.
     #[must_use]
     pub fn average(&self, now: Duration) -> Option<Duration> {
         let LatencyState { mut samples, last_progress_at: progress_at, .. } = *self.0.lock();

@@ -33,7 +33,7 @@ impl Thread {
         match self.0 {
             Handle::System(thread) if thread.thread().id() == std::thread::current().id() => {}
             Handle::System(thread) => _ = thread.join(),
-            // A task cannot wait here, because the thread runs only when the task has yielded.
+            // In a simulation, only a thread of the deterministic scheduler can wait here. An async task would deadlock, because the other thread runs only after the task has yielded.
             Handle::Scheduled(task) => {
                 if let Some(scheduler) =
                     scheduler::installed().filter(|scheduler| scheduler.owns_this_thread())

@@ -98,7 +98,7 @@ impl Timings {
         let began_us = now_us();
         let weight = sequence.saturating_sub(self.last_timed.fetch_max(sequence, Relaxed));
         let gap_us = began_us.saturating_sub(self.last_timed_us.swap(began_us, Relaxed));
-        // The stride is the number of events per sample. It grows by at most one each time.
+        // The stride is the number of events per sample. It aims at one sample per interval, at the event rate since the last sample. It grows by at most one each time, so that a short burst does not thin out the samples.
         let stride =
             (weight * SAMPLE_INTERVAL_US / gap_us.max(1)).min(weight + 1).clamp(1, STRIDE_MAX);
         self.next_timed.store(sequence + stride, Relaxed);

@@ -68,7 +68,9 @@ pub async fn accept_loop<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// Reads the PROXY header of a load balancer. Returns the connection with the address of the client behind it, or `None` if the header is missing or malformed.
+/// Reads the PROXY protocol header that a load balancer sends first. Returns the connection with the address of the client behind it, or with the balancer's own if the header names none.
+///
+/// Returns `None` if the header is missing or malformed.
 async fn read_proxy_header(
     protocol: &'static str,
     mut stream: Stream,
@@ -76,7 +78,7 @@ async fn read_proxy_header(
 ) -> Option<(Stream, SocketAddr)> {
     match env::clock::timeout(PROXY_HEADER_TIMEOUT, proxy::read_client_address(&mut stream)).await {
         Some(Ok(client)) => return Some((stream, client.unwrap_or(balancer))),
-        // A health check may only open the port.
+        // A health check may connect and close without sending anything, which is not worth a report.
         Some(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {}
         _ => broker::refusals::record_limit_hit(
             protocol,

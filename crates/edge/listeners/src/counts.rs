@@ -18,7 +18,7 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The limits on connections, each with the name of its setting for the log.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+#[deprecated = "RN:pub:1446736:Limits:ConnectionLimits"] pub struct Limits {
     /// The limit on all connections.
     pub total: (usize, &'static str),
     /// The limit on the connections from one IP address.
@@ -47,7 +47,7 @@ impl Limits {
 
     /// The limits from `max.connections` and `max.connections.per.ip`.
     #[must_use]
-    pub fn of(config: &BrokerConfig) -> Limits {
+    #[deprecated = "RN:pub:3064260:of:from_config"] pub fn of(config: &BrokerConfig) -> Limits {
         Limits {
             total: (config.max_connections, "max.connections"),
             per_ip: (config.max_connections_per_ip, "max.connections.per.ip"),
@@ -56,7 +56,7 @@ impl Limits {
 }
 
 /// The open connections of all listeners of one front end.
-pub struct Counts {
+#[deprecated = "RN:pub:3684184:Counts:ConnectionCounter"] pub struct Counts {
     pub(crate) protocol: &'static str,
     per_user: ResourcePool,
     limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
@@ -103,7 +103,9 @@ impl Counts {
         self.open.lock().total
     }
 
-    /// Counts a connection against the per-user connection limit of its authenticated caller, until the returned permit is dropped. Returns `None`, and logs it, if the user has reached that limit. The connection then has to end.
+    /// Counts a connection against the per-user connection limit of its authenticated `caller`, until the returned permit is dropped. That limit is a share of the total limit.
+    ///
+    /// Returns `None`, and logs it, if the user has reached the limit. The connection then has to end.
     #[must_use]
     pub fn acquire_user_permit(&self, caller: &Caller) -> Option<PoolReservation> {
         let (max, setting_name) = (self.limits)(caller.address()).total;
@@ -159,8 +161,9 @@ impl Counts {
 }
 
 impl ConnectionPermit {
-    /// Moves the connection to another set of connection `counts`. Returns false, and changes nothing, if their limit or the per-user limit of the user `owner` is reached.
+    /// Counts this connection against other connection limits, those of `counts`, instead of its present ones. `owner` is the user whose per-user limit applies, if any. Returns false, and changes nothing, if a limit is reached.
     pub fn move_to(&mut self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
+        // Only the IP address is counted, so the port does not matter.
         let Some(mut permit) = counts.try_acquire(SocketAddr::new(self.address, 0)) else {
             return false;
         };
@@ -175,7 +178,9 @@ impl ConnectionPermit {
         true
     }
 
-    /// Records who has authenticated on the connection, and counts it against the per-user connection limit of its first authenticated user. Returns false if that limit is reached, and the connection has to end.
+    /// Records who has authenticated on the connection, for the operator's list of connections. The connection counts against the per-user connection limit of its first authenticated user only.
+    ///
+    /// Returns false if that limit is reached, and the connection has to end.
     pub fn assign_user(&mut self, caller: &Caller) -> bool {
         if let Some(user) = caller.user() {
             activity::record_user(user);

@@ -151,15 +151,16 @@ impl ConnectionWriter {
         .await
     }
 
-    /// Records that a delivered message ends at the current end of the output, and returns that position in the stream. The caller can compare it with the send progress to learn whether the socket got the message.
+    /// Records that a message for a consumer ends at the current end of the output, and returns that byte position in the stream. The caller can compare it with [`ConnectionWriter::send_progress`] to learn whether the socket got the message.
     ///
-    /// The connection keeps a clone of the first `token` until its socket is closed.
+    /// The connection keeps a clone of the first `token` until its socket is closed, so the caller can tell from the reference count that it is still open.
     #[must_use]
     pub fn record_delivery_end(&self, token: &Arc<()>) -> u64 {
         let SendState { output, last_delivery_end, .. } = &mut *self.0.state.lock();
         let end = output.sent + output.len() as u64;
         let (last_end, _) = last_delivery_end.get_or_insert_with(|| (end, token.clone()));
         *last_end = end;
+        // From now on, the position up to which the socket has the bytes must be exact, also with TLS or WebSocket.
         output.flushes_each_record = true;
         end
     }
@@ -352,12 +353,13 @@ impl DuplexConnection {
         &self.writer
     }
 
-    /// For a handshake: sends all that is written, and then reads from the socket once.
+    /// Sends all buffered output, and then reads from the socket once. A protocol's handshake uses this before the connection's main loop runs.
     pub async fn flush_and_read(&mut self) -> io::Result<()> {
         poll_fn(|context| {
             std::task::ready!(self.writer.0.state.lock().output.poll_send(
                 context,
                 &mut self.stream,
+                // No frame has to wait for its session to be stored.
                 NO_SAVES
             ))?;
             self.input.poll_fill(context, &mut self.stream)
@@ -404,7 +406,7 @@ impl DuplexConnection {
         close_reason
     }
 
-    /// Runs the last work of a closing connection, and meanwhile sends what that work writes.
+    /// Runs `work`, the cleanup of a closing connection, to its end. Meanwhile it keeps sending the connection's output, since that work may write last frames.
     pub async fn finish<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|context| {
@@ -415,7 +417,7 @@ impl DuplexConnection {
         .await
     }
 
-    /// Sends the last frames, and gives the peer some time to close the socket first. Some clients take an earlier end for a failure.
+    /// Sends the last frames, and gives the peer some time to close the socket first. Some clients report a failure if the server closes first.
     pub async fn wait_for_peer(&mut self) {
         let closed = poll_fn(|context| {
             self.send_output(context);
@@ -428,7 +430,9 @@ impl DuplexConnection {
         timeout(LINGER_TIMEOUT, closed).await;
     }
 
-    /// Sends the last frames, and closes the socket. If the output was aborted, its unsent frames are dropped instead. After an abort or a delivery from a queue, the client gets extra time to read what the socket already has.
+    /// Sends the last frames, and closes the socket. If the output was aborted, its unsent frames are dropped instead.
+    ///
+    /// After an abort, or if queue messages were delivered on this connection, the client gets extra time to read what the socket already has. Those messages count as delivered.
     pub async fn close(self) {
         let DuplexConnection { mut stream, input, writer, .. } = self;
         drop(input);
@@ -447,7 +451,7 @@ impl DuplexConnection {
             .await;
         }
 
-        // A clean shutdown of TLS or WebSocket would flush messages that have gone back to their queue.
+        // TLS or WebSocket still buffers bytes of messages that count as undelivered, and have been requeued. A clean shutdown would flush them, so only the bare socket is shut down.
         let stream = if has_deliveries && output.flushed < output.sent {
             stream.into_socket()
         } else {
@@ -562,8 +566,9 @@ impl DuplexConnection {
             let request_bytes = self.writer.0.request_bytes.load(Relaxed);
             let (incomplete, missing) = protocol.partial_message_bytes(&self.input);
             if request_bytes > request_bytes_before {
+                // A request is complete, so the timeout for a large message starts again.
                 self.large_message_timer = None;
-                // The connection holds reserve memory of the budget to finish a message, and others may be waiting for it. Only the protocol's work shows whether these frames end that message.
+                // The connection has borrowed from the memory budget's reserve to finish one message, and others may be waiting for that. These frames may have finished it, so let the protocol handle them before reading more.
                 if self.input.holds_reserve_memory() {
                     break;
                 }

@@ -40,7 +40,7 @@ pub enum ReadState {
 #[derive(Default)]
 pub struct InputBuffer {
     buffer: BytesMut,
-    intake: InputAccount,
+    #[deprecated = "RN:own:5755613:intake:account"] intake: InputAccount,
 }
 
 impl InputBuffer {
@@ -91,7 +91,9 @@ impl InputBuffer {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits until the node's memory budget covers this input buffer and what was `decoded` from it. `complete_bytes` is the most that has to pass through the buffer until the messages that have begun are complete.
+    /// Waits until the node's memory budget covers this input buffer and the frames that were `decoded` from it.
+    ///
+    /// `complete_bytes` is an upper bound of the input that the unfinished messages still need, including what is buffered already.
     pub fn poll_reserve_memory(
         &mut self,
         context: &mut Context<'_>,
@@ -154,6 +156,7 @@ impl InputBuffer {
         self.intake.release_unused(InputUsage { request_bytes, ..InputUsage::default() });
     }
 
+    /// What this connection's input needs of the node's memory budget: its buffered bytes, and the frames that were `decoded` from them.
     fn memory_demand(&self, decoded: DecodedMemory) -> InputUsage {
         let DecodedMemory { requests, partial } = decoded;
         InputUsage {

@@ -88,7 +88,7 @@ impl OutputBuffer {
         self.put_payload_slice(payload, payload);
     }
 
-    /// Appends a payload that is a slice of `owner` to the output. A small one is copied, and a large one is shared with the other connections that send it.
+    /// Appends `payload`, a slice of `owner`, to the connection's output. A small payload is copied into `tail`, the buffer in which frames are encoded. A large one is queued by reference, and so shared with other connections that send it.
     pub fn put_payload_slice(&mut self, payload: &[u8], owner: &Bytes) {
         if payload.len() <= COPIED_BYTES_MAX {
             self.tail.extend_from_slice(payload);
@@ -101,6 +101,7 @@ impl OutputBuffer {
         self.shared_bytes += payload.len();
         self.parts.push_back(Part {
             bytes: owner.slice_ref(payload),
+            // Like the frames before it, the payload may have to wait until the client's session has been stored.
             awaited_save: self.tail_awaited_save,
             is_shared: true,
         });
@@ -232,7 +233,9 @@ impl OutputBuffer {
         }
     }
 
-    /// Moves `tail`, the buffer in which new frames are encoded, to the end of the send queue `parts`. It keeps the number of the session save that it has to wait for.
+    /// Moves `tail`, the buffer in which new frames are encoded, to the end of the send queue `parts`.
+    ///
+    /// Frames may have to wait until the client's session has been written to storage. `awaited_save` is the sequence number of that write.
     fn enqueue_tail(&mut self) {
         if !self.tail.is_empty() {
             self.part_bytes += self.tail.len();
@@ -248,6 +251,7 @@ impl OutputBuffer {
 /// Sends the last frames, and closes the socket once the peer has closed its side or a timeout has passed. Closing it with unread input could destroy those frames at the client.
 pub async fn linger(mut stream: Stream, mut output: OutputBuffer) {
     let closing = async {
+        // `u64::MAX` releases all frames that wait for their session to be stored.
         if poll_fn(|context| output.poll_send(context, &mut stream, u64::MAX)).await.is_ok() {
             shut_down_and_drain(&mut stream).await;
         }

@@ -14,15 +14,15 @@ const ITEM_OVERHEAD_BYTES: usize = 128;
 pub struct TransactionMemory {
     budget: Budget,
     writer: ConnectionWriter,
-    grant: RequestReservation,
+    #[deprecated = "RN:own:9686049:grant:budget_reservation"] grant: RequestReservation,
     bytes: usize,
     /// The part of `bytes` that `grant` holds, or that needs no grant.
     granted_bytes: usize,
-    excess: Excess,
+    #[deprecated = "RN:own:6547593:excess:ungranted_charge"] excess: Excess,
 }
 
 /// Charges the bytes that the budget has not granted to the connection.
-enum Excess {
+#[deprecated = "RN:own:6504782:Excess:UngrantedCharge"] enum Excess {
     Open(PartialMessageMemory),
     /// A commit cannot wait for memory, so it may grow only to `bytes_max` while memory is short.
     Committing {
@@ -50,7 +50,9 @@ impl TransactionMemory {
         }
     }
 
-    /// Adds the memory of one more operation in the client's transaction. What the node's budget does not grant is charged to the connection, which slows its reading. Returns false if the transaction is too large.
+    /// Accounts for the `bytes` of one more operation in a client's transaction. Returns false if the transaction is too large.
+    ///
+    /// It first tries to reserve them in the node's memory budget. What the budget does not grant is charged to the connection, which slows its reading.
     pub fn grow(&mut self, bytes: usize) -> bool {
         self.bytes += bytes + ITEM_OVERHEAD_BYTES;
         // The first few kilobytes are free.
@@ -69,6 +71,7 @@ impl TransactionMemory {
             }
             Excess::Committing { load: connection_charge, bytes_max } => {
                 connection_charge.set(ungranted_bytes);
+                // A commit cannot wait for memory, so it may grow up to a limit that was fixed when it began.
                 ungranted_bytes == 0 || self.bytes <= *bytes_max
             }
         }

@@ -14,10 +14,10 @@ use crate::counts::{ConnectionPermit, Counts};
 use crate::tasks::Tasks;
 
 /// The result of a handshake: the future that serves the connection, and the caller if one has authenticated.
-pub type Serving = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::Caller>);
+#[deprecated = "RN:pub:9345826:Serving:HandshakeOutcome"] pub type Serving = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::Caller>);
 
 /// Accepts connections until it is closed, and ends them when it stops.
-pub struct Service {
+#[deprecated = "RN:pub:1803819:Service:ConnectionAcceptor"] pub struct Service {
     supervisor: Supervisor,
     tasks: Tasks,
     counts: Arc<Counts>,

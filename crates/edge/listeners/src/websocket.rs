@@ -119,10 +119,9 @@ impl Callback for HandshakeOptions<'_> {
     }
 }
 
-/// Whether a web page from `origin` may connect to a broker that requires no authentication. Local and `allowed` origins may.
+/// Whether a web page from `origin` may open a WebSocket to a broker that requires no authentication. Otherwise any page could reach the broker through its visitor's browser.
 ///
-/// A page from elsewhere must not use its visitor's browser to reach such a broker. Some programs name the broker itself (`host`) as
-/// their origin. That counts only for an IP address, because anybody can point a host name at the broker.
+/// Local and `allowed` origins may. So may an origin that equals `host`, the request's `Host` header, as some programs send it. That counts only for an IP address, because DNS rebinding can point any host name at the broker.
 fn is_origin_allowed(origin: &str, host: &str, allowed: &[String]) -> bool {
     let origin = origin.to_ascii_lowercase();
     let uri = origin.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some());

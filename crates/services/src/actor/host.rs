@@ -65,28 +65,31 @@ impl Bus {
 }
 
 impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
-    /// Passes calls and deactivation notices to the actor instances until the service stops, and then waits up to `DRAIN` for their last calls.
+    /// Passes calls and deactivation notices to the actor instances until the service stops. Then waits for their last calls, for at most the timeout `DRAIN`.
     async fn run(mut self, mut inbox: WorkerInbox) {
         while let Some(event) = inbox.next().await {
+            // Forget the instances that have ended, unless a newer one has replaced them.
             while let Some(ended) = self.tasks.try_join_next_with_id() {
                 if let Ok((task, key)) = ended
-                    && self.instances.get(&key).is_some_and(|slot| slot.task == task)
+                    && self.instances.get(&key).is_some_and(|instance| instance.task == task)
                 {
                     self.instances.remove(&key);
                 }
             }
             match event {
                 Event::Message(message) => self.receive(message).await,
-                // The broker gives the actors of a lost connection to other workers.
-                _ => self.instances.values_mut().for_each(|slot| slot.keep_alive = None),
+                // The connection is lost, and the broker gives its actors to other workers. Dropping `keep_alive` ends an instance.
+                _ => self.instances.values_mut().for_each(|instance| instance.keep_alive = None),
             }
         }
         // An instance whose mailbox has no sender ends after its last call. Dropping its keep-alive would cancel that call.
-        let _keep_alives = Vec::from_iter(self.instances.drain().map(|(_, slot)| slot.keep_alive));
+        let _keep_alives = Vec::from_iter(self.instances.drain().map(|(_, instance)| instance.keep_alive));
         timeout(DRAIN, async { while self.tasks.join_next().await.is_some() {} }).await;
     }
 
-    /// Handles a message of the broker for this type of actor: a call goes to its instance, and a notice of deactivation ends the instance. A call without the actor headers gets an error.
+    /// Handles a message of the broker for this type of actor. Its headers name the actor's key and epoch, which identifies one activation of that actor.
+    ///
+    /// A call goes to that activation's instance, and a deactivation notice ends it. A call without these headers gets an error.
     async fn receive(&mut self, message: OwnedMessage) {
         let header_block = message.headers.clone();
         let names = [headers::SERVICE, headers::KEY, headers::EPOCH];
@@ -94,10 +97,11 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             [Some(service), Some(key), Some(epoch)] if service == A::PATTERN => {
                 if message.subject != DEACTIVATED_SUBJECT {
                     self.dispatch_call(key, epoch, Box::new(message));
-                } else if let Some(slot) =
-                    self.instances.get_mut(key).filter(|slot| slot.epoch == epoch)
+                } else if let Some(instance) =
+                    self.instances.get_mut(key).filter(|instance| instance.epoch == epoch)
                 {
-                    slot.keep_alive = None;
+                    // Dropping this sender ends the instance.
+                    instance.keep_alive = None;
                 }
             }
             _ if message.subject == DEACTIVATED_SUBJECT => {}
@@ -115,12 +119,14 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
         }
     }
 
-    /// Gives a call to the actor instance of its key and activation epoch. If there is none, it starts one, which waits until the key's previous instance has ended.
+    /// Gives a call to the instance of the actor `key`. `epoch` identifies the activation that the broker means, and later ones sort higher.
+    ///
+    /// If that activation has no running instance, this starts one. It waits for the key's previous instance to end, so that two never overlap.
     fn dispatch_call(&mut self, key: &str, epoch: &str, mut call: Box<OwnedMessage>) {
-        match self.instances.get(key).filter(|slot| slot.keep_alive.is_some()) {
+        match self.instances.get(key).filter(|handle| handle.keep_alive.is_some()) {
             // A call with an older epoch comes from a former leader, which can commit nothing.
-            Some(slot) if epoch < slot.epoch.as_str() => return,
-            Some(slot) if epoch == slot.epoch => match slot.calls.send(call) {
+            Some(handle) if epoch < handle.epoch.as_str() => return,
+            Some(handle) if epoch == handle.epoch => match handle.calls.send(call) {
                 Ok(()) => return,
                 // The instance has closed its mailbox, so a new one takes the call.
                 Err(unsent) => call = unsent.0,
@@ -128,7 +134,8 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             _ => {}
         }
 
-        let previous = self.instances.remove(key).map(|slot| slot.finished);
+        // This also drops the old instance's `keep_alive`, which ends it.
+        let previous = self.instances.remove(key).map(|handle| handle.finished);
         let (calls, mailbox) = mpsc::unbounded_channel();
         let (keep_alive, revoked) = oneshot::channel();
         let (finish_guard, finished) = oneshot::channel();
@@ -143,13 +150,13 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             drop(finish_guard);
             task_key
         });
-        let slot = InstanceHandle {
+        let handle = InstanceHandle {
             epoch: epoch.to_owned(),
             task: task.id(),
             calls,
             keep_alive: Some(keep_alive),
             finished,
         };
-        self.instances.insert(key.to_owned(), slot);
+        self.instances.insert(key.to_owned(), handle);
     }
 }

@@ -35,7 +35,9 @@ pub(super) struct ActorInstance {
 }
 
 impl ActorInstance {
-    /// Prepares an activation of the actor `key`. Works out from `first_call` which subjects reach this actor, so that a call that would wait for itself can be detected.
+    /// Prepares an instance of the actor `key`, for the activation that `epoch` identifies.
+    ///
+    /// Derives from `first_call` a filter of the subjects that reach this actor. The filter detects deadlocks, in which an actor calls itself through other actors.
     pub(super) fn new(
         service_info: Arc<ServiceInfo>,
         key: &str,
@@ -47,7 +49,7 @@ impl ActorInstance {
         let subject_filter = if actor_key(pattern, &first_call.subject) == Some(key) {
             Some(pattern.replacen('*', key, 1))
         } else {
-            // The only actor of a serial service has the key `-`, and gets all subjects of the pattern.
+            // A serial service has one actor for all subjects of its pattern, with the key `-`. Any other actor is chosen by the caller's connection, and has no filter.
             (key == "-").then(|| pattern.clone())
         };
         let bus = service_info.bus.clone();
@@ -57,14 +59,14 @@ impl ActorInstance {
         ActorInstance { service_info, activation, mailbox, subject_filter }
     }
 
-    /// Runs the actor instance from `first_call` until it ends or `revoked` resolves, and then calls the actor's `deactivate`.
+    /// Runs the actor instance from `first_call` until it ends by itself, or until `revoked` resolves because the host ends it. Then calls the actor's `deactivate`, with a timeout. That is skipped if the actor has panicked or was never activated.
     pub(super) async fn run<A: Actor>(
         mut self,
         create: &impl Fn(&str) -> A,
         first_call: Box<OwnedMessage>,
         revoked: impl Future<Output = ()>,
     ) {
-        // It holds the actor from its activation until a panic.
+        // This is `Some` once the actor is activated, and `None` again after a panic.
         let mut active_actor = None;
         tokio::select! {
             biased;
@@ -81,9 +83,9 @@ impl ActorInstance {
         }
     }
 
-    /// Activates the actor, and handles its calls one by one. Returns when the instance ends by itself.
+    /// Activates the actor in `active_actor`, and handles its calls one by one. Returns, always with `None`, if the activation fails or no call can come any more.
     ///
-    /// The futures of hooks are boxed, so that an idle actor is small.
+    /// The futures of the actor's methods are boxed, so that an idle actor takes little memory.
     async fn process_calls<A: Actor>(
         &mut self,
         active_actor: &mut Option<A>,
@@ -124,7 +126,7 @@ impl ActorInstance {
         None
     }
 
-    /// Runs a call or a reminder on the actor, and sends the reply with the changes of its state. Returns false if the actor has panicked.
+    /// Runs a call or a reminder (a durable timer) on the actor, and sends the reply. The reply's headers carry the actor's new state, which the broker commits. Returns false if the actor has panicked.
     async fn handle_call<A: Actor>(&mut self, actor: &mut A, call: &OwnedMessage) -> bool {
         let started_at = self.service_info.now();
         let handling = async {
@@ -136,6 +138,7 @@ impl ActorInstance {
             Ok((turn.into_commit_headers()?, payload))
         };
 
+        // The call chain lists the actors that wait for this call, to detect deadlocks.
         let outcome = catch_panic(chain::with_call_chain(
             &call.headers,
             self.subject_filter.as_deref(),
@@ -178,7 +181,7 @@ impl ActorInstance {
             }
 
             let now = self.activation.now();
-            // After this, the host starts another instance. Only a call that is already here can still come.
+            // Once the mailbox is closed, new calls go to a new instance. A call that is already queued is still returned.
             if active_actor.is_none() || now >= idle_deadline {
                 self.mailbox.close();
             }

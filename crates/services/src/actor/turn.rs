@@ -42,9 +42,9 @@ pub struct Turn<'a, S> {
     /// The user who sent the call.
     pub caller: Caller,
     /// The JSON of the state before the call.
-    before: Vec<u8>,
+    #[deprecated = "RN:own:571555:before:state_before"] before: Vec<u8>,
     reminders: BTreeMap<String, Option<Duration>>,
-    is_last: bool,
+    #[deprecated = "RN:own:3320940:is_last:wants_deactivation"] is_last: bool,
 }
 
 impl Activation {
@@ -118,7 +118,7 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
         Ok(Turn { state, activation, caller, before, reminders: BTreeMap::new(), is_last: false })
     }
 
-    /// Ends an actor's turn. Returns the reply headers with which the broker commits its changes: the new state, the reminders, and a request to deactivate.
+    /// Ends an actor's turn (the handling of one call). Returns the reply headers that tell the broker what to commit: the state if it has changed, the changed reminders (durable timers), and a request to deactivate.
     pub(super) fn into_commit_headers(self) -> Result<HeaderBlockBuilder, Failure> {
         let mut commit_headers = HeaderBlockBuilder::default();
         let after = json::encode(&self.state)?;
@@ -126,19 +126,20 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
             let text = match &after[..] {
                 // `-` deletes the stored state, since the default needs none.
                 after if after == json::encode(&S::default())? => "-".to_owned(),
+                // `json::encode` writes `null` as no bytes, so it has to be spelled out here.
                 [] => STANDARD.encode("null"),
                 after => STANDARD.encode(after),
             };
             commit_headers = commit_headers.with(headers::SET_STATE, text);
         }
 
-        for (name, after) in &self.reminders {
+        for (name, delay) in &self.reminders {
             if name.is_empty()
                 || name.contains(|symbol: char| symbol == ',' || symbol.is_whitespace())
             {
                 return Err(Error::InvalidName(name.clone()).into());
             }
-            commit_headers = commit_headers.with(headers::REMIND, reminder_header(name, *after));
+            commit_headers = commit_headers.with(headers::REMIND, reminder_header(name, *delay));
         }
         Ok(commit_headers.with_optional(headers::DEACTIVATE, self.is_last.then_some("true")))
     }

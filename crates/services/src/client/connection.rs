@@ -35,7 +35,7 @@ impl Client {
     async fn run(self: Arc<Client>, dialer: Dialer, mut opened: OpenedStream) {
         while let Some(send_buffer) = self.attach(opened.payload_max) {
             let connection = Connection { client: &self, dialer: &dialer, send_buffer };
-            let end = wire::run_connection(
+            let close_reason = wire::run_connection(
                 opened.stream,
                 opened.unread,
                 &connection.send_buffer,
@@ -43,11 +43,12 @@ impl Client {
             )
             .await;
             let closed = self.connection_changed.notified();
+            // `detach` fails the pending requests, and returns whether the client was closed.
             if self.detach() {
                 return;
             }
 
-            tracing::warn!(reason = %end, "lost the connection, and reconnects");
+            tracing::warn!(reason = %close_reason, "lost the connection, and reconnects");
             opened = tokio::select! {
                 opened = dialer.redial() => opened,
                 () = closed => return,
@@ -126,6 +127,7 @@ impl ClientState {
                 .get(&sid)
                 .map(|subscription| subscription.sink.deliver(message));
         }
+        // The last token of a reply subject is the id of its request.
         let id = message.subject.rsplit('.').next()?.parse().ok()?;
         self.requests.remove(&id)?.reply.send(Ok(message.to_owned_message())).ok()
     }
@@ -161,6 +163,7 @@ impl ClientState {
         }
 
         tracing::warn!(text, "the server reports an error");
+        // An error about a queue group does not apply to a plain subscription with the same filter.
         let has_group = text.contains("using queue");
         let rejected = self.subscriptions.iter().filter(|(_, subscription)| {
             is_named_in_error(subscription) && (subscription.group.is_some() || !has_group)

@@ -34,7 +34,7 @@ impl Feed {
         Ok(feed)
     }
 
-    /// Adds an optional subscription that delivers to the same queue of messages, so a missing permission is no error.
+    /// Adds a further NATS subscription to `filter`, which delivers to the same queue as the existing ones. It is optional: if the server denies it, that is only logged.
     pub(crate) async fn add_if_allowed(&mut self, filter: &str) -> Result<(), Error> {
         let sink = {
             let state = self.bus.client().state.lock();
@@ -69,7 +69,9 @@ impl Feed {
         await_response(self.bus.timeout, sent.await?).await
     }
 
-    /// Returns the subscriptions' next message or event, or `None` after the last subscription has ended. Reports messages that a full queue has dropped once the queue is empty. Nothing is lost if the future is dropped.
+    /// Returns the next message or event of these subscriptions, or `None` after the last of them has ended. Cancel safe.
+    ///
+    /// If messages were dropped because the queue was full, an event reports that after the queued messages.
     pub(crate) async fn next(&mut self) -> Option<Event> {
         if self.events.is_empty()
             && let Some(lag_event) = self.backlog.take_lag_event()
@@ -78,6 +80,7 @@ impl Feed {
         }
         let event = self.events.recv().await?;
         if let Event::Message(message) = &event {
+            // This frees the bytes that were counted against the queue's limit on delivery.
             self.backlog.bytes.fetch_sub(ENTRY_BYTES + message.view().size(), Relaxed);
         }
         Some(event)

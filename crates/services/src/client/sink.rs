@@ -32,7 +32,9 @@ pub(super) struct Backlog {
 }
 
 impl Sink {
-    /// Queues a message for the subscriber, or drops and counts it if the queue is full. The count goes into the queue before the next message that fits.
+    /// Queues a message for the subscriber. If the queue is full, drops the message and counts it.
+    ///
+    /// The next message that fits is preceded by a lag event with that count, so the subscriber learns where the gap is.
     pub(super) fn deliver(&self, message: &Message<'_>) {
         if self.backlog.bytes.load(Relaxed) >= UNREAD_BYTES_MAX {
             self.backlog.dropped.fetch_add(1, Relaxed);

@@ -34,9 +34,9 @@ pub(super) async fn serve(shared: Arc<HubShared>, stream: Stream) {
     match wire::run_connection(stream, BytesMut::new(), &connection.send_buffer, &connection).await
     {
         CloseReason::Closed | CloseReason::Io(_) => {}
-        end => tracing::warn!(reason = %end, "the hub has ended a connection"),
+        close_reason => tracing::warn!(reason = %close_reason, "the hub has ended a connection"),
     }
-    connection.shared.with_switch(|switch| switch.remove_connection(id));
+    connection.shared.with_switch(|state| state.remove_connection(id));
 }
 
 impl Connection {
@@ -52,23 +52,23 @@ impl ProtocolHandler for Connection {
     fn receive(&self, op: NatsOp<'_>) -> Result<(), NatsProtocolError> {
         let Connection { shared, id, .. } = self;
         match op {
-            NatsOp::Publish(message) => shared.with_switch(|switch| switch.publish(*id, &message)),
+            NatsOp::Publish(message) => shared.with_switch(|state| state.publish(*id, &message)),
             NatsOp::Subscribe { filter, queue, sid } => {
                 if let Err(text) =
-                    shared.with_switch(|switch| switch.subscribe(*id, sid, filter, queue))
+                    shared.with_switch(|state| state.subscribe(*id, sid, filter, queue))
                 {
                     self.send_error(text);
                     return Ok(());
                 }
             }
             NatsOp::Unsubscribe(sid, max) => {
-                shared.with_switch(|switch| switch.routes.unsubscribe(*id, sid, max));
+                shared.with_switch(|state| state.routes.unsubscribe(*id, sid, max));
             }
             NatsOp::Connect(json) => {
                 let capabilities: ClientCapabilities = serde_json::from_slice(json)
                     .map_err(|_| NatsProtocolError::UnknownOperation)?;
                 self.is_verbose.store(capabilities.verbose, Ordering::Relaxed);
-                shared.with_switch(|switch| switch.routes.set_capabilities(*id, capabilities));
+                shared.with_switch(|state| state.routes.set_capabilities(*id, capabilities));
             }
             NatsOp::Ping => {
                 self.send_buffer.put_line("PONG");
@@ -90,7 +90,7 @@ impl ProtocolHandler for Connection {
         self.send_buffer.put_line("PING");
     }
 
-    fn on_protocol_error(&self, fault: NatsProtocolError) {
-        self.send_error(fault.text());
+    fn on_protocol_error(&self, error: NatsProtocolError) {
+        self.send_error(error.text());
     }
 }

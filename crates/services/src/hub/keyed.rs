@@ -17,7 +17,7 @@ struct HubWorld<'a> {
 }
 
 impl HubState {
-    /// Passes a message of the connection `from` to the actor that it addresses under the declared `pattern`. `per` says what chooses the actor. Returns false if the actor's key is too long.
+    /// Passes a message of the connection `from` to an actor of the service that is declared with the subject `pattern`. `per` says whether the subject, the connection or nothing distinguishes the service's actors. Returns false if the actor's key is too long.
     pub(super) fn call_actor(
         &mut self,
         from: u64,
@@ -47,7 +47,7 @@ impl HubState {
         }
     }
 
-    /// Applies `change` to the state machine of the actors, and sends the resulting replies, notices and calls. A call whose worker has no matching subscription is declined, which may have further effects.
+    /// Applies `change` to the state machine that manages all actors, and sends the replies, notices and calls that result. A worker is a connection that runs actors.
     pub(super) fn update_actors(&mut self, change: impl FnOnce(&mut ActorShard, &mut Turn<'_>)) {
         let mut effects = VecDeque::from_iter(self.collect_effects(change));
         while let Some(effect) = effects.pop_front() {
@@ -63,11 +63,13 @@ impl HubState {
                         .routes
                         .workers(&call.subject)
                         .find(|route| route.connection == worker.id);
+                    // The ticket in the reply subject identifies the call when the worker responds.
                     let reply = &format!("{CALL_RESULT_PREFIX}{ticket}");
                     match route {
                         Some(route) => {
                             self.routes.deliver(route, &Message { reply, ..call.view() });
                         }
+                        // The worker has no subscription for the call. Telling the state machine may cause further effects.
                         None => effects.extend(self.collect_effects(|shard, turn| {
                             shard.handle_undelivered(worker, ticket, turn);
                         })),
@@ -77,7 +79,7 @@ impl HubState {
         }
     }
 
-    /// Calls `change` with the state machine of the actors, and returns all its effects. The in-process server stores nothing, so none waits for a commit.
+    /// Calls `change` with the state machine that manages all actors and with its context (`Turn`), and returns the resulting messages to send. The in-process server stores nothing, so no message has to wait for a commit.
     fn collect_effects(
         &mut self,
         change: impl FnOnce(&mut ActorShard, &mut Turn<'_>),
@@ -85,6 +87,7 @@ impl HubState {
         let mut turn = Turn {
             now_ms: self.now_ms(),
             wall_ms: self.clock.wall_ms(),
+            // There is one server and no election, so the epoch never changes.
             leader_epoch: 0,
             limits: ACTORS,
             registry: &HubWorld { services: &self.services, table: &self.routes },
@@ -104,6 +107,7 @@ impl ServiceRegistry for HubWorld<'_> {
         }
     }
 
+    /// Chooses the connection that runs an actor, among the queue subscribers of `subject`. `current` runs it now, and `suspect` is one to avoid if there is another.
     fn choose_worker(
         &self,
         subject: &str,

@@ -11,17 +11,17 @@ use super::switch::HubState;
 
 pub(super) struct HubShared {
     pub(super) env: Env,
-    pub(super) switch: Mutex<HubState>,
+    #[deprecated = "RN:own:9684913:switch:state"] pub(super) switch: Mutex<HubState>,
     /// Wakes the timer's task when something is due earlier than it expects.
     pub(super) timer_wakeup: Notify,
 }
 
 impl HubShared {
     /// Runs `change` on the hub's state under its lock, and wakes the timer task if something is now due earlier.
-    pub(super) fn with_switch<T>(&self, change: impl FnOnce(&mut HubState) -> T) -> T {
-        let mut switch = self.switch.lock();
-        let result = change(&mut switch);
-        if switch.bring_tick_forward() {
+    #[deprecated = "RN:own:8921874:with_switch:with_state"] pub(super) fn with_switch<T>(&self, change: impl FnOnce(&mut HubState) -> T) -> T {
+        let mut state = self.switch.lock();
+        let result = change(&mut state);
+        if state.bring_tick_forward() {
             self.timer_wakeup.notify_one();
         }
         result

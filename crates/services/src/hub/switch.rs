@@ -45,7 +45,7 @@ impl HubState {
         }
     }
 
-    /// Handles a NATS message that the connection `from` has published: a worker's reply to a timer or an actor call, the declaration of a service, or a message to route.
+    /// Handles a NATS message that the connection `from` has published. Reserved subjects carry a worker's reply to a timer call or an actor call, or the declaration of a service. Any other message is routed.
     pub(super) fn publish(&mut self, from: u64, message: &Message<'_>) {
         let Message { subject, reply, .. } = *message;
         if let Some(tick_id) = subject.strip_prefix(TICK_REPLY_PREFIX) {
@@ -72,7 +72,9 @@ impl HubState {
         }
     }
 
-    /// Routes a message by the mode that its subject is declared with: to an actor, to a stored topic, or to a worker or the subscribers of a timed push. Without a declaration, it goes to the NATS subscribers. Returns whether anybody has taken it.
+    /// Routes a published message by the mode that its subject is declared with, and returns whether anybody has taken it.
+    ///
+    /// An undeclared subject is plain NATS. `Keyed` calls an actor, and `Bound` appends to a topic. `Timed` is a value that a worker computes at intervals: a request goes to a worker, and any other message to the subscribers.
     fn route(&mut self, from: u64, message: &Message<'_>) -> bool {
         match self.services.find_covering(message.subject) {
             None => self.routes.broadcast(Some(from), message, self.routes.next_member_seed()),
@@ -100,7 +102,9 @@ impl HubState {
         }
     }
 
-    /// Adds a NATS subscription. If its subject is declared as a timed push, also joins that subject's timer. An error is the text for `-ERR`.
+    /// Adds a NATS subscription. An error is the text for `-ERR`.
+    ///
+    /// A subject can be declared as timed: a worker then computes its value at intervals. A subscriber outside a queue group joins that subject's timer, and is rejected if there are too many timers.
     pub(super) fn subscribe(
         &mut self,
         connection: u64,
@@ -116,6 +120,7 @@ impl HubState {
             let has_joined =
                 self.timers.add_subscriber(filter, Some(route), self.now_ms(), &mut self.routes);
             if !has_joined {
+                // A limit of 0 messages unsubscribes at once.
                 self.routes.unsubscribe(connection, sid, 0);
                 return Err("Maximum Subscriptions Exceeded");
             }
@@ -131,7 +136,7 @@ impl HubState {
         });
     }
 
-    /// Applies a service declaration, which is the JSON of a subject pattern and its mode. Starts the timers for the existing subscribers of a timed push.
+    /// Applies a service declaration, which is the JSON of a subject pattern and its mode. If the mode is timed (a worker computes a value at intervals), starts the timers for the existing subscribers.
     fn declare(&mut self, payload: &[u8]) -> Result<(), String> {
         let (pattern, mode): (String, Mode) =
             json::decode(payload).map_err(|error| error.to_string())?;
@@ -171,6 +176,7 @@ impl HubState {
         due_ms < planned_ms
     }
 
+    /// The time at which the next actor timeout or timer is due, on the monotonic clock. `i64::MAX` if there is none.
     fn next_due_ms(&self) -> i64 {
         let now_ms = self.now_ms();
         let actors_ms = self

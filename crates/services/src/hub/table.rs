@@ -131,12 +131,13 @@ impl RoutingTable {
         self.last_id += 1;
         let route = Route { id: self.last_id, connection };
         owner.sids.insert(sid.into(), route.id);
+        // The router identifies each subscription as a peer, by its id.
         self.router.insert(filter, group, peer(route.id), route);
         self.subscriptions.insert(route.id, subscription);
         Ok(Some(route))
     }
 
-    /// Ends a NATS subscription once it has had `max` messages, which may be at once.
+    /// Handles the NATS `UNSUB` of the subscription `sid`. It ends once it has delivered `max` messages in total, or at once if it already has.
     pub(super) fn unsubscribe(&mut self, connection: u64, sid: &[u8], max: u64) {
         let Some(&id) =
             self.connections.get(&connection).and_then(|connection| connection.sids.get(sid))

@@ -42,7 +42,9 @@ struct Tick {
 }
 
 impl PushTimers {
-    /// Adds a subscriber to a timed push: a subject whose value a worker computes at intervals. Starts the subject's timer for the first subscriber, and gives a further one the last value. Returns false at the limit of timers.
+    /// Adds a subscriber to a timed subject, whose value a worker computes at intervals. Returns false if there are too many timers.
+    ///
+    /// The first subscriber starts the subject's timer. A further one gets the last value at once, unless `subscriber` is `None`.
     pub(super) fn add_subscriber(
         &mut self,
         subject: &str,
@@ -50,6 +52,7 @@ impl PushTimers {
         now_ms: i64,
         table: &mut RoutingTable,
     ) -> bool {
+        // The routing table already has the new subscriber, so any other is the second one.
         let has_other_subscribers =
             table.router.with_exact_filter(subject).ungrouped().nth(1).is_some();
         if has_other_subscribers && let Some(timer) = self.timers.get(subject) {
@@ -121,7 +124,9 @@ impl PushTimers {
         }
     }
 
-    /// Pushes a worker's reply to the timer call `tick_id` to the subject's subscribers, unless the service mutes empty values. Ignores a reply from any other connection than the worker's.
+    /// Handles a worker's reply to the timer call `tick_id`, which has computed the next value of a timed subject. Sends the value or the error to the subject's subscribers. An empty value is dropped if the service has `mutes_empty`.
+    ///
+    /// A reply from any other connection than that worker's is ignored.
     pub(super) fn handle_reply(
         &mut self,
         from: u64,

@@ -19,7 +19,9 @@ pub(crate) struct WorkerInbox {
 }
 
 impl WorkerInbox {
-    /// Subscribes a worker to the calls on `filter` in its queue group, and, if permitted, to `notice_subject` and to the NATS service discovery subjects. Dropping the returned sender stops the worker.
+    /// Subscribes a service's worker to the calls on `filter`, in the bus's queue group. If permitted, also subscribes to the NATS service discovery subjects, and to `notice_subject`, on which the broker reports the deactivation of actors.
+    ///
+    /// Dropping the returned sender stops the worker.
     pub(crate) async fn open(
         bus: &Bus,
         filter: &str,

@@ -29,7 +29,9 @@ impl Backup {
         Ok(None)
     }
 
-    /// Returns `image`, the metadata of this backup, with the users, ACLs and keys of the `newer` backup, so that a restore does not bring back revoked access. Also replaces this backup's copy of the notification topic with the newer one.
+    /// Merges the access control of a `newer` backup into `image`, the metadata of this backup, so that a restore does not bring back revoked access. The result has the newer users, ACLs and keys. `password` decrypts the newer metadata.
+    ///
+    /// Also replaces this backup's copy of the push notification topic with the newer one.
     pub fn adopt_access_control_from(
         &mut self,
         image: &Image,
@@ -60,6 +62,7 @@ fn merge_access_control(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
     let protects_old_records = |record: &MetadataRecord| match record {
         MetadataRecord::Policy(change) => match &**change {
             access::PolicyChange::AddAcl(acl) => !acl.allows,
+            // This record makes a topic inherit the deny ACLs of the topic that it was copied from.
             access::PolicyChange::AddCopy { .. } => true,
             _ => false,
         },
@@ -93,7 +96,9 @@ fn is_access_control_record(record: &MetadataRecord) -> bool {
     }
 }
 
-/// Returns the metadata with all tokens revoked, since any of them may have been revoked after the backup. Drops the delegation tokens, and changes the token epoch of each notification app, which invalidates the tokens of its end users.
+/// Returns the metadata with all tokens revoked, since any of them may have been revoked after the backup.
+///
+/// Drops the delegation tokens. Also gives each push notification app a new token epoch: the token of an end user is valid only in the epoch in which it was issued.
 pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, BackupError> {
     let mut records = image.to_records();
     records.retain(|record| match record {

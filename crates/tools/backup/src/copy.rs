@@ -181,7 +181,9 @@ impl<'a> PartitionCopy<'a> {
         self.open_object.offsets().end.0
     }
 
-    /// Buffers the fetched batches until the copy reaches `end_offset`, and uploads each object that is full. Returns whether the batches skip offsets, as after compaction.
+    /// Buffers the fetched batches for the next bucket object, until the copy reaches `end_offset`. Uploads each object that is full.
+    ///
+    /// Returns whether any offsets are missing between or inside the batches, as after compaction.
     async fn append_batches(
         &mut self,
         response: &StoredBatches,
@@ -196,6 +198,7 @@ impl<'a> PartitionCopy<'a> {
             has_gap |= batch.header.base_offset.0 > self.end_offset()
                 || batch.header.record_count <= batch.header.last_offset_delta;
 
+            // An object that has the same offsets as one from an earlier backup may need no upload.
             if batch.bytes.len() > self.open_object.free_bytes() || self.is_at_earlier_bound() {
                 self.flush().await?;
             }
@@ -213,12 +216,12 @@ impl<'a> PartitionCopy<'a> {
         }
     }
 
-    /// Prepares an incremental copy: lists the partition's objects in the bucket, picks those to verify in this run, and decides where the copy resumes.
+    /// Prepares an incremental copy of the partition. Lists its objects in the bucket, picks the share of them that this run verifies, and decides at which offset the copy resumes.
     ///
-    /// A compacted log is copied again from its start, because the old copy may lack tombstones, and still has records that the log has dropped. So is a log whose copy has lost an object, or lacks damaged records that are repaired by now.
+    /// A compacted log is copied again from its start, because the old copy may lack tombstones. So is a log whose copy has lost an object, or has skipped corrupt records that the leader can serve again.
     async fn find_resume_point(&mut self) -> Result<(), BackupError> {
         if self.saved_partition.manifest.is_none() {
-            // An empty partition costs no request to the bucket.
+            // A fetch beyond the log's end returns only its offset range. So an empty partition costs no request to the bucket.
             let log_range = self
                 .source
                 .fetch_batches(&self.saved_partition, i64::MAX, CopyOrigin::ThisRun)
@@ -229,9 +232,10 @@ impl<'a> PartitionCopy<'a> {
             self.saved_partition.start = log_range.start;
         }
 
-        // This counter of backups rotates which share of the objects is verified.
+        // `reviews` counts the backups of this partition. Each verifies another share of the objects, chosen by a hash of their names.
         self.saved_partition.reviews = self.saved_partition.reviews.wrapping_add(1);
         let mut max_object_end = 0;
+        // Only the names and offsets are needed, so the entries' upload time can be 0.
         for (entry, _) in self.object_prefix.list_objects(0).await? {
             max_object_end = max_object_end.max(entry.end);
             if !self.saved_partition.is_compacted {
@@ -262,6 +266,7 @@ impl<'a> PartitionCopy<'a> {
         {
             match self.resume_from_manifest(manifest_name).await {
                 Ok(()) => return Ok(()),
+                // This manifest is unusable, so try the next one.
                 Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -313,7 +318,7 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
-    /// Resumes the copy after the last object of a stored manifest. Fails with `Missing` unless the bucket has all of the manifest's objects. With the next fetch, the leader checks that its log still has the copy's last batch.
+    /// Resumes the copy of a partition after the last object in `manifest_name`, a stored list of the copy's bucket objects. Fails with `Missing` if that list is empty, or if one of its objects is missing or corrupt.
     async fn resume_from_manifest(&mut self, manifest_name: String) -> Result<(), BucketError> {
         let manifest = self.object_prefix.get_manifest(&manifest_name).await?;
         let entries = self.object_prefix.entries(&manifest, self.saved_partition.start).await?;
@@ -332,13 +337,14 @@ impl<'a> PartitionCopy<'a> {
                 .object_prefix
                 .get_object(last)
                 .await
+                // An unreadable object must be uploaded again, so it no longer counts as existing.
                 .inspect_err(|_| _ = self.existing_objects.remove(&last.name))?;
             self.saved_partition.last = object
                 .batches(Offset(last.end - 1))
                 .last()
                 .map(|batch| LastBatch::from_header(&batch.header));
             self.saved_partition.start = self.saved_partition.start.max(first.first);
-            // An interrupted run's manifest is only found if it has no damaged ranges.
+            // A manifest of a copy with skipped corrupt ranges is stored as revision 0, which the search for an interrupted run never returns. So this copy has no such ranges.
             self.saved_partition.damaged.clear();
             self.pending_manifest = Some((*manifest).clone());
             self.open_object = ObjectBuilder::starting_at(Offset(last.end));
@@ -367,7 +373,9 @@ impl<'a> PartitionCopy<'a> {
         Ok(manifest)
     }
 
-    /// Closes the open object, adds it to the manifest and starts its upload, unless the bucket has it already. Stores the manifest at intervals, so that an interrupted backup can resume.
+    /// Turns the buffered batches into one bucket object, and adds it to the manifest (the list of this copy's objects). Starts the upload, unless the bucket already has an intact object of that name.
+    ///
+    /// Stores the manifest at intervals, so that an interrupted backup can resume.
     async fn flush(&mut self) -> Result<(), BackupError> {
         let offsets = self.open_object.offsets();
         if offsets.is_empty() {
@@ -377,6 +385,7 @@ impl<'a> PartitionCopy<'a> {
         // The object lists no aborted transactions, because a restored log finds them by their markers.
         let object =
             std::mem::replace(&mut self.open_object, ObjectBuilder::starting_at(offsets.end));
+        // The epoch in an object's name is that of the leader that uploads it. A backup is no leader, so it always uses 0.
         let (entry, content) = object.finish(&[], LeaderEpoch::ZERO, self.source.now_ms());
         self.manifest_mut().await?.objects.push(entry.clone());
         self.verify_objects(std::slice::from_ref(&entry)).await?;
@@ -390,6 +399,7 @@ impl<'a> PartitionCopy<'a> {
         }
 
         self.flushed_object_count += 1;
+        // A compacted log is always copied from its start, so it has no use for a resume point.
         if self.flushed_object_count.is_multiple_of(OBJECTS_PER_MANIFEST)
             && !self.saved_partition.is_compacted
         {
@@ -408,9 +418,10 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
+    /// Waits for all uploads, and then stores the manifest (the list of this copy's objects) in the bucket.
     async fn store_manifest(&mut self) -> Result<(), BackupError> {
         self.wait_for_uploads(0).await?;
-        // The run after an interruption resumes from the highest revision, and would not know of the gaps.
+        // After an interruption, the next run resumes from the manifest with the highest revision. A manifest does not list skipped corrupt ranges, so a copy with such ranges uses revision 0, which is never resumed.
         let revision = if self.saved_partition.damaged.is_empty() {
             self.end_offset().unsigned_abs()
         } else {
@@ -422,11 +433,14 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
-    /// Uploads the last object, stores the manifest if it has changed, and returns the partition's entry for the backup's index. `initial_start_offset` is the copy's start offset before this run.
+    /// Completes the copy of a partition: uploads the buffered batches, and stores the manifest (the list of the copy's objects) if it has changed. Returns the partition's entry for the backup's index.
+    ///
+    /// `initial_start_offset` is the copy's start offset before this run.
     async fn finish(&mut self, initial_start_offset: i64) -> Result<SavedPartition, BackupError> {
         self.flush().await?;
         self.saved_partition.end = self.end_offset();
         let start_offset = self.saved_partition.start;
+        // The copy has no records, so it needs no manifest.
         if start_offset >= self.saved_partition.end {
             return Ok(SavedPartition {
                 damaged: self.saved_partition.damaged.clone(),
@@ -435,9 +449,11 @@ impl<'a> PartitionCopy<'a> {
         }
         match self.pending_manifest {
             Some(_) => self.store_manifest().await?,
+            // Nothing has changed, so the earlier entry is still right.
             None if start_offset == initial_start_offset => {
                 return Ok(self.saved_partition.clone());
             }
+            // Only the start offset has moved. The stored manifest stays valid, but the size changes.
             None => {}
         }
 

@@ -87,7 +87,9 @@ struct CopyTask {
     must_exist: bool,
 }
 
-/// Backs up the cluster to the bucket, reusing the objects of earlier backups. Starts over if the bucket lock, which keeps `prune` out, expires meanwhile. The result may be incomplete: see [`Backup::describe_missing_data`].
+/// Backs up the cluster to the bucket, reusing the objects of earlier backups. Holds a lock in the bucket, so that `prune` deletes nothing meanwhile, and starts over if that lock expires.
+///
+/// The result may be incomplete: see [`Backup::describe_missing_data`].
 #[env::boxed]
 pub async fn create(
     cluster: &Cluster,
@@ -128,6 +130,7 @@ pub async fn create(
                 lock.release().await;
                 report_completion(&client, backup).await;
             }
+            // This leaves a marker, so that `prune` spares the uploaded objects for the next attempt.
             _ => lock.release_unfinished().await,
         }
 
@@ -147,7 +150,7 @@ async fn report_completion(client: &ClusterClient<'_>, backup: &Backup) {
     }
 }
 
-/// Collects the newest copy of each partition from the earlier backups of a cluster, as the base of an incremental backup. Looks back to the last backup that covered all selected topics, and skips corrupt backups.
+/// Collects the newest copy of each partition from the earlier backups of a cluster, as the base of an incremental backup. Reads from the newest backup to the oldest, and skips corrupt ones.
 async fn load_earlier_copies(
     bucket: &Bucket,
     cluster_identity: Uuid,
@@ -168,6 +171,7 @@ async fn load_earlier_copies(
                 .entry(saved_partition.key())
                 .or_insert(SavedPartition { failure: None, ..saved_partition });
         }
+        // This backup has covered all selected topics, so older ones have nothing to add.
         if backup.selection == *selection || backup.selection == TopicSelection::default() {
             break;
         }
@@ -202,7 +206,9 @@ impl BackupRun<'_> {
         self.store_index(outcome?).await
     }
 
-    /// Catches up, takes a consistent snapshot of all end offsets, and copies each partition exactly up to it. Repeats that until no partition fails, and returns the last snapshot. Gives up on partitions that have failed twice in a row, and after [`SNAPSHOT_ATTEMPTS_MAX`] attempts.
+    /// Copies each partition exactly up to a consistent snapshot of all end offsets, and returns that snapshot.
+    ///
+    /// Tries again with a new snapshot if a partition fails, or if a topic was deleted meanwhile. Gives up once the only failures left are partitions that have failed to catch up twice in a row, or after [`SNAPSHOT_ATTEMPTS_MAX`] attempts.
     async fn copy_to_snapshot(&mut self) -> Result<OffsetSnapshot, BackupError> {
         let mut failed_before = BTreeSet::from_iter(self.failures.keys().copied());
         let mut attempts = 0;
@@ -265,6 +271,7 @@ impl BackupRun<'_> {
 
             let mut saved_partition = self.last_copy(topic, partition_index);
             saved_partition.is_compacted |= is_compacted;
+            // A copy from an earlier backup must be checked against the log before it is extended. A full backup reuses no such copy.
             let needs_revalidation = if self.copies.contains_key(&saved_partition.key()) {
                 is_stale
             } else {
@@ -279,7 +286,9 @@ impl BackupRun<'_> {
         self.run_copy_tasks(tasks, concurrency).await
     }
 
-    /// Takes a consistent snapshot of all end offsets, for which the nodes briefly pause their acknowledgements. Retries with a longer pause while a selected partition is missing from it, or a topic was deleted meanwhile. At the longest pause, returns the snapshot as it is.
+    /// Takes a consistent snapshot of all end offsets, for which the nodes briefly pause their produce acknowledgements.
+    ///
+    /// Retries with a doubled pause while a selected partition is missing from the snapshot, or a topic was deleted meanwhile. At the longest pause, returns the snapshot as it is.
     async fn take_offset_snapshot(&self) -> Result<OffsetSnapshot, BackupError> {
         let mut max_pause = FIRST_PAUSE_MAX;
         loop {
@@ -287,6 +296,7 @@ impl BackupRun<'_> {
             snapshot.deleted_topics.retain(|topic| self.options.selection.includes(topic));
             let has_all_partitions = self.selected_partitions(&snapshot.image).into_iter().all(
                 |(topic, partition_index)| {
+                    // A partition may be missing if its copy has already failed, or if it belongs to a transient queue.
                     let key = (topic.id.0, partition_index);
                     snapshot.offsets.contains_key(&key)
                         || self.failures.contains_key(&key)
@@ -349,6 +359,7 @@ impl BackupRun<'_> {
             }
         }
 
+        // An empty copy ends at offset 0, so new partitions sort first.
         tasks.sort_by_key(|task| task.saved.end);
         tasks
     }
@@ -419,7 +430,7 @@ impl BackupRun<'_> {
         Ok(())
     }
 
-    /// Builds the index entry of a partition that is not selected: no records, but its end offset. A restore needs that, because the committed offsets of groups must not lie beyond the end of the log.
+    /// Builds the backup's index entry for a partition whose topic is not selected. The entry has no records, only the log end offset. A restore needs that offset, so that no group's committed offset lies beyond the end of the log.
     async fn offset_only_entry(
         &self,
         saved_partition: SavedPartition,
@@ -427,6 +438,7 @@ impl BackupRun<'_> {
     ) -> SavedPartition {
         let end = match snapshot.offsets.get(&saved_partition.key()) {
             Some(offsets) => offsets.end,
+            // A fetch beyond the log's end returns only its offset range.
             None => match self
                 .client
                 .fetch_batches(&saved_partition, i64::MAX, CopyOrigin::ThisRun)
@@ -447,6 +459,7 @@ impl BackupRun<'_> {
         for topic in snapshot.image.topics() {
             for (partition_index, _) in (0..).zip(&topic.partitions) {
                 let key = (topic.id.0, partition_index);
+                // A topic that is being restored has only a part of its records, so its copy is incomplete.
                 if snapshot.image.is_restoring(topic.id) {
                     self.failures.insert(key, RESTORE_UNFINISHED.to_owned());
                 }
@@ -483,7 +496,7 @@ impl BackupRun<'_> {
     }
 }
 
-/// Checks that the cluster responds and that the bucket accepts writes. This distinguishes the failure of one partition from an outage, in which each partition would wait for its own timeout.
+/// Checks that the cluster responds and that the bucket accepts writes. Called after one partition has failed, to detect a general outage. Otherwise each remaining partition would wait for its own timeout.
 async fn probe_cluster_and_bucket(
     client: &ClusterClient<'_>,
     bucket: &Bucket,

@@ -139,7 +139,7 @@ pub(crate) fn index_object_name(id: &str) -> String {
 }
 
 impl Backup {
-    /// A message for each incomplete partition and each vanished topic. Empty if the backup is complete.
+    /// Returns a message for each partition that lacks records, and for each topic that was deleted before it was copied. Empty if the backup is complete.
     #[must_use]
     pub fn describe_missing_data(&self) -> Vec<String> {
         let vanished =
@@ -162,6 +162,7 @@ impl Backup {
         self.partitions
             .iter()
             .filter(|partition| {
+                // Partition 0 stands for its topic, so that each name appears once.
                 partition.partition == 0 && self.selection.includes(&partition.topic)
             })
             .filter(|partition| partition.failure.as_deref() != Some(RESTORE_UNFINISHED))

@@ -64,6 +64,7 @@ pub async fn with_restore_lock<T>(
             .await
         {
             Ok(lock) => lock,
+            // A `prune` is running and the bucket is writable, so wait for the lock.
             Err(BackupError::Conflict(_)) => {
                 BucketLock::acquire(env, bucket, LockPurpose::Restore, progress).await?
             }
@@ -97,6 +98,7 @@ impl LockObject {
             .collect())
     }
 
+    /// Parses the name of a lock object, `locks/TIME-RANDOM.PURPOSE`. `None` for any other name.
     fn parse(name: String) -> Option<LockObject> {
         let purpose =
             [LockPurpose::Create, LockPurpose::Prune, LockPurpose::Restore, LockPurpose::Resume]
@@ -122,7 +124,9 @@ pub(crate) struct BucketLock<'a> {
 }
 
 impl<'a> BucketLock<'a> {
-    /// Acquires the lock without conditional writes: stores a lock object, and then looks for a conflicting one. Only `prune` conflicts with other commands. Waits for as long as the bucket retries its requests.
+    /// Acquires a lock in the bucket without conditional writes: stores a lock object, and then lists the others. A `prune` conflicts with every other command; backups and restores can run together.
+    ///
+    /// After a conflict, retries until the bucket's retry timeout has passed.
     pub(crate) async fn acquire(
         env: &'a Env,
         bucket: &Bucket,
@@ -194,7 +198,7 @@ impl<'a> BucketLock<'a> {
             env::clock::sleep(RENEW_INTERVAL).await;
             if let Ok(time_ms) = self.put_lock_object(&self.bucket).await {
                 self.renewed_ms.store(time_ms, Ordering::Relaxed);
-                // A concurrent listing could miss both the new object and a deleted one, so only expired objects are deleted.
+                // Only expired objects are deleted. If the previous one were deleted too, another process that lists the locks at this moment could miss both it and the new one.
                 let is_expired = |name: &mut String| {
                     LockObject::parse(name.clone()).is_none_or(|object| !object.is_active(time_ms))
                 };

@@ -156,6 +156,7 @@ impl ReferencedObjects {
         let mut reads = Vec::new();
         for partition in backups.iter().flat_map(|backup| &backup.partitions) {
             if let Some(name) =
+                // Backups often share a manifest, which is read only once for each start offset.
                 partition.manifest.as_deref().filter(|name| seen.insert((*name, partition.start)))
             {
                 reads.push(
@@ -180,7 +181,7 @@ impl ReferencedObjects {
     }
 }
 
-/// Returns the full names of the objects that one partition of a backup needs: its manifest, the manifest's pages, and the record objects.
+/// Returns the names of all bucket objects that one partition of a backup needs. These are the record objects, the manifest that lists them, and the pages (further objects) into which a long manifest is split.
 async fn list_manifest_objects(
     bucket: &Bucket,
     partition: &SavedPartition,

@@ -47,7 +47,9 @@ pub(crate) struct PartitionReader<'a> {
     pub(crate) loss_messages: Vec<String>,
 }
 
-/// Lists the record objects of a backed-up partition, and checks that they reach its end offset without a gap. If the manifest is lost, the list is rebuilt from the object names under the partition's prefix.
+/// Lists the bucket objects with the records of a backed-up partition, and checks that they reach its end offset without a gap.
+///
+/// The list comes from the partition's manifest. If that is missing or corrupt, the list is rebuilt from the object names in the bucket.
 #[env::boxed]
 pub(crate) async fn list_objects(
     bucket: &Bucket,
@@ -60,6 +62,7 @@ pub(crate) async fn list_objects(
     };
     let entries = match listing.await {
         Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
+            // The last argument is the upload time for the rebuilt entries, which a restore does not use.
             object_prefix
                 .rebuild_exact(partition.start..partition.end, partition.bytes, 0)
                 .await?
@@ -82,7 +85,7 @@ pub(crate) async fn list_objects(
 }
 
 impl<'a> PartitionReader<'a> {
-    /// Prepares to read the range `offsets` of a backed-up partition. Objects outside that range count as progress at once.
+    /// Prepares to read the range `offsets` of a backed-up partition. `on_loss` says whether a missing or corrupt object is an error, or is skipped. The bytes of objects that need no download are added to `progress` at once.
     pub(crate) async fn open(
         bucket: &Bucket,
         saved_partition: &'a SavedPartition,
@@ -172,9 +175,9 @@ impl<'a> PartitionReader<'a> {
         }
     }
 
-    /// Skips `offsets`, whose object is lost. Returns abort markers to put into the gap, since the outcome of the open transactions may be lost too. Stops reading the partition if the markers do not fit.
+    /// Skips `offsets`, whose bucket object is missing or corrupt, and records a message about the loss. Returns `error` if skipping is not allowed, or if the error has another cause.
     ///
-    /// Returns `error` if skipping is not allowed, or if the error is not about a lost object.
+    /// The lost range may have ended the open transactions, so this returns an abort marker for each, to put into the gap. If the gap is too small for the markers, the partition ends there.
     fn skip_lost_range(
         &mut self,
         offsets: Range<i64>,
@@ -190,6 +193,7 @@ impl<'a> PartitionReader<'a> {
             offsets.end - 1
         ));
 
+        // No batch has been read yet, so no transaction is known to be open.
         let Some(last) = self.last_header else { return Ok(Bytes::new()) };
         let mut markers = TxnMarkerBuilder {
             bytes: Vec::new(),

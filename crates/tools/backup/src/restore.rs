@@ -69,6 +69,7 @@ pub async fn restore_log(
     progress: &Progress,
 ) -> Result<Vec<String>, BackupError> {
     let restore = async {
+        // Nothing is restored yet, so the log has to begin at the backup's start offset.
         if log.log_end().0 <= saved_partition.start {
             log.truncate_fully_and_start_at(Offset(saved_partition.start)).map_err(log_error)?;
         }
@@ -76,6 +77,7 @@ pub async fn restore_log(
         let mut reader = PartitionReader::open(
             bucket,
             saved_partition,
+            // An interrupted restore continues at the log's end.
             log.log_end().0..saved_partition.end,
             on_loss,
             progress,

@@ -29,6 +29,7 @@ pub(crate) struct Encryption {
 /// Whether a metadata record has credentials, permissions or a sensitive setting, so that a backup has to encrypt it.
 pub(crate) fn is_secret(record: &MetadataRecord) -> bool {
     match record {
+        // `Policy` has users and ACLs. `Catalog` has the push notification apps and their templates.
         MetadataRecord::Policy(_) | MetadataRecord::Catalog(_) => true,
         // A listener's own settings have a prefix, so the table of settings cannot tell whether they are sensitive.
         MetadataRecord::SetConfig { key, .. } => {
@@ -59,6 +60,7 @@ impl Encryption {
     ) -> Result<Encryption, BackupError> {
         let encryption =
             Encryption { salt: Uuid::from_bytes(env.random.id()), rounds: PBKDF2_ROUNDS };
+        // The new salt gives a key that is used only once, so a zero nonce is safe.
         encryption
             .derive_key(password)?
             .seal_in_place_append_tag(zero_nonce(), Aad::empty(), bytes)

@@ -27,6 +27,7 @@ impl TopicSelection {
         &self,
         names: impl Iterator<Item = &'a str>,
     ) -> Result<(), BackupError> {
+        // Internal topics are always included, so matching one of them does not show that a pattern is right.
         let names = Vec::from_iter(names.filter(|name| !broker::is_internal(name)));
         let is_used = |pattern: &String| names.iter().any(|name| matches_glob(pattern, name));
         match self.topics.iter().find(|pattern| !is_used(pattern)) {

@@ -57,7 +57,9 @@ impl OffsetSnapshot {
         Ok(snapshot)
     }
 
-    /// Records the partitions that were created since `image_before` as empty, if their first leader has reported its offsets. A partition that is missing from that report had no records, because its leader had not heard of it yet.
+    /// Adds the partitions that were created since `image_before` to the snapshot, as empty. `reports` has the offsets that each node reported while it was paused.
+    ///
+    /// This applies only to a partition whose first leader has reported. If that report omits the partition, the leader did not know it yet, so it had no records. Reported offsets overwrite these entries later.
     fn record_new_partitions(&mut self, image_before: &Image, reports: &OffsetReports) {
         for topic in self.image.topics() {
             let count_before =
@@ -72,7 +74,9 @@ impl OffsetSnapshot {
         }
     }
 
-    /// Records the offsets that the leaders reported while paused, except for partitions whose leader epoch has changed or whose end offset is unknown. Adds durable topics that were deleted with records in them to `deleted_topics`.
+    /// Adds the offsets that the leaders reported during the pause to the snapshot. Leaves out a partition whose leader epoch has changed since, or whose end offset is unknown.
+    ///
+    /// A durable topic that had records and is now deleted goes into `deleted_topics`. `image_before` is the metadata from before the pause.
     fn record_reported_offsets(&mut self, image_before: &Image, reports: &OffsetReports) {
         let mut uncertain_keys = Vec::new();
         for &PausedPartition { leader_partition, start, end } in reports.values().flatten() {
@@ -100,6 +104,7 @@ impl OffsetSnapshot {
                 }
             }
         }
+        // Another report, or the default for new partitions, may have given these partitions an entry.
         for key in uncertain_keys {
             self.offsets.remove(&key);
         }
@@ -122,6 +127,7 @@ async fn pause_and_collect_offsets(
 ) -> Result<OffsetReports, BackupError> {
     let token = client.cluster.env().random.next_u64();
     let request = BackupRequest::Pause { token, time_max: max_pause }.encode();
+    // A node resumes by itself after `max_pause`. Waiting only half of that leaves time to send `Resume`.
     let pause_calls = Vec::from_iter(
         nodes
             .iter()
@@ -142,6 +148,7 @@ async fn pause_and_collect_offsets(
         match responses {
             (Some(Ok(())), Some(Ok(report))) => drop(reports.insert(node, report)),
             (Some(Err(error)), _) if !is_transient(&error) => return Err(error),
+            // The partitions of this node are missing from the snapshot, and the caller can retry.
             _ => {}
         }
     }

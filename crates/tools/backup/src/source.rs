@@ -87,6 +87,7 @@ impl<'a> ClusterClient<'a> {
         if !is_transient(&error) {
             return Err(error);
         }
+        // The user is told the reason only once the retries have taken a noticeable time.
         if retry_timeout.lock().saturating_sub(backoff.time_left()) > SHORT_RETRY_TIMEOUT {
             self.progress.set_wait_reason(error.to_string());
         }
@@ -167,7 +168,9 @@ impl<'a> ClusterClient<'a> {
         send_request(&self.cluster.connect_to_node(node.0).await?, request).await
     }
 
-    /// Tells all unfenced nodes to suspend log trimming and compaction for some seconds, or to allow them again. Returns the nodes that have responded. If another node trims meanwhile, the backup notices the gap.
+    /// Tells all unfenced nodes to suspend retention and compaction for some seconds, or to allow them again. Returns the nodes that have responded.
+    ///
+    /// Failures are ignored: if such a node deletes records meanwhile, the backup notices the gap.
     #[env::boxed]
     pub(crate) async fn set_trimming(&self, trimming: Trimming) -> Vec<NodeId> {
         let is_suspended = trimming == Trimming::Suspended;
@@ -189,7 +192,9 @@ impl<'a> ClusterClient<'a> {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Fetches batches at `fetch_offset` from the partition's leader, which also checks that its log has not diverged from the last batch of `copy`. `None` if the topic was deleted.
+    /// Fetches batches at `fetch_offset` from the partition's leader. The request names the last batch in `copy`, so that the leader can report whether its log has diverged. `origin` says whether that batch was copied by an earlier backup.
+    ///
+    /// Returns `None` if the topic was deleted.
     #[env::boxed]
     pub(crate) async fn fetch_batches(
         &self,

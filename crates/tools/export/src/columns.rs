@@ -52,9 +52,9 @@ pub(crate) struct SchemaUnion {
 }
 
 impl SchemaUnion {
-    /// Adds the `columns` of one schema to the merged layout, or widens the types of the existing columns with their names. Returns the index of each, and the layout generation from which on it can hold them all.
+    /// Adds the `columns` of one schema to the export's merged column layout. A column with an existing name widens the type of that column. Each change starts a new generation (version) of the layout.
     ///
-    /// The names must already be free of collisions. `None` if the layout would get too many columns.
+    /// Returns the layout index of each column, and the first generation that can hold them all. `None` if the layout would get too many columns. The names in `columns` must be distinct, ignoring case.
     pub(crate) fn merge_columns(&mut self, columns: Vec<Column>) -> Option<ColumnMapping> {
         let new_columns = columns
             .iter()
@@ -67,7 +67,7 @@ impl SchemaUnion {
         let mut mapping = ColumnMapping { generation: 0, indexes: Vec::new() };
         for column in columns {
             let next_index = self.layout.columns.len();
-            let (index, changed_in) = self
+            let (index, last_change_generation) = self
                 .columns_by_name
                 .entry(column.name.to_lowercase())
                 .or_insert((next_index, next_generation));
@@ -77,14 +77,14 @@ impl SchemaUnion {
             if old_kind != Some(kind) {
                 let layout = Arc::make_mut(&mut self.layout);
                 layout.generation = next_generation;
-                *changed_in = next_generation;
+                *last_change_generation = next_generation;
                 match layout.columns.get_mut(*index) {
                     Some(existing_column) => existing_column.kind = kind,
                     None => layout.columns.push(column),
                 }
             }
 
-            mapping.generation = mapping.generation.max(*changed_in);
+            mapping.generation = mapping.generation.max(*last_change_generation);
             mapping.indexes.push(*index);
         }
         Some(mapping)
@@ -102,8 +102,9 @@ pub(crate) fn resolve_name_collisions(mut fields: Vec<Column>) -> Vec<Column> {
     };
     let mut colliding_fields: Vec<&mut Column> = fields.iter_mut().collect();
 
-    // A name in lower case wins. Sorting makes the result independent of the field order, which a new schema version can change.
+    // Of names that differ only in case, the lower-case one sorts first and stays unchanged. Sorting also makes the result independent of the field order, which a new schema version can change.
     colliding_fields.sort_by(|a, b| b.name.cmp(&a.name));
+    // Each field with a free name claims it here. Only the others remain to be renamed.
     colliding_fields
         .retain(|field| is_reserved(&field.name) || !used_names.insert(field.name.to_lowercase()));
     for field in colliding_fields {

@@ -50,7 +50,9 @@ pub enum ExportError {
     Stuck { place: TopicPartition, next: i64 },
 }
 
-/// Tells the operator which files to move out of `dir` after a log truncation. A name that starts with `_` is an empty file that only stores the export's position.
+/// Tells the operator which files to move out of `dir` after a log truncation. `names` are the files with records that the log has lost. Four or more are summarized.
+///
+/// A name that starts with `_` is a bookmark: an empty file that only stores the export's position.
 fn truncation_advice(names: &[String], dir: &Path) -> String {
     let file_list = match names {
         [] => return "No file has records beyond the cut, so run the command again".to_owned(),

@@ -24,9 +24,11 @@ pub(crate) struct NdjsonBuffer {
 }
 
 impl NdjsonBuffer {
-    /// Appends a row as one line of JSON. Starts a new page when the last one is nearly full, so that the line rarely makes it grow.
+    /// Appends a row as one line of JSON. The lines are stored in pages (separate buffers), to avoid copying one large buffer as it grows.
     pub(crate) fn push(&mut self, layout: &ColumnLayout, row: &Row<'_>) {
+        // A new page starts when less than a sixteenth of the last one is free, so that a line rarely makes a page reallocate.
         if self.pages.last().is_none_or(|page| page.len() >= PAGE_BYTES - PAGE_BYTES / 16) {
+            // The capacity grows with the buffered bytes, so that a partition with few rows takes little memory.
             self.pages.push(Vec::with_capacity(PAGE_BYTES.min(2 * self.bytes)));
         }
         if let Some(page) = self.pages.last_mut() {

@@ -57,7 +57,9 @@ pub(crate) struct OutputDir {
 }
 
 impl OutputDir {
-    /// Locks the topic's output directory against other exports. When the export goes to a bucket, it also creates an empty local placeholder for each existing object.
+    /// Locks the topic's output directory against other exports.
+    ///
+    /// If the export goes to a bucket, also creates an empty local file for each existing object. The export finds its position from those file names.
     pub(crate) fn lock(disk: &Arc<dyn Disk>, options: &Options) -> Result<OutputDir, ExportError> {
         let root =
             std::path::absolute(&options.output_root).map_err(disk_error(&options.output_root))?;
@@ -80,22 +82,22 @@ impl OutputDir {
         }
 
         let staging_dir = root.join(format!(".{name}.new"));
-        let upload = options
+        let bucket_sync = options
             .bucket
             .as_ref()
             .map(|bucket| BucketSync::new(bucket, disk, &root))
             .transpose()
             .map_err(disk_error(&root))?;
-        upload
+        bucket_sync
             .iter()
-            .try_for_each(|upload| upload.create_placeholders(&dir))
+            .try_for_each(|bucket_sync| bucket_sync.create_placeholders(&dir))
             .map_err(disk_error(&dir))?;
         Ok(OutputDir {
             disk: disk.clone(),
             dir,
             format: options.format,
             staging_dir,
-            bucket_sync: upload,
+            bucket_sync,
             _lock: lock,
         })
     }
@@ -107,7 +109,9 @@ impl OutputDir {
         }
     }
 
-    /// Creates the topic's directory for the first export, with a bookmark (an empty file whose name stores a cursor) at the start offset of each partition. One rename publishes them all, so a second run never chooses other start offsets.
+    /// Creates the topic's directory for the first export. Each partition gets a bookmark: an empty file whose name stores the start offset from `start_cursors`.
+    ///
+    /// The bookmarks are prepared in a staging directory and published with one rename. So after a crash, either all partitions have their start offset or none has.
     pub(crate) fn initialize(&self, start_cursors: &[Cursor]) -> Result<(), ExportError> {
         let disk = &self.disk;
         let sync_parent = || self.dir.parent().map_or(Ok(()), |parent| disk.sync_dir(parent));
@@ -206,9 +210,9 @@ impl OutputDir {
         Ok(recovered)
     }
 
-    /// Of the data files with the same first offset, keeps the longest that ends before the next file, and removes the others. Duplicates exist because an upload of an earlier run can land in a bucket after a later run has replaced it.
+    /// Removes duplicate data files, and returns the last file that remains. `files` are sorted by their first offset.
     ///
-    /// `files` are sorted by offset. Returns the last file that remains.
+    /// A slow upload of an earlier run can reach the bucket after a later run has exported the same records. Several files then have the same first offset. The longest of them that does not overlap the next file stays.
     fn remove_duplicate_files(&self, files: &[DataFile]) -> Result<Option<DataFile>, ExportError> {
         let mut last_file = None;
         let mut next_file_start = i64::MAX;
@@ -228,9 +232,9 @@ impl OutputDir {
         Ok(last_file)
     }
 
-    /// Returns the names of the files that reach beyond `cursor`, where the log was truncated. The operator has to move them away.
+    /// Handles a log that was truncated at `cursor`. Returns the names of the exported files that reach beyond that offset, which the operator has to move away.
     ///
-    /// Writes a bookmark (an empty file whose name stores a cursor) before those files, so that the next run knows where to continue even if no other file remains.
+    /// Also writes a bookmark (an empty file whose name stores a cursor) at the start of those files. So the next run knows where to continue, even if no other file remains.
     pub(crate) fn record_truncation(
         &self,
         partition: usize,
@@ -246,6 +250,7 @@ impl OutputDir {
                 Some(FileName::Bookmark(_, bookmark_cursor))
                     if bookmark_cursor.next_offset > truncation_offset => {}
                 Some(FileName::Data(first_offset, _, name_cursor)) if !is_below_truncation => {
+                    // The first file that starts below the truncation may still end beyond it. All older files are valid.
                     is_below_truncation = first_offset < truncation_offset;
                     if is_below_truncation
                         && self.read_file_cursor(&dir.join(&entry.name), name_cursor)?.0.next_offset
@@ -253,6 +258,7 @@ impl OutputDir {
                     {
                         continue;
                     }
+                    // The whole file is moved away, so the export has to continue at its first offset.
                     cursor.next_offset = cursor.next_offset.min(first_offset);
                 }
                 _ => continue,
@@ -269,7 +275,9 @@ impl OutputDir {
         Ok(invalid_names)
     }
 
-    /// Returns the cursor after a data file's last record, and the file's schema columns. `name_cursor` is the cursor in the name of an NDJSON file. Without one, both come from the Parquet footer.
+    /// Returns the cursor (the export's position) after a data file's last record, and the file's schema columns.
+    ///
+    /// An NDJSON file has the cursor in its name, which the caller passes as `name_cursor`, and has no columns. A Parquet file has both in its footer.
     fn read_file_cursor(
         &self,
         path: &Path,

@@ -70,6 +70,7 @@ impl ParquetEncoder {
         let mut chunk_infos = Vec::with_capacity(self.schema.num_columns());
         let leaves = group.fixed_columns.into_iter().chain(group.schema_columns);
         for (mut leaf, column) in leaves.zip(self.schema.columns()) {
+            // A column gets its nulls only when a value follows, so those of the last rows are still missing.
             leaf.pad_with_nulls(group.rows);
             let mut chunk_info = ColumnChunkInfo {
                 position: self.position,
@@ -131,6 +132,7 @@ impl ParquetEncoder {
                         .set_data_page_offset(chunk_info.position)
                         .set_total_compressed_size(chunk_info.compressed_bytes)
                         .set_total_uncompressed_size(chunk_info.uncompressed_bytes);
+                    // Only columns of signed 64-bit values have statistics.
                     let Some((min, max)) = chunk_info.min_max else { return chunk.build() };
                     let statistics = Statistics::int64(Some(min), Some(max), None, None, false);
                     chunk.set_statistics(statistics).build()
@@ -166,6 +168,7 @@ impl ParquetEncoder {
     }
 }
 
+/// Compresses one Parquet page. Zstd uses level 1, for speed.
 fn compress(compression: Compression, plain: Bytes) -> io::Result<Bytes> {
     Ok(match compression {
         Compression::None => plain,

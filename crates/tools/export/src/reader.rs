@@ -187,14 +187,16 @@ impl TopicReader {
         self.rate_limited_until.saturating_sub(self.cluster.env().clock.monotonic())
     }
 
-    /// Records the delays that `--rate` and the node's `throttle_time` demand after a fetch of `bytes`. Throttles the disk writes too while any node throttles, since it may share the disk.
+    /// Records how long to delay the next fetch, after `node` has returned `bytes` with a `throttle_time`. The option `--rate` adds a delay of its own.
+    ///
+    /// While any node throttles, the disk writes are slowed too, since that node may share the disk.
     fn update_throttling(&mut self, node: i32, bytes: usize, throttle_time: Duration) {
         let now = self.cluster.env().clock.monotonic();
         if let Some(rate) = self.options.rate {
             self.rate_limited_until =
                 now + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         }
-        // A node's throttle expires, because that node may have no more records and so never respond again.
+        // This response replaces the node's entry. Other entries expire after a while, because a node without more records may never respond again.
         self.throttling_nodes
             .retain(|node_id, end| *node_id != node && now < *end + PAUSE_COUNTS_FOR);
         if !throttle_time.is_zero() {
@@ -203,12 +205,14 @@ impl TopicReader {
         self.sink.set_throttled(!self.throttling_nodes.is_empty());
     }
 
-    /// Whether a partition is exported up to its end, and its log is verified to be the one that was read.
+    /// Whether a partition is exported up to its end offset, and all checks for a truncation of its log have passed. The cursor is the export's position in the partition.
     fn is_done(&self, partition: usize) -> bool {
         let output = &self.sink.partitions[partition];
         let state = &self.states[partition];
+        // Without a leader epoch, OffsetForLeaderEpoch has nothing to check.
         let is_epoch_validated =
             output.cursor.leader_epoch.is_none() || state.validated_epoch.is_some();
+        // At offset 0, nothing was exported that the log could have lost.
         let is_log_verified = state.is_log_verified || output.cursor.next_offset == 0;
         output.cursor.next_offset >= output.end_offset
             && state.log_reaches_cursor
@@ -236,6 +240,7 @@ impl TopicReader {
 
             let offsets_before = self.sink.progress.offsets;
             let result = self.poll_once(schemas).await;
+            // Waiting for the user's rate limit does not count as being stuck.
             let has_progressed =
                 self.sink.progress.offsets > offsets_before || !self.rate_limit_delay().is_zero();
             if has_progressed {
@@ -255,7 +260,7 @@ impl TopicReader {
             }
 
             self.sink.complete_due_files(self.options.file_age).await?;
-            // The deadline is renewed after the save, because that may wait for a slow bucket.
+            // The deadline is renewed only now, because completing the files may have waited for a slow bucket.
             if has_progressed {
                 stuck_deadline = Deadline::after(STUCK_AFTER);
             }
@@ -375,12 +380,12 @@ impl TopicReader {
         result
     }
 
-    /// Refreshes the topic's leaders, and adds new partitions if the export follows. Fails if the topic was recreated, or stays
-    /// unknown.
+    /// Refreshes the topic's leaders. If the export keeps waiting for new records (`options.follows`), also adds new partitions. Fails if the topic was recreated.
     async fn refresh_metadata(&mut self) -> Result<(), ExportError> {
         self.cluster.uncache_topic(&self.topic.name);
         let topic = match self.cluster.topic(&self.topic.name).await {
             Err(error @ ClientError::UnknownTopic { .. }) => {
+                // A node that has just started may not know the topic yet, so the error is tolerated for a while.
                 let deadline =
                     self.unknown_topic_deadline.get_or_insert(Deadline::after(UNKNOWN_TOPIC_FOR));
                 return if deadline.has_passed() { Err(error.into()) } else { Ok(()) };
@@ -396,6 +401,7 @@ impl TopicReader {
         }
 
         let all_have_leaders = topic.partitions.iter().all(|partition| partition.leader.is_some());
+        // An election is in progress if a leader is missing, so the next refresh comes sooner.
         self.metadata_deadline =
             Deadline::after(if all_have_leaders { METADATA_EVERY } else { WAIT });
         self.topic = topic;
@@ -490,7 +496,9 @@ impl TopicReader {
         }
     }
 
-    /// Handles one partition of a fetch response. If the fetch went back to the last exported record, first verifies that the log was not truncated and rewritten. Then passes the batches to the sink, which writes the files.
+    /// Handles one partition of a fetch response, and passes its batches to the sink, which writes the files. `is_response_empty` says that no partition in the response has records.
+    ///
+    /// The first fetch on a connection goes back to the last exported record. Its batches are used to verify that the log was not truncated and rewritten.
     async fn handle_partition_data(
         &mut self,
         partition: usize,
@@ -511,7 +519,7 @@ impl TopicReader {
             if cursor.last_record.is_some() && data.high_watermark < cursor.next_offset {
                 return self.handle_out_of_range(partition).await;
             }
-            // Other partitions may have filled the response. If none has, compaction has removed the last exported record.
+            // The other partitions may have filled the response, so verify with the next fetch. If the whole response is empty, compaction has removed the last exported record.
             if bytes.is_empty() && !is_response_empty && cursor.last_record.is_some() {
                 return Ok(());
             }
@@ -528,7 +536,7 @@ impl TopicReader {
         Ok(())
     }
 
-    /// Handles OFFSET_OUT_OF_RANGE. An export position beyond the log's end means a truncation. One below the log's start is an error, unless `--skip-missing` allows the gap.
+    /// Handles OFFSET_OUT_OF_RANGE for a partition. If the next offset to export is beyond the log's end, the log was truncated. If it is below the log's start, retention has deleted records: that is an error, unless `--skip-missing` allows the gap.
     async fn handle_out_of_range(&mut self, partition: usize) -> Result<(), ExportError> {
         let find_offset = async |spec| {
             let offsets =
@@ -543,7 +551,7 @@ impl TopicReader {
         if next_offset > log_end {
             return Err(self.truncation_error(partition, log_end).await);
         } else if next_offset >= log_start {
-            // The leader has changed between the two responses, or retention has deleted the last exported record.
+            // The next offset is valid. Either the fetch went back to the last exported record, which retention has deleted: then forget that record. Or the leader has changed: then wait and retry.
             let last_record = &mut self.sink.partitions[partition].cursor.last_record;
             let deleted_record = last_record.take_if(|(offset, _)| *offset < log_start);
             if deleted_record.is_none() {
@@ -552,6 +560,7 @@ impl TopicReader {
         } else if self.options.skips_missing {
             tracing::warn!(partition = %topic_partition, from = next_offset, to = log_start, "skipping deleted records");
             self.sink.progress.skipped += log_start.abs_diff(next_offset);
+            // The skipped records may have had any timestamp up to now, which the truncation check must allow for.
             self.sink.raise_max_timestamp(partition, self.cluster.env().clock.wall_ms());
             self.sink.advance_cursor(partition, log_start, None);
         } else {

@@ -99,7 +99,9 @@ impl FileSink {
         self.writers.set_throttled(is_throttled);
     }
 
-    /// Adds partitions up to `count`, and recovers from the output directory where each continues. One without files was created after the first run, so it starts at offset 0.
+    /// Adds partitions until there are `count`, and reads from the output directory where the export of each continues. Fails if the files belong to a topic with another id.
+    ///
+    /// A partition without files was created after the first run, so it starts at offset 0.
     pub(crate) fn add_partitions(
         &mut self,
         count: usize,
@@ -112,7 +114,7 @@ impl FileSink {
                 return Err(ExportError::TopicIdMismatch(self.output_dir.dir.clone()));
             }
 
-            // Column types keep widening from run to run. Otherwise a query engine would have to merge them, and fails at some.
+            // Start from the column types of the earlier files, so that types only ever widen. Query engines fail to combine some types across files.
             self.decoder.schema_union.merge_columns(recovered.columns);
             self.partitions.push(PartitionOutput {
                 cursor: Cursor { topic_id, ..cursor },
@@ -126,7 +128,7 @@ impl FileSink {
         Ok(())
     }
 
-    /// Writes the committed records of the fetched batches to a partition's open file, and advances its cursor.
+    /// Writes the committed records in the fetched `bytes` to a partition's open file. Advances the partition's cursor (the export's position), at most to the end offset of this export.
     pub(crate) async fn write_batches(
         &mut self,
         partition: usize,
@@ -135,7 +137,7 @@ impl FileSink {
         schemas: &impl SchemaSource,
     ) -> Result<(), ExportError> {
         let mut filter = AbortFilter::new(Isolation::ReadCommitted, aborted);
-        // The current time bounds the timestamps of records that compaction or retention has removed here, and that another replica may still have.
+        // The cursor keeps an upper bound of the timestamps below it, to detect a rewritten log. It must also cover records that this replica has already deleted, so it is raised to the current time.
         self.raise_max_timestamp(partition, self.clock.wall_ms());
         for batch in records::batches(bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|error| self.corrupt_records_error(partition, &error))?;
@@ -191,17 +193,16 @@ impl FileSink {
         Ok(target.map(|record| checksum(&batch, &record)))
     }
 
-    /// Drops the open files, which can hold records that the log has lost. Returns the names of the files that reach beyond the
-    /// truncation at `offset`.
+    /// Handles a truncation of the partition's log at `offset`. Stops the writer threads, which discards the unfinished files, since those can hold records that the log has lost. Returns the names of the complete files that reach beyond `offset`.
     pub(crate) fn record_truncation(
         &mut self,
         partition: usize,
         offset: i64,
     ) -> Result<Vec<String>, ExportError> {
         self.writers.join()?;
-        let Cursor { max_timestamp_ms: newest_ms, topic_id: topic, .. } =
+        let Cursor { max_timestamp_ms, topic_id, .. } =
             self.partitions[partition].cursor;
-        self.output_dir.record_truncation(partition, Cursor::new(offset, newest_ms, topic))
+        self.output_dir.record_truncation(partition, Cursor::new(offset, max_timestamp_ms, topic_id))
     }
 
     /// Decodes and buffers the records of one batch that lie between the export's cursor and its end offset. Flushes full buffers, and starts a new file when a schema needs other columns. Remembers the checksum of the last record, to detect a truncation later.
@@ -329,9 +330,12 @@ impl FileSink {
         }
     }
 
-    /// Queues a partition's buffered rows for the writer threads. When it completes the file, it also saves the export's cursor: in that file, or, without rows, in a bookmark (an empty file whose name stores the cursor).
+    /// Queues a partition's buffered rows for the writer threads.
+    ///
+    /// With `FlushMode::CompleteFile`, or if the file has too many column chunks, also completes the file, which stores the cursor (the export's position). If there is no open file, the cursor goes into a bookmark: an empty file whose name stores it.
     async fn flush(&mut self, partition: usize, mode: FlushMode) -> Result<(), ExportError> {
         let mut completes_file = mode == FlushMode::CompleteFile;
+        // All open files share one limit of Parquet column chunks.
         let column_chunks_max = (PIECES_MAX / self.partitions.len()).min(FILE_PIECES_MAX);
         let output = &mut self.partitions[partition];
         let permit = self.writers.reserve(output.buffered_bytes()).await?;
@@ -352,6 +356,7 @@ impl FileSink {
             if let Some(file) = output.file.take() {
                 jobs.push(WriteJob::CompleteFile(file.first_offset, output.cursor));
             } else {
+                // A bookmark is valid only if it starts where the last data file ends.
                 let first_offset =
                     old_bookmark.as_ref().map_or(output.saved_offset, |(offset, _)| *offset);
                 let path = self.output_dir.bookmark_path(partition, first_offset, &output.cursor);
@@ -368,7 +373,7 @@ impl FileSink {
         Ok(())
     }
 
-    /// Saves the cursor of each partition that has had unsaved progress for `max_age`, or has reached its end offset, by completing its file. Fails if a writer thread has stopped.
+    /// Completes the open file of each partition that has had unsaved progress for `max_age`, or has reached its end offset. Completing a file stores the export's position on disk. Fails if a writer thread has stopped.
     pub(crate) async fn complete_due_files(
         &mut self,
         max_age: Duration,

@@ -58,9 +58,9 @@ impl BucketSync {
         receiver.recv().map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
-    /// Creates an empty local placeholder for each object under the topic's directory `dir`, so that recovery can work on file names.
+    /// Creates an empty local file for each bucket object under the topic's directory `dir`. The export finds its position from these file names.
     ///
-    /// If the bucket has only bookmarks (the `.empty` objects that store start offsets), a first run was interrupted, and this deletes them.
+    /// A first run stores one `.empty` object with the start offset of each partition, and then a marker object. If only `.empty` objects exist, that run was interrupted, and this deletes them.
     pub(crate) fn create_placeholders(&self, dir: &Path) -> io::Result<()> {
         let names =
             self.run_blocking(dir, async |bucket, name| bucket.list(&name, usize::MAX).await)?;
@@ -69,7 +69,7 @@ impl BucketSync {
             return self.run_blocking(dir, async move |bucket, _| bucket.delete(&names).await);
         }
 
-        // The store is not trusted with our paths.
+        // The names come from the bucket, so none may lead outside `dir`.
         for path in names
             .iter()
             .filter(|name| !name.split('/').any(|part| part == ".."))
@@ -101,7 +101,7 @@ impl BucketSync {
             .and_then(|()| self.put_empty(&dir.join(INITIALIZED_MARKER)))
     }
 
-    /// Uploads the local `file` as the object for `path`, and truncates it to an empty placeholder. Fails if the object exists.
+    /// Uploads the local `file` as the bucket object that the local `path` stands for. Then empties `file`, since only its name is still needed. Fails if the object exists.
     pub(crate) fn upload_file(&self, file: &Path, path: &Path) -> io::Result<()> {
         let content = self.disk.read(file, FILE_BYTES_MAX)?;
         if !self.run_blocking(path, async |bucket, name| {

@@ -77,6 +77,7 @@ pub(crate) fn widen(cell: &Cell, from: ColumnType, to: ColumnType) -> Widened {
         (_, Some(unscaled_value), ColumnType::Double) => Widened {
             // Parsing the text rounds only once, unlike a division by a power of ten.
             cell: format!("{unscaled_value}e-{scale}").parse().map_or(Cell::Null, Cell::Double),
+            // A double holds every integer up to 2^53, and every decimal of 15 digits.
             is_exact: unscaled_value.unsigned_abs()
                 <= if scale == 0 { 1 << 53 } else { 10_u128.pow(DOUBLE_DIGITS) },
         },

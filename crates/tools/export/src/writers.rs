@@ -72,6 +72,7 @@ impl WriterPool {
             output_dir: output_dir.clone(),
             throttle,
         };
+        // Up to twice the disk's threads, so that some can compress while others wait for a sync. A simulated disk has one thread, and gets one worker.
         for _ in 0..(2 * output_dir.disk.threads_max() - 1).min(LANES_MAX) {
             let (queue, jobs) = mpsc::channel();
             let output_dir = output_dir.clone();
@@ -99,11 +100,12 @@ impl WriterPool {
         self.throttle.is_on.store(is_on, Ordering::Relaxed);
     }
 
-    /// Waits until jobs of this size may be queued.
+    /// Waits until the queues of the writer threads have capacity for `bytes`, and reserves it. Fails with a worker's error if one has stopped.
     pub(crate) async fn reserve(
         &mut self,
         bytes: usize,
     ) -> Result<OwnedSemaphorePermit, ExportError> {
+        // The minimum bounds the number of queued jobs without rows. The maximum lets an oversized buffer pass.
         let permits = bytes.clamp(4096, QUEUED_BYTES_MAX) as u32;
         self.queue_capacity
             .clone()
@@ -172,7 +174,9 @@ struct Appender<'a> {
 }
 
 impl Write for Appender<'_> {
-    /// Appends at most one step of bytes, and syncs after each step, so that a broker on the same disk never waits behind a whole file. Also evicts the file from the page cache, where it would push out the broker's records.
+    /// Appends up to `step_bytes` to the file, and syncs it after every `step_bytes`. So a broker on the same disk never waits behind the sync of a whole file. While a broker throttles the export, the steps are smaller, and only one thread writes at a time.
+    ///
+    /// Also evicts the file from the page cache, where it would push out the broker's records.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let is_throttled = self.throttle.is_on.load(Ordering::Relaxed);
         let step_bytes = if is_throttled { YIELDING_SYNC_BYTES } else { SYNC_BYTES };
@@ -198,6 +202,7 @@ impl Write for Appender<'_> {
 }
 
 impl WriterWorker {
+    /// Runs the queued file operations until the channel closes or one fails. Returns the number and the size of the completed files.
     fn run(mut self, messages: &mpsc::Receiver<JobBatch>) -> Result<FileTotals, ExportError> {
         for (partition, jobs, _permit) in messages {
             for job in jobs {

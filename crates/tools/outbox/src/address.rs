@@ -98,7 +98,7 @@ fn driver_config(settings: &Settings) -> Result<Config, OutboxError> {
         config.options(options);
     }
 
-    // A proxy that ends TLS breaks the binding, so the URL has to ask for it.
+    // Channel binding is off unless the URL asks for it, because a proxy that terminates TLS breaks it.
     config.channel_binding(match get("channel_binding") {
         None | Some("disable") => ChannelBinding::Disable,
         Some("prefer") => ChannelBinding::Prefer,
@@ -145,6 +145,7 @@ fn hosts_and_ports<'a>(
         {
             Some((host, rest)) => (host, rest.trim_start_matches(':')),
             None => {
+                // Several colons without brackets are an IPv6 address that has no port.
                 item.split_once(':').filter(|(_, port)| !port.contains(':')).unwrap_or((item, ""))
             }
         };
@@ -173,9 +174,10 @@ fn tls_settings(settings: &Settings, is_local: bool) -> Result<Option<TlsSetting
     let get = |name| settings.get(name).map(String::as_str);
     let root_cert = get("sslrootcert");
     let ca_file = root_cert.filter(|path| *path != "system").map(PathBuf::from);
+    // In the modes `allow` and `prefer`, plaintext is used only for local hosts, and only if no other option implies TLS.
     let needs_tls = !is_local || root_cert.is_some() || get("channel_binding") == Some("require");
 
-    let ignores_host = match get("sslmode") {
+    let skips_hostname_check = match get("sslmode") {
         Some("disable") => return Ok(None),
         None | Some("allow" | "prefer") if !needs_tls => return Ok(None),
         None | Some("allow" | "prefer" | "verify-full") => false,
@@ -183,6 +185,6 @@ fn tls_settings(settings: &Settings, is_local: bool) -> Result<Option<TlsSetting
         Some("require" | "verify-ca") => ca_file.is_some() && get("sslaccept") != Some("strict"),
         Some(_) => return Err(invalid("sslmode is disable, require, verify-ca or verify-full")),
     };
-    let trust = ca_file.map(|path| KeyStoreSource::File(path, Secret::default()));
-    Ok(Some(TlsSettings { truststore: trust, ignores_host, ..TlsSettings::default() }))
+    let truststore = ca_file.map(|path| KeyStoreSource::File(path, Secret::default()));
+    Ok(Some(TlsSettings { truststore, ignores_host: skips_hostname_check, ..TlsSettings::default() }))
 }

@@ -70,7 +70,7 @@ impl Database {
         Err(rejection.unwrap_or_else(|| OutboxError::Unreachable(reasons.join("; "))))
     }
 
-    /// Finds the tables that the relay keeps for an outbox: its queue and its batch state. They are in the relay's schema, or in that of the outbox.
+    /// Finds the two tables that the relay needs for an outbox table: the queue of unpublished rows, and the state table with the batches in flight. They are in the relay's own schema, or in the schema of the outbox.
     pub(crate) async fn find_relay_tables(&self) -> Result<RelayTables, OutboxError> {
         let OutboxTable { outbox, name, schema, relay_schema } = &self.table;
         let sql = "SELECT nspname::text, relowner IN (SELECT relowner FROM pg_class WHERE oid = to_regclass($1))
@@ -82,7 +82,7 @@ impl Database {
         )
         .await?;
 
-        // Another role may have created a table with that name in the other schema, and even the outbox while that was dropped.
+        // If both schemas have a queue, another role may have planted one of them. It could even own the outbox, if that was dropped and created again. So a queue is accepted only if it is the older one, and the only one with the outbox's owner.
         let has_same_owner = |row: &Row| row.try_get(1).unwrap_or(false);
         let queue_row = match &candidates[..] {
             [] => return Err(OutboxError::NotSetUp(format!("{outbox} has no queue"))),
@@ -93,7 +93,7 @@ impl Database {
         Ok(self.table.relay_tables(queue_row.try_get(0)?))
     }
 
-    /// Runs `work` in a transaction, and leaves nothing in the session. A pooler gives that session to other programs afterwards.
+    /// Runs `work` in a transaction with a fixed search path, and commits if it succeeds. The path is set only for this transaction, because a connection pooler may give the session to another program afterwards.
     pub(crate) async fn transaction<T>(
         &self,
         work: impl Future<Output = Result<T, OutboxError>>,
@@ -113,7 +113,7 @@ impl Database {
         address: &DatabaseAddress,
     ) -> Result<(), OutboxError> {
         let session = with_database_timeout(self.session_id()).await?;
-        // A role or a pool may allow only one connection.
+        // If a second connection gets the same session, a pooler shares it. That check is skipped if a role or a pool allows only one connection.
         let connecting =
             env::clock::timeout(PROBE_WAIT, Database::connect(env, address, &self.table));
         let second_connection = connecting.await.and_then(Result::ok);
@@ -173,6 +173,7 @@ impl Database {
             (_, "SQL_ASCII", _) => Err(OutboxError::Invalid(
                 "the outbox needs a database with an encoding, and not SQL_ASCII".to_owned(),
             )),
+            // This counts as unreachable, and so as retriable, because a failover can make the server writable.
             (.., "on") => Err(OutboxError::Unreachable("the server is read-only".to_owned())),
             _ => Ok(database),
         }

@@ -61,7 +61,7 @@ impl From<tokio_postgres::Error> for OutboxError {
             let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
             let io_error = cause.and_then(|cause| cause.downcast_ref::<io::Error>());
             return match io_error.map(io::Error::kind) {
-                // That error has its own advice.
+                // `InvalidData` is a failed TLS handshake. The error for a wrong host name already says what to do.
                 Some(io::ErrorKind::InvalidData) if text.contains("subjectAltName") => {
                     OutboxError::Invalid(text)
                 }

@@ -50,6 +50,7 @@ pub(crate) async fn serve_metrics(
             let status = async {
                 Database::connect(env, &options.address, &options.table).await?.status().await
             };
+            // Half of the request's time is left to respond without the queue's metrics if the database is slow.
             let status = timeout(SCRAPE_WAIT / 2, status).await.and_then(Result::ok);
             *response.body_mut() = format_metrics(counters, status).into();
             response

@@ -209,7 +209,9 @@ impl BatchPlanner {
         (batches.into_values().map(|(batch, _)| batch).collect(), update)
     }
 
-    /// Records in `update` which outbox rows of a sent batch are published and which go on hold, and advances the producer's sequence number. If the broker rejects a batch without naming a record, halves the partition's batch size to isolate the bad row.
+    /// Applies the broker's response to one batch of outbox rows. Adds the rows to `update` as published or as on hold (not sent until released). After a success, advances the idempotent producer's sequence number.
+    ///
+    /// If the broker rejects records without saying which, halves the partition's batch size, to isolate the bad row in later batches.
     pub(crate) fn record_outcome(
         &mut self,
         batch: &PlannedBatch,
@@ -219,8 +221,7 @@ impl BatchPlanner {
     ) {
         let topic_partition = batch.topic_partition();
         let last_row_number = batch.rows.last().copied().unwrap_or(0);
-        // The earlier attempt may still arrive, and the broker would then take the next batch for its duplicate. So use a new producer
-        // id.
+        // An earlier attempt of this batch may still arrive. The broker would then drop the next batch, which has the same sequence number, as a duplicate. So switch to a new producer id.
         if attempt == Attempt::Resend && !matches!(outcome, SendOutcome::Stored) {
             self.producer = None;
         }
@@ -230,6 +231,7 @@ impl BatchPlanner {
                 update.published_rows.extend(&batch.rows);
                 self.sequences
                     .insert((topic_partition.clone(), batch.topic_id), batch.next_sequence());
+                // Once the rows of the rejected batch are past, the batch size grows again.
                 if let Some(active_bisection) = self
                     .bisections
                     .get_mut(&topic_partition)

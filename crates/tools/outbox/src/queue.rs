@@ -38,7 +38,7 @@ impl Database {
         let tables = self.transaction(self.find_relay_tables()).await?;
         let RelayTables { queue, state: state_table } = &tables;
         let idle_timeout_ms = SILENCE_MAX.as_millis();
-        // The queue is empty most of the time, so its statistics would favour plans that read all of it. The statements with `WHERE false` only test the privileges.
+        // The queue is empty most of the time, so its statistics would favour sequential scans. The `enable_` settings force index scans. The idle timeout frees the lock of a relay that hangs. The statements with `WHERE false` only test the privileges.
         let sql = format!(
             "SET {SEARCH_PATH}; SET idle_session_timeout = {idle_timeout_ms}; SET tcp_user_timeout = {idle_timeout_ms}; SET jit = off;
             SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off;
@@ -50,7 +50,7 @@ impl Database {
         );
         with_database_timeout(self.client.batch_execute(&sql)).await?;
 
-        // A dump of the schema has no rows. A version from the clock is one that no earlier relay has.
+        // The row is missing after a restore of a schema-only dump. Its version fences other relays, so it starts from the clock, where no earlier relay has been.
         if with_database_timeout(self.client.query_opt(&format!("SELECT FROM {state_table}"), &[]))
             .await?
             .is_none()
@@ -82,7 +82,7 @@ impl Database {
 const ROW_SIZE_SQL: &str =
     "coalesce(octet_length(payload), 0)::bigint + octet_length(concat(id, id, key, type))";
 
-/// The SQL list of the columns to select for a row. It allows for a queue of release 0.4, which has no column for binary keys.
+/// Returns the SQL column list with which the relay reads a row of its `queue` table. The payload of an oversized row is not read. Allows for a queue from release 0.4, which has no column for binary keys.
 async fn select_columns(database: &Database, queue: &str) -> Result<String, OutboxError> {
     let sql =
         "SELECT FROM pg_attribute WHERE attrelid = $1::text::regclass AND attname = 'binary_key'";
@@ -104,6 +104,7 @@ fn row_number_condition(array: &str) -> String {
     )
 }
 
+/// Converts a result row of the relay's queue table. It must have the columns of [`select_columns`], followed by a flag that says whether an older row with the same key is on hold.
 fn parse_row(row: &tokio_postgres::Row) -> Result<QueuedRow, tokio_postgres::Error> {
     Ok(QueuedRow {
         row_number: row.try_get(0)?,
@@ -203,7 +204,9 @@ impl<'a> OutboxQueue<'a> {
         ))
     }
 
-    /// Reads the oldest rows that are committed and not on hold, in order, except those of `excluded_topics`. There is no cursor, so a row that commits late is never skipped.
+    /// Reads the oldest unpublished rows of the outbox's queue table, in order. Leaves out rows on hold, and those of `excluded_topics`.
+    ///
+    /// It always reads from the start of the table, so a row whose transaction commits late is never skipped.
     pub(crate) async fn read_pending(
         &self,
         excluded_topics: &[&str],
@@ -233,7 +236,7 @@ impl<'a> OutboxQueue<'a> {
         Ok(rows.iter().map(parse_row).collect::<Result<_, _>>()?)
     }
 
-    /// For a random sample of topics, returns the number of the oldest row that is on hold only because its topic is missing or rejects all records.
+    /// Finds the outbox rows that are on hold only because their topic was missing or rejected all records. Returns the number of the oldest such row by topic name. The topics are a random sample, so that each gets retried even if there are many.
     pub(crate) async fn oldest_retriable_rows(&self) -> Result<HashMap<String, i64>, OutboxError> {
         let sql = format!(
             "SELECT topic, min(number) FROM {} WHERE is_held AND error LIKE '%{AUTO_RETRY_SUFFIX}' AND topic IS NOT NULL
@@ -244,7 +247,9 @@ impl<'a> OutboxQueue<'a> {
         rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
     }
 
-    /// Takes these queued rows off hold, so that the relay sends them again. Each keeps its error, so that publishing it releases the other rows of its topic. Fails if another relay has fenced this one.
+    /// Takes these rows of the outbox's queue table off hold, so that the relay sends them again. Fails if another relay has fenced this one.
+    ///
+    /// Each row keeps its error text. That marks it as a retry: once it is published, the other rows of its topic are released too.
     pub(crate) async fn release_rows(&mut self, row_numbers: &[i64]) -> Result<(), OutboxError> {
         let RelayTables { queue, state: state_table } = self.tables;
         let sql = format!(
@@ -261,7 +266,7 @@ impl<'a> OutboxQueue<'a> {
         self.advance_version(changed_rows)
     }
 
-    /// Stores the planned batches durably, so that another relay can resend them unchanged. Only then may they be sent.
+    /// Stores the planned batches (their rows, producer ids and sequence numbers) in the database, before they are sent. After a crash, another relay can then resend them unchanged, and the broker drops duplicates. Fails if another relay has fenced this one.
     pub(crate) async fn save_batches(
         &mut self,
         batches: &[PlannedBatch],
@@ -292,7 +297,7 @@ impl<'a> OutboxQueue<'a> {
         self.advance_version(changed_rows)
     }
 
-    /// Follows the version in the state table after a statement. If that has changed no row, another program has fenced this relay.
+    /// Follows the fencing version in the state table, which each of the relay's statements increments. `changed` is the statement's row count. It is 0 if the version did not match, because another program has fenced this relay.
     fn advance_version(&mut self, changed: u64) -> Result<(), OutboxError> {
         self.version += 1;
         if changed == 1 { Ok(()) } else { Err(OutboxError::Fenced) }

@@ -65,7 +65,9 @@ pub async fn run(
 }
 
 impl Relay<'_> {
-    /// Runs one session after the other, with a growing pause after failures. Fails only on a permanent error before the first start.
+    /// Runs the outbox relay until it is stopped. After a failure, it reconnects with a growing pause.
+    ///
+    /// A permanent error is returned only if the relay has never connected to both the database and the broker. After that, it retries every error.
     async fn run_with_retries(&self) -> Result<(), OutboxError> {
         let mut last_error = String::new();
         while !self.is_stopping.get() {
@@ -76,16 +78,17 @@ impl Relay<'_> {
                 return Err(error);
             }
 
-            let errors = match error {
+            let error_counter = match error {
                 OutboxError::Broker(_) => &self.counters.broker_errors,
                 _ => &self.counters.database_errors,
             };
-            increment(errors, 1);
+            increment(error_counter, 1);
 
             let earlier_failures = self
                 .consecutive_failures
                 .replace(self.consecutive_failures.get().saturating_add(1));
             let text = error.to_string();
+            // An error that only repeats is logged once.
             if earlier_failures == 0 || text != last_error {
                 tracing::warn!(error = text, "the relay cannot publish, and tries again");
             }
@@ -216,7 +219,9 @@ struct Publisher<'a> {
 }
 
 impl Publisher<'_> {
-    /// If a retry is due, takes one outbox row off hold for each topic that was missing or rejected all records, and that can be looked up now.
+    /// Retries the topics whose outbox rows are on hold because the topic was missing or rejected all records. Does nothing before `next_retry`.
+    ///
+    /// For each such topic that can be looked up now, releases its oldest row as a probe. If that row is published, the others follow.
     async fn retry_topics(&mut self) -> Result<(), OutboxError> {
         if !self.next_retry.is_some_and(Deadline::has_passed) {
             return Ok(());
@@ -224,7 +229,7 @@ impl Publisher<'_> {
 
         let query_start = Deadline::after(Duration::ZERO);
         let oldest_rows = self.queue.oldest_retriable_rows().await?;
-        // That query reads all rows on hold, and must not keep the database busy.
+        // That query reads all rows on hold. Pausing 20 times as long as it took keeps its load on the database near 5%.
         let pause = RETRY_PAUSE.max(query_start.elapsed() * 20);
 
         let topics =
@@ -267,6 +272,7 @@ impl Publisher<'_> {
         self.queue.apply_update(&update).await?;
 
         let reasons = update.rows_on_hold.iter().filter_map(|(_, reason)| reason.as_deref());
+        // The suffix of a row's error text says whether the relay retries it automatically.
         if reasons.clone().any(|reason| reason.ends_with(AUTO_RETRY_SUFFIX)) {
             self.next_retry.get_or_insert_with(|| Deadline::after(RETRY_PAUSE));
         }
@@ -291,15 +297,15 @@ impl Publisher<'_> {
     }
 }
 
-/// Queries the database at intervals, which keeps the relay's session alive. Warns while the outbox lacks the trigger that copies new rows to the queue table. Fails if another queue table has replaced the relay's.
+/// Queries the database at intervals, which keeps the relay's session from timing out. Warns while the outbox lacks the trigger that copies new rows to the relay's queue table. Fails with `Fenced` if the outbox now has another queue table.
 async fn heartbeat(database: &Database, tables: &RelayTables) -> Result<Infallible, OutboxError> {
-    let mut quiet_until = Deadline::after(Duration::ZERO);
+    let mut next_warning_at = Deadline::after(Duration::ZERO);
     loop {
         if database.find_relay_tables().await?.queue != tables.queue {
             return Err(OutboxError::Fenced);
         }
-        if !with_database_timeout(database.has_trigger()).await? && quiet_until.has_passed() {
-            quiet_until = Deadline::after(WARNING_PAUSE);
+        if !with_database_timeout(database.has_trigger()).await? && next_warning_at.has_passed() {
+            next_warning_at = Deadline::after(WARNING_PAUSE);
             tracing::warn!(
                 table = database.table.outbox,
                 "new rows are not published, because the trigger is missing or off; run 'walser outbox init'"

@@ -64,6 +64,7 @@ impl OutboxTable {
             ));
         }
         check_name(schema, NAME_BYTES_MAX)?;
+        // The relay's tables are named after the outbox, so its name must leave space for the longest suffix.
         check_name(table, NAME_BYTES_MAX - STATE_TABLE_SUFFIX.len())?;
 
         let base_name =

@@ -57,7 +57,9 @@ impl<'a> BatchSender<'a> {
         BatchSender { cluster, topic_prefix, missing_topics: HashSet::new() }
     }
 
-    /// Looks up or creates topics, by their names without the relay's prefix. Remembers those that stay missing, because trying to create them again would delay every batch.
+    /// Looks up or creates topics, by their `names` without the relay's topic prefix. Each result is the topic, or the reason why its outbox rows cannot be sent.
+    ///
+    /// Remembers the topics that stay missing, because trying to create them again would delay every batch.
     pub(crate) async fn resolve_topics<'n>(
         &mut self,
         names: HashSet<&'n str>,
@@ -69,7 +71,7 @@ impl<'a> BatchSender<'a> {
             .zip(lookups.into_iter().collect::<Result<Vec<_>, _>>()?)
             .collect();
 
-        // The suffix for a topic that exists but rejects records also ends with the suffix for a retry.
+        // The reason for a missing topic ends with `AUTO_RETRY_SUFFIX`. So does `WAITING_SUFFIX`, which marks an existing topic that rejects records.
         let is_missing = |reason: &String| {
             reason.ends_with(AUTO_RETRY_SUFFIX) && !reason.ends_with(WAITING_SUFFIX)
         };
@@ -79,7 +81,9 @@ impl<'a> BatchSender<'a> {
         Ok(topics)
     }
 
-    /// Looks up the topic whose name is the relay's prefix and `suffix`, and creates it unless that has failed before. The inner error is the reason to put its outbox rows on hold.
+    /// Looks up the topic whose name is the relay's topic prefix followed by `suffix`. Creates a missing topic, unless that has failed before.
+    ///
+    /// The inner error is a permanent problem, and says why the topic's outbox rows cannot be sent. The outer error is a failure of the request.
     async fn resolve_topic(&self, suffix: &str) -> Result<TopicLookup, ClientError> {
         let name = format!("{}{suffix}", self.topic_prefix);
         let result = match name.len() {
@@ -155,7 +159,9 @@ impl<'a> BatchSender<'a> {
         Ok((outcome, attempt))
     }
 
-    /// Whether an earlier attempt may have stored a batch that the broker now rejects. The rejection does not rule that out: a broker checks permissions and records before it looks for a duplicate, and its ACLs or settings may have changed. True if the broker does not tell.
+    /// Whether an earlier attempt may have stored a batch that the broker now rejects. A broker checks permissions and records before it looks for a duplicate, so the rejection does not rule that out.
+    ///
+    /// Compares the batch with the producer's last stored sequence number. Returns true if the broker will not tell that number.
     async fn may_be_stored(
         &self,
         batch: &PlannedBatch,

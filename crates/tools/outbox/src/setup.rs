@@ -116,7 +116,7 @@ impl Database {
         self.transaction(self.inspect_setup(setup)).await
     }
 
-    /// Collects warnings about an outbox that was just set up.
+    /// Inspects an outbox table that was just set up. Returns the name of its queue table, and warnings for the operator.
     async fn inspect_setup(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
         let OutboxTable { outbox, relay_schema, .. } = &self.table;
         let queue = self.find_relay_tables().await?.queue;

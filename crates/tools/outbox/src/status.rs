@@ -34,7 +34,9 @@ pub struct RejectedRow {
 }
 
 impl Database {
-    /// Whether the trigger that copies new outbox rows to the relay's queue table works: it fires in all sessions and partitions, no table inherits from the outbox, and the trigger's function knows the columns by their present names.
+    /// Whether the trigger that copies new outbox rows to the relay's queue table works.
+    ///
+    /// It must be enabled for all sessions (`ALWAYS`), on the outbox and on all its partitions. Its function must use the present names of the columns. No table may inherit from the outbox.
     pub(crate) async fn has_trigger(&self) -> Result<bool, OutboxError> {
         // `pg_partition_tree` would lock each partition.
         let sql = r#"WITH RECURSIVE tree (relid) AS (
@@ -55,7 +57,9 @@ impl Database {
         self.transaction(self.count_rows()).await
     }
 
-    /// Counts the rows in the outbox's queue table, up to a limit: those that wait to be published, those that the broker has rejected, and those blocked behind a rejected row of their key. Measures the age of the oldest waiting one. Also checks for an active relay's lock and for the trigger.
+    /// Computes the status of an outbox from its queue table. It counts, up to a limit, the rows that wait to be published, that the broker has rejected, and that are blocked behind a rejected row of their key.
+    ///
+    /// It also finds the age of the oldest waiting row, whether a relay holds the lock, and whether the trigger works.
     async fn count_rows(&self) -> Result<Status, OutboxError> {
         let RelayTables { queue, state: state_table } = self.find_relay_tables().await?;
         let sql = format!(
@@ -141,7 +145,7 @@ impl Database {
                 )));
             }
 
-            // The relay puts those on hold again that follow another rejected row.
+            // Rows on hold without an error were only blocked. Release them all; the relay blocks again those that still follow a rejected row.
             let sql = format!("UPDATE {queue} SET is_held = false WHERE is_held AND error IS NULL");
             Ok(self.client.batch_execute(&sql).await?)
         })

@@ -38,9 +38,9 @@ impl Policy {
         self.acls.iter().filter(move |acl| Some(&acl.principal) == principal.as_ref())
     }
 
-    /// Returns the ACLs that have to survive the deletion of a user, rewritten to its [`deleted_principal`], `User:NAME (deleted)`.
+    /// Returns those ACLs of a user that have to survive its deletion. They are rewritten to the principal `User:NAME (deleted)`.
     ///
-    /// Denials stay, because they still restrict what the broker does on the user's behalf: its routes and its delayed messages. If `allow.everyone.if.no.acl.found` is set (`allows_without_acl`), the last ACL on a resource stays too, or the deletion would open that resource to everybody.
+    /// Deny ACLs survive, because the broker may still act for the user, for example by delivering its delayed messages. With `allow.everyone.if.no.acl.found` (`allows_without_acl`), the last ACL on a resource survives too. Removing it would open that resource to everybody.
     #[must_use]
     pub fn acls_surviving_deletion(&self, user: &str, allows_without_acl: bool) -> Vec<Acl> {
         let has_other_user = |acl: &Acl| {
@@ -81,9 +81,9 @@ impl Policy {
             || self.tokens.values().any(|token| token.belongs_to(&principal))
     }
 
-    /// Returns the update of the deleted users' tombstones that has to precede `change`, if any.
+    /// Returns the update that the tombstones of deleted users need before `change` is applied, if any. A tombstone blocks logins under the deleted name.
     ///
-    /// A password or an allow ACL for a deleted name creates a new user with that name. If the tombstones are at their limit, deleting a user evicts the oldest tombstone whose name was not reused, so that a deletion is never rejected.
+    /// Setting a password or an allow ACL for such a name creates a new user, so the tombstone is marked as reused. Deleting a user while the tombstones are at their limit evicts the oldest one that was not reused.
     #[must_use]
     pub fn tombstone_update_for(&self, change: &PolicyChange) -> Option<PolicyChange> {
         let user = match change {

@@ -150,6 +150,7 @@ impl Disk for SystemDisk {
 
     /// Makes all changes in the directory `path` and below it durable. Uses `syncfs`, and then also syncs file by file if this kernel's `syncfs` does not report write errors.
     fn sync_all(&self, path: &Path) -> io::Result<()> {
+        // A descriptor that was opened earlier also sees write errors that the kernel has already reported to others.
         let already_open = self.watched_dirs.lock().get(path).cloned();
         let watched_dir = match already_open {
             Some(watched_dir) => watched_dir,

@@ -82,7 +82,7 @@ impl Stream {
         }
     }
 
-    /// Waits for the first byte of a TCP connection, and says whether it begins a TLS handshake.
+    /// Waits for the first byte of a TCP connection, and says whether it begins a TLS handshake. The byte is not consumed. False for other kinds of streams.
     pub async fn starts_with_tls(&self) -> bool {
         const HANDSHAKE_RECORD: u8 = 22;
         let Stream::Tcp(tcp) = self else { return false };

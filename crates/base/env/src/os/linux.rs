@@ -108,6 +108,7 @@ pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: u32) {
     let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes);
 }
 
+/// Fills `bytes` from the kernel's random number generator, and retries after short reads and interruptions.
 pub(crate) fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty()) {

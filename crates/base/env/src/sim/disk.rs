@@ -89,7 +89,7 @@ impl SimDisk {
         SimDisk { clock, ..SimDisk::default() }
     }
 
-    /// Returns this simulated disk as a new process sees it. Each simulated crash starts a new generation. After the next one, anything left of that process, such as a thread, can no longer read or change the disk.
+    /// Returns a handle of this simulated disk for a newly started process. The handle remembers the disk's generation, which each simulated crash increments. So after the next crash, a leftover thread of that process can no longer use the disk.
     #[must_use]
     pub fn for_new_process(&self) -> SimDisk {
         let process_generation = Some(self.state.lock().generation);
@@ -101,9 +101,9 @@ impl SimDisk {
 
     /// Fails with `EMFILE` if the limit on open files that a test has set is exceeded.
     fn check_open_file_limit(&self, state: &DiskState) -> io::Result<()> {
-        // Every open handle holds a reference to the state, and hardly anything else does.
+        // Each open file holds a reference to the state, and hardly anything else does. So the reference count estimates the open files.
         match state.faults.open_files_max {
-            // As on the real disk, the limit for long-lived files is three fifths of the kernel's.
+            // The test sets the limit for long-lived files. As on the real disk, that is three fifths of the kernel's limit, which applies here.
             Some(long_lived_max) if Arc::strong_count(&self.state) > long_lived_max / 3 * 5 => {
                 Err(io::Error::from_raw_os_error(EMFILE))
             }
@@ -184,6 +184,7 @@ impl Drop for SimLock {
 }
 
 impl Disk for SimDisk {
+    /// Opens or creates a file on the simulated disk, as `mode` says. The handle is valid until the next simulated crash.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.lock_if_alive()?;
         self.check_open_file_limit(&state)?;
@@ -299,6 +300,7 @@ impl Disk for SimDisk {
             return Err(io::ErrorKind::NotFound.into());
         }
         state.namespace.check_parent(to)?;
+        // This counts the change, and fails it if a test has injected a fault.
         state.begin_atomic_change_at(from)?;
         state.namespace.apply(NameChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
@@ -338,6 +340,7 @@ impl Disk for SimDisk {
         path.parent().is_none() || state.namespace.get(path).is_some()
     }
 
+    /// Takes an exclusive lock on a simulated file, which is created if missing. Fails with `WouldBlock` if it is locked already. A simulated crash releases the lock.
     fn lock(&self, path: &Path) -> io::Result<Lock> {
         let mut state = self.lock_if_alive()?;
         if state.file_at(path).is_err() {

@@ -29,9 +29,9 @@ struct RestoredPartition {
 }
 
 impl RestorePlan<'_> {
-    /// Restores the planned topics into the running cluster. Until they are complete, they belong to a paused mirror, which keeps them read-only; promoting that mirror opens them for writes.
+    /// Restores the planned topics into the running cluster. Adds what it has skipped to `problems`. After an error, a plan with the same options resumes the restore.
     ///
-    /// Adds what it has skipped to `problems`. After an error, a plan with the same options resumes the restore.
+    /// During the restore, the topics belong to a paused mirror (a replication link without a source), which keeps them read-only. The `Open` step promotes that mirror, which makes them writable. The `End` step deletes it.
     #[env::boxed]
     pub async fn run(&mut self) -> Result<(), BackupError> {
         let stage =
@@ -39,6 +39,7 @@ impl RestorePlan<'_> {
         if stage.is_some() && self.options.on_loss == OnLostObject::Skip {
             self.problems.push("the interrupted run may have skipped more; 'walser backup verify' names the lost objects".to_owned());
         }
+        // In these stages, an interrupted run has already restored everything.
         if !matches!(stage, Some(MirrorStage::Opening | MirrorStage::Promoted)) {
             self.send_step(RestoreStep::Begin(self.command.clone())).await?;
             self.create_topics().await?;
@@ -155,7 +156,7 @@ impl RestorePlan<'_> {
         Ok(end_offsets)
     }
 
-    /// Restores one partition: appends the backup's batches that the log does not have yet, and then the batches that the plan has built, such as commit markers.
+    /// Restores one partition. First appends the backup's batches that the log does not have yet. Then appends `extra_batches`, which the plan has built: commit markers, and the early part of a batch that a point-in-time restore splits.
     #[env::boxed]
     async fn restore_partition(
         &self,
@@ -181,7 +182,7 @@ impl RestorePlan<'_> {
                     self.append(topic, saved_partition.partition, log_end_offset, &chunk).await?;
             }
         }
-        // If the last object was lost, a commit marker could commit a transaction that was aborted.
+        // The log ends earlier if the backup's last object was lost. A commit marker could then commit a transaction that was aborted.
         if log_end_offset >= restore_point.unchanged_end {
             log_end_offset = self
                 .append(
@@ -195,7 +196,7 @@ impl RestorePlan<'_> {
         Ok(RestoredPartition { end_offset: log_end_offset, loss_messages: reader.loss_messages })
     }
 
-    /// Appends batches at the leader, whose log must already reach `min_log_end`. Returns the acknowledged log end offset.
+    /// Sends batches of a backup to the partition's leader, which appends them with their original offsets. The leader rejects them if its log ends before `min_log_end`, because it has then lost restored records. Returns the acknowledged log end offset.
     async fn append(
         &self,
         topic: TopicId,
@@ -214,7 +215,9 @@ impl RestorePlan<'_> {
         log_end_offset.ok_or_else(|| malformed("the topic was deleted meanwhile"))
     }
 
-    /// Applies the plan's overrides of retention and compaction, which keep the cluster from deleting the restored records at once. An interrupted run may have created the topics without them, when the records were younger.
+    /// Sets the retention and compaction overrides that keep the cluster from deleting the restored records at once.
+    ///
+    /// New topics get them at creation. But an interrupted run may have created a topic earlier, when its records were young enough to need no override.
     async fn apply_config_overrides(&self) -> Result<(), BackupError> {
         let admin = Admin::new(self.client.cluster);
         for topic in self.topics.iter().filter(|topic| !topic.overridden_settings.is_empty()) {
@@ -260,7 +263,7 @@ impl RestorePlan<'_> {
         Ok(())
     }
 
-    /// Adds a message to `problems` for each partition that became writable before it reached its planned end offset. An operator may have promoted the restore's mirror early, or a recovery may have lost records.
+    /// Adds a message to `problems` for each restored partition that became writable before it reached its planned end offset. An operator may have opened the topic early, or an unclean recovery may have lost records.
     fn check_end_offsets(&mut self, image: &Image) {
         for topic in &self.topics {
             for planned in &topic.partitions {
@@ -268,6 +271,7 @@ impl RestorePlan<'_> {
                 let mirror_state = image
                     .topic(topic.name())
                     .and_then(|topic| topic.partition(partition_index)?.mirror.as_deref());
+                // `seal.end` is the log end offset at which the partition was opened for writes.
                 if !mirror_state.is_some_and(
                     |state| matches!(state.phase, MirrorPhase::Open(seal) if seal.end >= planned.end_offset()),
                 ) {

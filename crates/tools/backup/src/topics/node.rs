@@ -153,7 +153,9 @@ async fn change_mirror(replicas: &Replicas, mirror: &str, change: MirrorChange) 
     replicas.node.submit_update(operation).await?.map_err(|error| Kind::Conflict.error(error))
 }
 
-/// Creates a topic as part of the restore's mirror. First extends the deny ACLs of the topics that its records come from to the new topic, so that the restore exposes no records.
+/// Creates a topic for a restore. The topic belongs to `mirror`, a paused replication link that keeps it read-only until the restore ends.
+///
+/// First applies the deny ACLs of `sources`, the topics that the records come from, to the new topic. It does the same for `queue_topic`, the AMQP queue that an operator will copy them to. So the restore exposes no records.
 async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
     let NewTopic { name, configs, replication_factor, partitions, sources, queue_topic } = topic;
     Kind::Invalid
@@ -175,6 +177,7 @@ async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopi
             replicas.node.protect_copies(source, queue_topic).await?;
         }
     }
+    // There is no source cluster, so there is no source topic id.
     let adoption =
         Adoption { topic, source_id: Uuid::nil(), settings: BTreeMap::new(), partitions };
     change_mirror(replicas, mirror, MirrorChange::AdoptTopic(Box::new(adoption))).await

@@ -120,8 +120,7 @@ impl PlannedTopic {
         }
     }
 
-    /// Suspends the compaction of a compacted topic. Each batch carries the time after which its tombstones may be removed, and that
-    /// time may have passed since the backup.
+    /// Suspends the compaction of a restored topic, by raising its compaction lag to the maximum. Otherwise tombstones could vanish before consumers read them: each batch carries its delete horizon, which may have passed since the backup.
     fn suspend_compaction(&mut self) {
         if self.log_config.cleanup.compact {
             self.override_setting(
@@ -129,6 +128,7 @@ impl PlannedTopic {
                 self.log_config.min_compaction_lag_ms,
                 i64::MAX,
             );
+            // The maximum lag must not be below the minimum.
             if self.new_topic.configs.contains_key("max.compaction.lag.ms") {
                 self.override_setting(
                     "max.compaction.lag.ms",
@@ -378,7 +378,9 @@ impl<'a> RestorePlan<'a> {
         }
     }
 
-    /// Fails if a topic with this name exists, unless an interrupted run of this restore has created it. A restore owns its topics through a mirror, whose `cluster_id` holds the restore's command line.
+    /// Fails if a topic with this name exists, unless an interrupted run of this same restore has created it.
+    ///
+    /// Each restore attaches its topics to a mirror of its own (a paused replication link). That mirror's `cluster_id` field holds the restore's command line.
     fn check_name_available(&self, name: &str, cluster_image: &Image) -> Result<(), BackupError> {
         let Some(topic) = cluster_image.topic(name) else { return Ok(()) };
         let owning_mirror = topic.mirror.as_ref().map_or("", |state| &state.mirror);
@@ -394,7 +396,9 @@ impl<'a> RestorePlan<'a> {
         }
     }
 
-    /// Plans the restore of one partition. If the backup lacks some of its records, either fails or notes that in `problems`, as the options say. Rejects `--until` inside a compacted partition.
+    /// Plans the restore of one partition. If the backup lacks some of its records, `options.on_loss` decides: either this fails, or the loss is added to `problems`.
+    ///
+    /// Rejects a point-in-time restore (`--until`) that ends inside a compacted partition.
     async fn plan_partition(
         &mut self,
         saved_partition: &SavedPartition,
@@ -492,11 +496,14 @@ impl<'a> RestorePlan<'a> {
         }
     }
 
-    /// Fails if the plan omits a topic that an interrupted run has begun to restore, because finishing the restore would make that incomplete topic writable. Also fails if `--until` could split a transaction that spans partitions.
+    /// Rejects two kinds of unsafe plans.
+    ///
+    /// The first omits a topic that an interrupted run has begun to restore: finishing would make that incomplete topic writable. The second has an `--until` time that leaves out transactional records while it restores several partitions: it could restore only a part of a transaction.
     fn check_consistency(&self, cluster_image: &Image) -> Result<(), BackupError> {
         if cluster_image.topics_of_mirror(&self.mirror_name).any(|started_topic| {
             self.topics.iter().all(|planned| planned.name() != &*started_topic.name)
         }) {
+            // `problems` says why the topic could not be planned this time.
             return Err(BackupError::Conflict(self.problems.join("; ")));
         }
 

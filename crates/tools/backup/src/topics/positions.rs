@@ -196,6 +196,7 @@ fn decode_offset_commit(
     let topic = image.topic(&key.topic)?.id.0;
 
     let committed = record.value.map(decode_offset).transpose().ok()?;
+    // An offset for an earlier topic with the same name counts as deleted.
     let committed =
         committed.filter(|commit| commit.topic_id.is_none_or(|id| id == *topic.as_bytes()));
     let position = committed.map(|commit| GroupOffset {
@@ -232,7 +233,9 @@ async fn replay_partition(
 }
 
 impl CoordinatorState {
-    /// For a point-in-time restore, replaces the offsets that groups may have committed after `until_ms` by those of an `earlier` backup. A group that had none there begins at the start. So a group may repeat records, but skips none that it had not finished at that time.
+    /// Rewinds the group offsets for a point-in-time restore to `until_ms`. An offset that was committed later, or at an unknown time, is replaced by the one from an `earlier` backup, or else by 0.
+    ///
+    /// So a group may read records again, but skips none that it had not finished at that time.
     pub(super) fn rewind(&mut self, until_ms: i64, earlier: &CoordinatorState) {
         for (group, positions) in &mut self.groups {
             for (key, position) in positions {

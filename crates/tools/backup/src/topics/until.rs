@@ -69,9 +69,10 @@ impl RestorePoint {
         Ok(point)
     }
 
-    /// Splits the batch in which the restore ends: its leading records up to `time_ms` are rebuilt as `extra_batches`. A batch with any attribute besides its compression, such as a transactional one, is not split.
+    /// Handles the batch in which a point-in-time restore ends. Builds a shorter batch from its leading records with timestamps up to `time_ms`, stores that in `extra_batches`, and advances `end_offset`.
     fn split_batch(&mut self, batch: &Batch<'_>, time_ms: i64) -> Result<(), BackupError> {
         let header = &batch.header;
+        // The new batch would lose every attribute but the compression, such as the transactional flag. So such a batch is left out entirely.
         if header.attributes.with_codec(records::Codec::None).bits() != 0 {
             return Ok(());
         }

@@ -35,8 +35,9 @@ impl Levels {
         self.run_length += count;
     }
 
-    /// Encodes the open run, unless it is empty: its length as a varint header, and then its level.
+    /// Encodes the current run of equal Parquet levels in the RLE hybrid encoding: a varint header with the length, and then the level. An empty run is skipped.
     fn end_run(&mut self) {
+        // The header's lowest bit is 0 for an RLE run, and 1 for a bit-packed one.
         let mut header = u64::from(std::mem::take(&mut self.run_length)) << 1;
         if header > 0 {
             while header >= 0x80 {
@@ -67,7 +68,9 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Encodes a Parquet data page: the repetition and definition levels that `column` has, followed by the values. Levels that fit into the space reserved before the values spare a copy.
+    /// Encodes a Parquet data page: the repetition and definition levels that `column` has, followed by the values.
+    ///
+    /// `self.values` starts with `reserved_len` unused bytes. If the levels fit there, the values need no copy.
     pub(super) fn into_bytes(mut self, column: &ColumnDescriptor) -> Bytes {
         let mut levels = Vec::new();
         if column.max_rep_level() > 0 {
@@ -108,12 +111,13 @@ impl LeafColumn {
         }
     }
 
-    /// Starts the row `row`, and a new Parquet page if `len` more bytes would overfill the current one. Pages end only between rows.
+    /// Starts the row with the index `row` in this column, after nulls for any skipped rows. Starts a new Parquet page if the `len` bytes of the row's value would overfill the current one.
     fn start_row(&mut self, row: u32, len: usize) {
         self.pad_with_nulls(row);
         self.rows += 1;
         let page_bytes = self.page.values.len() - self.page.reserved_len;
         if page_bytes + len > PAGE_BYTES && page_bytes > 0 {
+            // Space before the values is reserved for the page's levels. The capacity is a guess from the size of the last page.
             let mut values =
                 Vec::with_capacity(LEVELS_RESERVED_BYTES + PAGE_BYTES.min(2 * page_bytes).max(len));
             values.resize(LEVELS_RESERVED_BYTES, 0);
@@ -143,7 +147,7 @@ impl LeafColumn {
             Physical::INT32 => self.push_fixed(row, (unscaled as i32).to_le_bytes()),
             Physical::INT64 => self.push_long(row, unscaled as i64),
             _ => {
-                // Readers expect the shortest form.
+                // Readers expect the shortest two's complement form. So drop the leading bytes that only repeat the sign, but keep one sign bit.
                 let sign_extension_bytes =
                     ((unscaled ^ (unscaled >> 127)).leading_zeros() as usize - 1) / 8;
                 self.push_bytes(row, unscaled.to_be_bytes().get(sign_extension_bytes..))
@@ -155,6 +159,7 @@ impl LeafColumn {
     fn push_boolean(&mut self, row: u32, value: bool) -> usize {
         self.start_row(row, 1);
         let page = &mut self.page;
+        // Definition level 1 means that the value is not null.
         page.definitions.push(1, 1);
         match (page.boolean_count % 8, page.values.last_mut()) {
             (bit @ 1.., Some(byte)) => *byte |= u8::from(value) << bit,
@@ -175,6 +180,7 @@ impl LeafColumn {
     fn push_entry(&mut self, definition_level: u8, value: Option<&[u8]>) -> usize {
         self.page.definitions.push(definition_level, 1);
         self.page.count += 1;
+        // A null takes only its level, which is estimated at two bytes.
         let Some(value) = value else { return 2 };
         self.page.values.extend_from_slice(&(value.len() as u32).to_le_bytes());
         self.page.values.extend_from_slice(value);

@@ -60,7 +60,9 @@ pub(super) struct FetchMode {
     pub(super) is_throttled: bool,
 }
 
-/// Fetches committed records. With a zero `max_wait`, an empty response means that there are no records, and not that they are still being loaded from tiered storage.
+/// Sends a `read_committed` Fetch for the partitions of one leader, and returns their data with the throttle time.
+///
+/// With a zero `max_wait`, the broker responds empty only if there are no records. Otherwise it may do so while it loads them from tiered storage.
 pub(super) async fn fetch(
     cluster: &Cluster,
     connection: &Connection,
@@ -74,6 +76,7 @@ pub(super) async fn fetch(
     let version =
         if topic.id.is_some() { max_version } else { max_version.min(LAST_FETCH_VERSION_BY_NAME) };
     let topic_id = topic.id.unwrap_or_default();
+    // The nodes share one memory budget. A throttling node gets 0 here, which becomes the minimum size below.
     let bytes_per_node =
         if mode.is_throttled { 0 } else { FETCH_BYTES / cluster.info().brokers.len().max(1) };
     let request = FetchRequest {

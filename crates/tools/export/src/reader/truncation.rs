@@ -35,7 +35,9 @@ impl TopicReader {
             .collect())
     }
 
-    /// Fails if the log was truncated and rewritten since it was exported. Compares the checksum of the last exported record, and falls back to a search by timestamp. `bytes` are the log's batches from that record on.
+    /// Fails if the log was truncated and rewritten since it was exported. `bytes` are the log's batches from the last exported record on.
+    ///
+    /// Compares that record with its stored checksum. If the record is gone, or if offsets without exported records follow it, searches for rewritten records by timestamp.
     pub(super) async fn verify_log(
         &mut self,
         partition: usize,
@@ -56,7 +58,9 @@ impl TopicReader {
         Ok(())
     }
 
-    /// Finds the first offset below the export's position whose record has a later timestamp than all that were exported. Such a record was written after a truncation. Skips a few records that consumers never see.
+    /// Looks for a record that was written after a log truncation, and returns its offset. Such a record lies below the export's position, but has a later timestamp than all exported records.
+    ///
+    /// A record that consumers never get proves nothing, because no export has seen it. The search skips up to `HIDDEN_MAX` of those.
     async fn find_rewritten_offset(&self, partition: usize) -> Result<Option<i64>, ExportError> {
         let Cursor { next_offset, mut max_timestamp_ms, .. } =
             self.sink.partitions[partition].cursor;
@@ -85,7 +89,9 @@ impl TopicReader {
         Ok(None)
     }
 
-    /// Whether consumers never get the record at `offset`. ListOffsets by time also finds the original of a delayed record, which the broker hides from fetches.
+    /// Whether a `read_committed` consumer never gets the record at `offset`. This fetches that offset to find out.
+    ///
+    /// ListOffsets by timestamp can return such a record. An example is a record with delayed delivery, which the broker hides at its original offset.
     async fn is_hidden(&self, partition: usize, offset: i64) -> Result<bool, ExportError> {
         let topic_partition = self.topic_partition(partition);
         let Some(leader) =
@@ -122,13 +128,14 @@ impl TopicReader {
         Ok(!is_unstable && self.sink.checksum_at(partition, &record_bytes(data), offset)?.is_none())
     }
 
-    /// Builds the error for a log that was truncated at `offset` or before, and marks the truncation in the output directory.
+    /// Builds the error for a log that was truncated at `offset` or before. Also stores the truncation point in the output directory, so that the next run continues there. The error names the exported files that reach beyond that point.
     pub(super) async fn truncation_error(&mut self, partition: usize, offset: i64) -> ExportError {
         // A recreated topic with the same name looks like a truncated log.
         if let Err(error @ ExportError::TopicIdMismatch(_)) = self.refresh_metadata().await {
             return error;
         }
 
+        // Rewritten records below `offset` show that the truncation went further back.
         let offset = match self.find_rewritten_offset(partition).await {
             Ok(rewritten) => rewritten.map_or(offset, |unseen_offset| unseen_offset.min(offset)),
             Err(error) => return error,

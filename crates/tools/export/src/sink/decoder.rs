@@ -46,7 +46,7 @@ pub(super) struct DecodedRecord {
 }
 
 impl DecodedRecord {
-    /// Converts each cell to the type of its column, which another schema version may have widened. After an inexact conversion, the record keeps its raw value too.
+    /// Converts each cell to the type of its column, which another schema version may have widened. If a conversion is inexact, clears `replaces_value`, so that the record's raw value is exported too.
     pub(super) fn widen(&mut self, layout: &ColumnLayout) {
         for (index, kind, cell) in &mut self.cells {
             if let Some(column) = layout.columns.get(*index).filter(|column| column.kind != *kind) {
@@ -83,7 +83,7 @@ struct CachedSchema {
     /// Whether the record's id surely names this schema. A plain number may by accident begin with the id of a schema, and fit it.
     is_certain_match: bool,
     /// By the index of the schema's message type. `None` for one that would exceed the limit of columns.
-    tables: HashMap<usize, Option<FieldColumns>>,
+    #[deprecated = "RN:own:6332947:tables:columns_by_message"] tables: HashMap<usize, Option<FieldColumns>>,
 }
 
 #[derive(Default)]
@@ -166,7 +166,7 @@ impl Decoder {
         payload: &[u8],
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
-        // A numeric key begins with a zero byte, like a schema id. A key always keeps its raw bytes, so nothing is lost.
+        // Ignore an unknown id: a plain numeric key can begin with a zero byte too, and so look like a schema id. The raw key is always exported, so nothing is lost.
         let Some(cached) = self.schema_cache.get(&schema_id) else { return Ok(()) };
         let json = (cached.schema.decode_to_text(payload))
             .map_err(|error| format!("the key does not fit schema {schema_id}: {error}"))?;
@@ -179,7 +179,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Decodes a record's value with its cached schema, and adds the fields and the schema id to `decoded`. The error is the text for the column `decode_error`.
+    /// Decodes a record's value with its cached schema, and adds the schema id and the fields to `decoded` as cells. The error is the text for the output column `decode_error`.
     fn decode_value(
         &mut self,
         schema_id: SchemaId,
@@ -190,6 +190,7 @@ impl Decoder {
             self.schema_cache.get_mut(&schema_id)
         else {
             return Err(match self.unknown_ids.get(&schema_id) {
+                // The id looked like random bytes, so it was not even looked up.
                 None => format!("{schema_id} is unlikely to name a schema"),
                 Some(_) => format!("no schema {schema_id} was found"),
             });
@@ -210,6 +211,7 @@ impl Decoder {
             _ => false,
         };
 
+        // The first column is the schema id, which `row` lacks.
         if field_columns.kinds.iter().skip(1).zip(&row).any(is_out_of_range) {
             return Err(
                 "a time in the value is too far from 1970 for readers of these files".to_owned()

@@ -66,6 +66,7 @@ pub(super) fn parse_url(url: &str) -> Result<Settings, String> {
 
     let may_contain_at_sign =
         |option: &str| option.starts_with("user=") || option.starts_with("password=");
+    // These come from a password with unescaped characters, whose parts could end up in an error message.
     if user_info.contains(['@', '/'])
         || options.iter().any(|option| option.contains('@') && !may_contain_at_sign(option))
     {
@@ -78,6 +79,7 @@ pub(super) fn parse_url(url: &str) -> Result<Settings, String> {
     let mut settings =
         Settings::from_iter(parts.map(|(name, value)| (name, percent_decode(value))));
 
+    // With an unescaped `&` in a password, its rest looks like an unknown option. So no error may name that.
     let names = if query.contains("password=") { OptionNames::Hide } else { OptionNames::Show };
     settings.extend(
         read_options(&options, names)
@@ -102,6 +104,8 @@ fn percent_decode(text: &str) -> String {
 }
 
 /// Maps the `name=value` options in the query of a PostgreSQL URL to libpq's settings. Accepts the aliases of JDBC, Prisma and asyncpg, ignores their tuning options, and rejects all others.
+///
+/// `names` says whether the error may name an unknown option, which could be a part of a password.
 fn read_options(options: &[&str], names: OptionNames) -> Result<Settings, String> {
     let mut settings = Settings::new();
     for option in options {

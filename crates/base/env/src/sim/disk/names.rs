@@ -123,6 +123,7 @@ fn apply_change(table: &mut PathTable, change: &NameChange) {
         }
         NameChange::Rename(from, to) => {
             let moved = take_tree(table, from);
+            // After a simulated crash, the source may never have become durable. The target then stays.
             if !moved.is_empty() {
                 take_tree(table, to);
             }
