@@ -65,7 +65,7 @@ pub(crate) fn is_awaited_after_crash(world: &World, node: usize) -> bool {
             let offline_replicas =
                 Vec::from_iter(partition.isr_and_elr().filter(|id| !image.is_alive(*id)));
             partition.leader.is_none()
-                && partition.safety.needs_log_comparison
+                && partition.election_state.needs_log_comparison
                 && partition.isr_and_elr().count() == 2
                 && offline_replicas.iter().map(|id| usize::try_from(id.0)).eq([Ok(node)])
         })

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use axum::http::HeaderMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use broker::security::{Caller, Entrance, LoginError};
+use broker::security::{Caller, ConnectionInfo, LoginError};
 use env::Env;
 use env::clock::Deadline;
 use parking_lot::Mutex;
@@ -116,7 +116,7 @@ fn wrong_credentials() -> Error {
 /// The other end of a connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Peer {
-    pub(crate) connection: Entrance,
+    pub(crate) connection: ConnectionInfo,
     pub(crate) local_port: u16,
     pub(crate) is_tls: bool,
 }

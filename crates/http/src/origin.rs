@@ -19,7 +19,11 @@ pub(crate) enum Authentication {
 
 impl Authentication {
     pub fn of(authenticator: &SecurityGuard) -> Authentication {
-        if authenticator.is_open() { Authentication::Off } else { Authentication::Required }
+        if authenticator.is_auth_disabled() {
+            Authentication::Off
+        } else {
+            Authentication::Required
+        }
     }
 }
 

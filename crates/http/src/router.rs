@@ -173,7 +173,7 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
     }
 
     let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
-    let caller = if is_public || uses_token || authenticator.is_open() {
+    let caller = if is_public || uses_token || authenticator.is_auth_disabled() {
         authenticator.anonymous(peer.connection.address)
     } else {
         app.auth_cache.authenticate(app.gateway.guard(), &head.headers, peer).await?

@@ -10,14 +10,14 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use broker::config::FrontEnd;
-use broker::security::Entrance;
+use broker::security::ConnectionInfo;
 use env::net::{Listener, Stream};
 use gateway::Gateway;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use listeners::{ConnectionPermit, Counts, Tasks, Tls};
+use listeners::{ConnectionCounter, ConnectionPermit, Tasks, Tls};
 use tokio::sync::Semaphore;
 
 use crate::auth::{AuthCache, Peer};
@@ -39,7 +39,7 @@ pub struct Server {
     additions: Additions,
     /// Built for the first request, to keep the start short.
     router: Arc<OnceLock<Router>>,
-    connection_counts: Arc<Counts>,
+    connection_counts: Arc<ConnectionCounter>,
 }
 
 impl Server {
@@ -81,7 +81,7 @@ impl Server {
         let server = self.clone();
         let connection_counts = self.connection_counts.clone();
         let serve = move |stream, peer_address: SocketAddr, permit| {
-            let connection = Entrance::new(FrontEnd::Http, peer_address.ip());
+            let connection = ConnectionInfo::new(FrontEnd::Http, peer_address.ip());
             server.clone().serve_connection(
                 stream,
                 Peer { connection, local_port, is_tls: tls != Tls::Off },

@@ -13,7 +13,9 @@ use broker::budget::Budget;
 use broker::security::Caller;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use listeners::{ConnectionPermit, Counts, Limits, SlowConsumerMonitor, UnsentBytes};
+use listeners::{
+    ConnectionCounter, ConnectionLimits, ConnectionPermit, SlowConsumerMonitor, UnsentBytes,
+};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -23,16 +25,16 @@ use crate::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, HEAD_BYTES_MAX
 pub(crate) const ALPN_PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 
 /// Creates the counter that limits HTTP connections, in total and for each address except loopback.
-pub(crate) fn connection_counts() -> Arc<Counts> {
+pub(crate) fn connection_counts() -> Arc<ConnectionCounter> {
     let limits = |address: IpAddr| {
         let is_local = address.to_canonical().is_loopback();
         let per_address_max = if is_local { usize::MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
-        Limits {
+        ConnectionLimits {
             total: (CONNECTIONS_MAX, "HTTP connections"),
             per_ip: (per_address_max, "HTTP connections of one address"),
         }
     };
-    Counts::new("http", limits, None)
+    ConnectionCounter::new("http", limits, None)
 }
 
 /// The permit of a connection, shared with its requests.
@@ -50,7 +52,7 @@ impl ConnectionSlot {
     }
 
     /// Counts the connection in `counts` instead. Returns false, and changes nothing, if their limit or that of `owner` is reached.
-    pub fn move_to(&self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
+    pub fn move_to(&self, counts: &Arc<ConnectionCounter>, owner: Option<Arc<str>>) -> bool {
         self.0.lock().move_to(counts, owner)
     }
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use broker::config::FrontEnd;
-use broker::security::Entrance;
+use broker::security::ConnectionInfo;
 use broker::{HealthProblem, NodeInStartup};
 use env::clock::timeout;
 use env::net::{Listener, Stream};
@@ -34,7 +34,7 @@ pub async fn serve_waiting(node: &NodeInStartup, listener: &mut Listener, tls: T
         let serving = Box::pin(serve_connection(
             node.clone(),
             stream,
-            Entrance::new(FrontEnd::Http, peer_address.ip()),
+            ConnectionInfo::new(FrontEnd::Http, peer_address.ip()),
             tls,
         ));
         // The permit is released when the connection ends or times out.
@@ -47,7 +47,7 @@ pub async fn serve_waiting(node: &NodeInStartup, listener: &mut Listener, tls: T
 async fn serve_connection(
     node: NodeInStartup,
     stream: Stream,
-    mut connection: Entrance,
+    mut connection: ConnectionInfo,
     tls: Tls,
 ) -> Option<()> {
     let tls_offer = (tls, socket::ALPN_PROTOCOLS);

@@ -50,7 +50,7 @@ enum Socket {
 impl Hub {
     pub(crate) fn start(env: &Env) -> Hub {
         let state = Mutex::new(HubState::new(env.clock.clone()));
-        let shared = Arc::new(HubShared { env: env.clone(), switch: state, timer_wakeup: Notify::new() });
+        let shared = Arc::new(HubShared { env: env.clone(), state, timer_wakeup: Notify::new() });
         let mut tasks = JoinSet::new();
         tasks.spawn(shared.clone().run_timers());
         Hub { address: None, shared, tasks: Mutex::new(tasks) }
@@ -92,7 +92,7 @@ impl Hub {
     pub(crate) async fn stop(self) {
         let all_closed = async {
             // `close_all` returns true once no connection is left.
-            while !self.shared.switch.lock().routes.close_all() {
+            while !self.shared.state.lock().routes.close_all() {
                 sleep(Duration::from_millis(1)).await;
             }
         };

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::config::FrontEnd;
-use broker::security::Entrance;
+use broker::security::ConnectionInfo;
 use env::clock::timeout;
 use env::net::Stream;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Agent, Deferral, Expression, Gateway, Kind, Result};
-use listeners::{Serving, Tls};
+use listeners::{HandshakeOutcome, Tls};
 use records::{BatchBuilder, Codec, Timestamp};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
@@ -50,11 +50,11 @@ pub(crate) async fn handshake(
     stream: Stream,
     peer: SocketAddr,
     tls: Tls,
-) -> Option<Serving> {
+) -> Option<HandshakeOutcome> {
     let guard = gateway.guard();
-    let mut connection_info = Entrance::new(FrontEnd::Other, peer.ip());
+    let mut connection_info = ConnectionInfo::new(FrontEnd::Other, peer.ip());
     // An address may have only a few connections that have not authenticated yet.
-    let _unauthenticated_slot = guard.count_stranger(peer.ip())?;
+    let _unauthenticated_slot = guard.track_unauthenticated(peer.ip())?;
     let authenticate = async {
         let tls_handshake =
             listeners::secure_with_login(guard, stream, &mut connection_info, tls, &[]);

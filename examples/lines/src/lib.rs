@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use env::net::Listener;
 use gateway::Gateway;
-use listeners::{Counts, Limits, Service, Tls};
+use listeners::{ConnectionAcceptor, ConnectionCounter, ConnectionLimits, Tls};
 
 pub use self::admin::CountClients;
 use self::driver::ClientCounter;
@@ -32,10 +32,13 @@ pub fn attach(gateway: &Gateway) {
 
 /// Serves the connections of a listener until the service stops.
 #[must_use]
-pub fn listen(gateway: Arc<Gateway>, listener: Listener, tls: Tls) -> Service {
-    let limits = Limits::of(&gateway.config());
-    let service = Service::new(Counts::new("lines", move |_| limits, None), gateway.connections())
-        .supervised_by(gateway.env().supervisor.clone());
+pub fn listen(gateway: Arc<Gateway>, listener: Listener, tls: Tls) -> ConnectionAcceptor {
+    let limits = ConnectionLimits::from_config(&gateway.config());
+    let service = ConnectionAcceptor::new(
+        ConnectionCounter::new("lines", move |_| limits, None),
+        gateway.connections(),
+    )
+    .supervised_by(gateway.env().supervisor.clone());
     service.listen(listener, move |stream, peer| {
         connection::handshake(gateway.clone(), stream, peer, tls)
     });

@@ -28,7 +28,7 @@ async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> 
     let (listener, address) = listeners::bind::bind(gateway.env(), address).await?;
     // Passwords from other machines need TLS, unless the settings allow insecure listeners.
     let is_trusted = address.ip().is_loopback() || allows_insecure;
-    if !is_trusted && gateway.guard().is_open() {
+    if !is_trusted && gateway.guard().is_auth_disabled() {
         return Err("other machines may connect only to a broker with a login".into());
     }
 

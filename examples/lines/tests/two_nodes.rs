@@ -40,7 +40,10 @@ async fn count(env: &Env, node: SocketAddr) -> gateway::Result<usize> {
     let connection =
         Connection::connect(env, &node.to_string(), &ClientOptions::named("test")).await.unwrap();
     admin::decode_response(
-        &connection.ask_node(CountClients.encode(), Duration::from_secs(60)).await.unwrap(),
+        &connection
+            .send_node_request(CountClients.encode(), Duration::from_secs(60))
+            .await
+            .unwrap(),
     )
 }
 

@@ -170,7 +170,7 @@ impl ActiveFault {
             cluster
                 .connect_to_any()
                 .await?
-                .ask_node(command.encode(), Duration::from_secs(10))
+                .send_node_request(command.encode(), Duration::from_secs(10))
                 .await
         });
         Ok(())

@@ -48,7 +48,10 @@ async fn send_admin_request<T: DeserializeOwned>(
     request: MirrorRequest,
 ) -> Result<T> {
     let cluster = clients.connect(Site::Mirror).await;
-    let response =
-        cluster.connect_to_any().await?.ask_node(request.encode(), REQUEST_TIMEOUT).await?;
+    let response = cluster
+        .connect_to_any()
+        .await?
+        .send_node_request(request.encode(), REQUEST_TIMEOUT)
+        .await?;
     admin::decode_response(&response).map_err(|error| anyhow!("{}", error.message))
 }

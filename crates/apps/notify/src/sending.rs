@@ -305,7 +305,10 @@ impl NotifyAgent {
     ) -> NotifyResult<Message> {
         let (mut message, _) = self
             .ledgers()
-            .call_for_message(&AppUser::new(self.authorized_app(Action::Write, app)?, user)?, operation)
+            .call_for_message(
+                &AppUser::new(self.authorized_app(Action::Write, app)?, user)?,
+                operation,
+            )
             .await?;
         if !self.is_allowed_on_app(Action::Read, app) {
             (message.data, message.page) = Default::default();

@@ -73,7 +73,9 @@ impl LedgerClient {
                         .flatten()
                         .for_each(|wakeup| wakeup.notify_one()),
                     // The leader cannot tell which inboxes have changed, as after a failover, so wake all.
-                    None => wakeups_by_user.values().flatten().for_each(|wakeup| wakeup.notify_one()),
+                    None => {
+                        wakeups_by_user.values().flatten().for_each(|wakeup| wakeup.notify_one())
+                    }
                 }
             }
             sleep(CHANGE_BATCH_PAUSE).await;

@@ -66,9 +66,10 @@ impl Subscriber {
             principal_of(login.user()),
             format!("{NOTIFY_APP_ACL_PREFIX}{}", self.app_user.app.name),
         );
-        let is_allowed =
-            |action| guard.permits_principal((&principal, address), action, Resource::topic(&acl_name));
-        guard.is_open() || (is_allowed(Action::Read) && is_allowed(Action::Write))
+        let is_allowed = |action| {
+            guard.permits_principal((&principal, address), action, Resource::topic(&acl_name))
+        };
+        guard.is_auth_disabled() || (is_allowed(Action::Read) && is_allowed(Action::Write))
     }
 
     /// Whether the user was erased after the token was made.
@@ -230,7 +231,12 @@ impl LedgerClient {
             });
 
             let Reply::Accepted(accepted) = self
-                .call_user_with_id(app_user.app.id, &app_user.key, u64::from_be_bytes(request_id), operation)
+                .call_user_with_id(
+                    app_user.app.id,
+                    &app_user.key,
+                    u64::from_be_bytes(request_id),
+                    operation,
+                )
                 .await?
             else {
                 return Err(unexpected_reply());
@@ -277,7 +283,15 @@ impl Subscriber {
         let user = self.app_user.user.clone();
         let waiting =
             views::to_views(waiting, |(id, message)| Upcoming::from_stored(&catalog, id, message))?;
-        Ok(Standing { app, user, enabled: !profile.is_disabled, unread, consents, choices, waiting })
+        Ok(Standing {
+            app,
+            user,
+            enabled: !profile.is_disabled,
+            unread,
+            consents,
+            choices,
+            waiting,
+        })
     }
 
     /// Builds the questions of a consent prompt for `templates`, whose names commas separate. A question has its answer already if the user has saved one, or cannot be asked.
@@ -293,7 +307,8 @@ impl Subscriber {
             kind: template.latest.kind,
             labels: template.latest.fields.iter().map(|field| field.label().to_owned()).collect(),
             answer: answer.or_else(|| {
-                profile.saved_answers
+                profile
+                    .saved_answers
                     .iter()
                     .find(|&&(id, _)| id == template.id)
                     .map(|&(_, accepts)| accepts.into())

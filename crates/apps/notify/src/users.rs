@@ -33,12 +33,14 @@ impl NotifyAgent {
 
         // The token ends when the application revokes all tokens, which raises this epoch, or when the user is erased again.
         let epoch = app_user.app.token_epoch;
-        let erased_at = self.ledgers().catalog().erased_at(&tokens::erasure_tag(&app_user.app, user));
+        let erased_at =
+            self.ledgers().catalog().erased_at(&tokens::erasure_tag(&app_user.app, user));
         let encrypted_login = self.caller().login().map(|login| {
             tokens::seal(&app_user.app, &(login.clone(), self.caller().address()))
                 .ok_or_else(|| invalid("The login fits into no token."))
         });
-        let grant = Grant::Issued { epoch, expires, erased_at, login: encrypted_login.transpose()? };
+        let grant =
+            Grant::Issued { epoch, expires, erased_at, login: encrypted_login.transpose()? };
         Ok(Token { token: tokens::sign(&app_user.app, user, grant), expires })
     }
 
@@ -118,8 +120,11 @@ impl NotifyAgent {
         let remote = &self.ledgers().remote;
 
         let user_hash = tokens::erasure_tag(&app_user.app, &app_user.user);
-        let request =
-            templates::CatalogRequest::EndTokensOf(app_user.app.name.clone(), user_hash, remote.now_ms());
+        let request = templates::CatalogRequest::EndTokensOf(
+            app_user.app.name.clone(),
+            user_hash,
+            remote.now_ms(),
+        );
         Box::pin(remote.node().change_notification_catalog(request))
             .await?
             .map_err(gateway::unavailable)?;
@@ -143,7 +148,10 @@ impl NotifyAgent {
         let openid = non_blank(openid);
         email.iter().try_for_each(|email| channels::check_address(email)).map_err(invalid)?;
         openid.iter().try_for_each(|openid| check_id("The openid", openid))?;
-        self.ledgers().call_user(&app_user, UserOperation::SetContact(email, openid)).await.map(drop)
+        self.ledgers()
+            .call_user(&app_user, UserOperation::SetContact(email, openid))
+            .await
+            .map(drop)
     }
 
     /// Records answers to a consent prompt that a user has given elsewhere. The consent history names the caller.

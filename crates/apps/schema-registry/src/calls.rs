@@ -130,9 +130,15 @@ impl RegistryAgent {
             RegistryCall::Version { subject, which: selector, shown: deleted_filter } => {
                 return Ok(json!(self.get_version(subject, selector, deleted_filter).await?));
             }
-            RegistryCall::All { prefix, shown: deleted_filter, latest_only, page: Page { offset, limit } } => {
-                let Reply::Uses(uses) =
-                    self.call_leader(&Request::Listing { prefix, shown: deleted_filter, latest_only }).await?
+            RegistryCall::All {
+                prefix,
+                shown: deleted_filter,
+                latest_only,
+                page: Page { offset, limit },
+            } => {
+                let Reply::Uses(uses) = self
+                    .call_leader(&Request::Listing { prefix, shown: deleted_filter, latest_only })
+                    .await?
                 else {
                     return Err(unexpected_reply());
                 };
@@ -153,7 +159,9 @@ impl RegistryAgent {
                 ));
             }
             RegistryCall::Bundle { mark: schema_id } => {
-                return Ok(json!(self.fetch_schema(schema_id, Imports::Include, NODE_TIMEOUT).await?.0));
+                return Ok(json!(
+                    self.fetch_schema(schema_id, Imports::Include, NODE_TIMEOUT).await?.0
+                ));
             }
             RegistryCall::Uses { id, shown: deleted_filter } => {
                 let (_, uses) =
@@ -291,7 +299,10 @@ impl RegistryAgent {
         deleted_filter: DeletedFilter,
     ) -> Result<Version, SchemaRegistryError> {
         self.require_subject(Action::Read, &subject)?;
-        match self.call_leader(&Request::Version { subject, which: selector, shown: deleted_filter }).await? {
+        match self
+            .call_leader(&Request::Version { subject, which: selector, shown: deleted_filter })
+            .await?
+        {
             Reply::Version(version) => Ok(version),
             _ => Err(unexpected_reply()),
         }
@@ -349,7 +360,10 @@ impl RegistryAgent {
             VersionSelector::Number(number) => number,
             VersionSelector::Latest => {
                 match self
-                    .call_leader(&Request::Versions { subject: subject.clone(), shown: deleted_filter })
+                    .call_leader(&Request::Versions {
+                        subject: subject.clone(),
+                        shown: deleted_filter,
+                    })
                     .await?
                 {
                     Reply::Numbers(numbers) => {

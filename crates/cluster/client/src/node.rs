@@ -82,7 +82,7 @@ pub enum ReplicaFetchError {
 impl Connection {
     /// Sends a message of Walser's inter-node protocol, wrapped in a Kafka Envelope request, and returns the response's payload.
     #[env::boxed]
-    #[deprecated = "RN:pub:5996421:ask_node:send_node_request"] pub async fn ask_node(
+    pub async fn send_node_request(
         &self,
         message: Vec<u8>,
         timeout: Duration,

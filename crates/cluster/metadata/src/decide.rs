@@ -346,7 +346,7 @@ fn record_replicated_offset(
     let (topic, partition) = elections::find_partition_at_epoch(view, *partition_at_epoch)?;
     let mut next = partition.clone();
     if partition.is_fully_in_sync() || is_injected(Mutant::SettlesWithoutAll) {
-        next.safety = next.safety.with_replicated_offset(Offset(*offset));
+        next.election_state = next.election_state.with_replicated_offset(Offset(*offset));
     }
     Ok((view.change_partition(topic, partition_at_epoch.partition, next, None), ()))
 }

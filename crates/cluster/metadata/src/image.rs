@@ -414,7 +414,7 @@ impl Image {
 
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 records.push(MetadataRecord::partition(topic.id, partition_index, partition));
-                records.extend(partition.safety.change_records(
+                records.extend(partition.election_state.change_records(
                     &ElectionState::default(),
                     topic.id,
                     partition_index,

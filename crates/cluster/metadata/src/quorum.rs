@@ -96,7 +96,7 @@ pub use status::{MemberStatus, PeerStatus, QuorumStatus, Reachability};
 
 pub use crate::files::incarnation::DirectoryTrust;
 
-use crate::files::writer::{Job, Writer};
+use crate::files::writer::{Writer, WriterCommand};
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::operation::{DataLossReport, Operation, Outcome};
@@ -406,7 +406,7 @@ impl Quorum {
 
         self.announce_shutdown().await;
         self.link().close();
-        let _ = self.inner.writer.run(|done| Job::Stop { done }).await;
+        let _ = self.inner.writer.run(|done| WriterCommand::Stop { done }).await;
         // The thread has replied to `Stop` and is about to exit.
         running.writer.join();
 

@@ -555,11 +555,13 @@ impl ElectionState {
             partition,
             safety,
         });
-        state_record.into_iter().chain((losses != before.losses).then_some(MetadataRecord::Losses {
-            topic,
-            partition,
-            losses,
-        }))
+        state_record.into_iter().chain(
+            (losses != before.losses).then_some(MetadataRecord::Losses {
+                topic,
+                partition,
+                losses,
+            }),
+        )
     }
 }
 

@@ -120,7 +120,7 @@ impl Image {
                     partition_epoch: *partition_epoch,
                     replicas: replicas.clone(),
                     isr: isr.clone(),
-                    safety: ElectionState::default(),
+                    election_state: ElectionState::default(),
                     remote: None,
                     mirror: None,
                 });
@@ -152,19 +152,19 @@ impl Image {
                     partition_epoch: *partition_epoch,
                     replicas: replicas.clone(),
                     isr: isr.clone(),
-                    safety: std::mem::take(&mut image.safety),
+                    election_state: std::mem::take(&mut image.election_state),
                     remote: image.remote.take(),
                     mirror: image.mirror.take(),
                 };
             }
             MetadataRecord::Safety { topic, partition, safety } => {
                 touched.topics.insert(*topic);
-                let current = &mut self.partition_mut(*topic, *partition)?.safety;
+                let current = &mut self.partition_mut(*topic, *partition)?.election_state;
                 *current = ElectionState { losses: current.losses, ..safety.clone() };
             }
             MetadataRecord::Losses { topic, partition, losses } => {
                 touched.topics.insert(*topic);
-                self.partition_mut(*topic, *partition)?.safety.losses = *losses;
+                self.partition_mut(*topic, *partition)?.election_state.losses = *losses;
             }
             MetadataRecord::BackedUp(time_ms) => self.backed_up_ms = Some(*time_ms),
             MetadataRecord::BucketFolder(id) => self.bucket_prefix = Some(*id),

@@ -33,7 +33,7 @@ pub(crate) fn offset_reuse_records(
             MetadataRecord::Losses { topic, .. } => Some(*topic),
             // A cluster's recovery records its losses without the controller, which then elects.
             MetadataRecord::Safety { topic, partition, safety } => {
-                let earlier = &before.topic_by_id(*topic)?.partition(*partition)?.safety;
+                let earlier = &before.topic_by_id(*topic)?.partition(*partition)?.election_state;
                 (safety.unclean_epoch != earlier.unclean_epoch).then_some(*topic)
             }
             MetadataRecord::MirroredPartition { topic, mirror: Some(mirror), .. } => {

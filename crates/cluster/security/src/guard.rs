@@ -202,7 +202,8 @@ impl SecurityGuard {
         let disk = &self.env.disk;
         let had_certificate =
             || !policy.users().is_empty() && disk.exists(&self.security_dir.node_key_file());
-        let had_audit_log = || self.is_open() && disk.exists(&self.security_dir.audit_log_file());
+        let had_audit_log =
+            || self.is_auth_disabled() && disk.exists(&self.security_dir.audit_log_file());
 
         // Passwords that were imported from Mosquitto must not end up behind a public MQTT listener without authentication. An imported password is from Mosquitto unless it has RabbitMQ's format.
         let opens_mosquitto = || {
@@ -274,7 +275,7 @@ impl SecurityGuard {
     /// Whether everybody may do everything, because no listener requires authentication.
     #[inline]
     #[must_use]
-    #[deprecated = "RN:pub:5736746:is_open:is_auth_disabled"] pub fn is_open(&self) -> bool {
+    pub fn is_auth_disabled(&self) -> bool {
         !self.config.enforces_acls
     }
 
@@ -300,7 +301,7 @@ impl SecurityGuard {
     /// Collects the settings that decide who can manage users: the super users, and who can authenticate without a stored credential. `None` if everybody may do everything.
     #[must_use]
     pub fn administrators(&self) -> Option<AdministratorSettings> {
-        if self.is_open() {
+        if self.is_auth_disabled() {
             return None;
         }
 
@@ -337,8 +338,8 @@ impl SecurityGuard {
 
     /// Counts a new connection until it authenticates. `None` if its address has too many of those, and it has to be closed.
     #[must_use]
-    #[deprecated = "RN:pub:3594120:count_stranger:track_unauthenticated"] pub fn count_stranger(&self, address: IpAddr) -> Option<UnauthenticatedConnection> {
-        let limit = (!self.is_open()).then_some(STRANGERS_PER_ADDRESS_MAX);
+    pub fn track_unauthenticated(&self, address: IpAddr) -> Option<UnauthenticatedConnection> {
+        let limit = (!self.is_auth_disabled()).then_some(STRANGERS_PER_ADDRESS_MAX);
         self.unauthenticated.track(address, limit)
     }
 

@@ -199,7 +199,7 @@ impl Keyring {
 
     /// Closes the connections of peers that a handshake would now reject, and returns how many those were.
     pub(crate) fn close_untrusted(&self) -> usize {
-        self.peers.close_unless(|peer| self.trusts_peer(peer))
+        self.peers.close_rejected(|peer| self.trusts_peer(peer))
     }
 
     /// Whether a peer's certificate is not revoked, and the current truststore for its role trusts it.

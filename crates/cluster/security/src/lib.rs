@@ -36,7 +36,7 @@ pub use error::SetupError;
 pub use guard::SecurityGuard;
 pub use guard::admission::AdmittedConnection;
 pub use guard::certificates::RejectedCertificate;
-pub use guard::front_ends::{AuthenticationTooWeak, Entrance};
+pub use guard::front_ends::{AuthenticationTooWeak, ConnectionInfo};
 pub use guard::login::{LoginError, LoginFailed};
 pub use guard::logout::LogoutWatcher;
 pub use guard::permissions::AccessDecision;

@@ -56,7 +56,7 @@ impl Agent {
     /// The caller, or `None` if the broker requires no authentication.
     #[must_use]
     pub fn authenticated_caller(&self) -> Option<&Caller> {
-        if self.gateway.guard().is_open() { None } else { Some(&self.caller) }
+        if self.gateway.guard().is_auth_disabled() { None } else { Some(&self.caller) }
     }
 
     /// Creates the backpressure state for the caller's writes.
@@ -174,7 +174,7 @@ impl Agent {
         let config = self.gateway.config();
         let is_super_user =
             config.security.super_users.iter().any(|user| user == self.caller.principal());
-        Kind::Denied.ensure(is_super_user || self.gateway.guard().is_open(), reason)
+        Kind::Denied.ensure(is_super_user || self.gateway.guard().is_auth_disabled(), reason)
     }
 
     /// Fails at once if this node cannot serve clients, because their requests would otherwise time out.
@@ -242,8 +242,13 @@ impl Agent {
     {
         let (caller, client_id) = (self.caller.clone(), self.client_id.clone());
         let requester = Requester { caller, client_id, throttling: QuotaEnforcement::Pause };
-        let outcome =
-            self.gateway.broker.administration().execute(requester, vec![operation], mode).await.pop();
+        let outcome = self
+            .gateway
+            .broker
+            .administration()
+            .execute(requester, vec![operation], mode)
+            .await
+            .pop();
         // The operation has charged the quota itself, so this only waits.
         self.charge_quota_and_wait(QuotaKind::Mutations, 0).await;
         outcome.ok_or_else(incomplete_response)?.map_err(|error| match error {

@@ -89,8 +89,8 @@ pub struct FindRequest {
 pub(crate) struct SearchStep {
     /// The topic's name and id. The name alone could refer to a topic that was deleted and created again.
     pub topic: (Arc<str>, TopicId),
-    #[deprecated = "RN:pub:894682:stretch:range"] pub stretch: SearchRange,
-    #[deprecated = "RN:pub:8706314:sought:query"] pub sought: SearchQuery,
+    pub range: SearchRange,
+    pub query: SearchQuery,
 }
 
 impl SearchQuery {

@@ -18,9 +18,9 @@ use crate::stored::TopicAndPartition;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct IdempotencyKey {
     key: Secret,
-    #[deprecated = "RN:own:9905952:content:request_checksum"] content: u32,
+    request_checksum: u32,
     /// How many times partitions had been added to the topic when the records were assigned to partitions.
-    #[deprecated = "RN:own:3873909:growths:expansion_count"] growths: i16,
+    expansion_count: i16,
 }
 
 impl IdempotencyKey {
@@ -28,8 +28,8 @@ impl IdempotencyKey {
     pub(crate) fn new(principal: &str, key: &[u8], checksum: u32) -> IdempotencyKey {
         IdempotencyKey {
             key: ScramHash::Sha256.sign(&Secret::new(principal), key),
-            content: checksum,
-            growths: 0,
+            request_checksum: checksum,
+            expansion_count: 0,
         }
     }
 
@@ -42,7 +42,10 @@ impl IdempotencyKey {
     /// The key for records that are assigned to the partitions which the topic had after `expansion_count` increases of its partition count.
     #[must_use]
     pub fn with_expansion_count(&self, expansion_count: usize) -> IdempotencyKey {
-        IdempotencyKey { growths: expansion_count.try_into().unwrap_or(i16::MAX), ..self.clone() }
+        IdempotencyKey {
+            expansion_count: expansion_count.try_into().unwrap_or(i16::MAX),
+            ..self.clone()
+        }
     }
 
     /// Derives the producer id, epoch and first sequence number of the request's `batch_index`th batch in a partition. A retry derives the same ones, so the partition detects it as a duplicate.
@@ -52,7 +55,7 @@ impl IdempotencyKey {
             digest.expose().first_chunk().copied().unwrap_or_default(),
         );
         // The sequence is the request's checksum, cut to 30 bits. So a key that is reused with other content fails as out of sequence.
-        (id, ProducerEpoch(self.growths), (self.content >> 2).cast_signed())
+        (id, ProducerEpoch(self.expansion_count), (self.request_checksum >> 2).cast_signed())
     }
 
     /// Writes the derived producer id, epoch and sequence number into the header of the request's `batch_index`th batch.

@@ -118,7 +118,7 @@ impl RequestHandler {
         sender: broker::NodeId,
     ) -> Result<Response> {
         match request {
-            Request::Pull { .. } | Request::Repeat { .. } => {
+            Request::Pull { .. } | Request::RereadLeased { .. } => {
                 let read = || self.dispatch(None, request.clone());
                 Box::pin(self.response_pools.read(sender, Response::messages, read)).await
             }
@@ -148,10 +148,10 @@ impl RequestHandler {
     /// Dispatches a request to its handler. With an `owner`, a request that ends a half message or cancels a delayed one touches only that owner's message.
     fn dispatch(&self, owner: Option<String>, request: Request) -> BoxFuture<'_, Result<Response>> {
         match request {
-            Request::Owned { owner, task: inner_request } => {
+            Request::AsOwner { owner, task: inner_request } => {
                 self.dispatch(Some(owner), *inner_request)
             }
-            Request::Store { place: topic_partition, topic, batch, is_delayed } => self
+            Request::Store { topic_partition, topic, batch, is_delayed } => self
                 .append(
                     topic_partition,
                     Some(topic),
@@ -160,13 +160,13 @@ impl RequestHandler {
                     AppendKind::Idempotent,
                 )
                 .boxed(),
-            Request::Prepare { place: topic_partition, batch, check_after_ms } => self
+            Request::PrepareHalfMessage { topic_partition, batch, check_after_ms } => self
                 .prepare_half_message(topic_partition, batch, check_after_ms, Attempt::First)
                 .boxed(),
-            Request::PrepareAgain { place: topic_partition, batch, check_after_ms } => self
+            Request::RetryHalfMessage { topic_partition, batch, check_after_ms } => self
                 .prepare_half_message(topic_partition, batch, check_after_ms, Attempt::Retry)
                 .boxed(),
-            Request::End { place: topic_partition, offset, message_id, commits } => {
+            Request::EndHalfMessage { topic_partition, offset, message_id, commits } => {
                 let decision =
                     if commits { HalfOutcome::Committed } else { HalfOutcome::RolledBack };
                 self.end_half_message(
@@ -177,19 +177,23 @@ impl RequestHandler {
                 )
                 .boxed()
             }
-            Request::Recall { place: topic_partition, offset, message_id, due: deliver_at_ms } => {
-                self.recall_delayed_message(
+            Request::CancelDelayedMessage {
+                topic_partition,
+                offset,
+                message_id,
+                deliver_at_ms,
+            } => self
+                .recall_delayed_message(
                     topic_partition,
                     offset,
                     ExpectedMessage { id: message_id, owner },
                     deliver_at_ms,
                 )
-                .boxed()
-            }
+                .boxed(),
             Request::Lease {
                 source,
                 token,
-                time: lease_duration,
+                lease_duration,
                 is_sequential,
                 may_dead_letter,
                 count,
@@ -206,36 +210,31 @@ impl RequestHandler {
                 self.lease_messages(source, lease.with_last_attempt(last_attempt), count, filter)
                     .boxed()
             }
-            Request::Repeat { source, token } => self.reread_leased(source, token).boxed(),
-            Request::Wait { source } if source.lite_topics.is_some() => {
+            Request::RereadLeased { source, token } => self.reread_leased(source, token).boxed(),
+            Request::WaitForMessages { source } if source.lite_topics.is_some() => {
                 self.wait_for_lite_topics(source).boxed()
             }
-            Request::Wait { source } => self.wait_for_messages(source).boxed(),
-            Request::Seek { place: topic_partition, group, key, start } => {
+            Request::WaitForMessages { source } => self.wait_for_messages(source).boxed(),
+            Request::Seek { topic_partition, group, key, start } => {
                 self.seek_key(topic_partition, group, key, start).boxed()
             }
 
-            Request::Settle { place: topic_partition, group, offset, token, disposition } => {
+            Request::Settle { topic_partition, group, offset, token, disposition } => {
                 self.settle_lease(topic_partition, group, offset, token, disposition).boxed()
             }
-            Request::Pull { place: topic_partition, offset, count, filter, wait } => self
-                .pull(Pull {
-                    place: topic_partition,
-                    offset,
-                    count,
-                    bytes: usize::MAX,
-                    filter,
-                    wait,
-                })
+            Request::Pull { topic_partition, offset, count, filter, wait } => self
+                .pull(Pull { topic_partition, offset, count, bytes: usize::MAX, filter, wait })
                 .boxed(),
-            Request::Locate { place: topic_partition, at: position } => {
+            Request::ResolveOffset { topic_partition, position } => {
                 self.resolve_offset(topic_partition, position).boxed()
             }
-            Request::Register { group, topic } => self.register_share_topic(group, topic).boxed(),
-            Request::CommitOffset { group, place: topic_partition, offset } => {
+            Request::RegisterShareTopic { group, topic } => {
+                self.register_share_topic(group, topic).boxed()
+            }
+            Request::CommitOffset { group, topic_partition, offset } => {
                 self.commit_offset(group, topic_partition, offset).boxed()
             }
-            Request::FetchOffset { group, place: topic_partition } => {
+            Request::FetchOffset { group, topic_partition } => {
                 self.fetch_offset(group, topic_partition).boxed()
             }
         }

@@ -58,7 +58,8 @@ pub use recoveries::RecoveryCheck;
 pub use relays::ResponsePools;
 pub use remote::{AbortOnDrop, InternalClient};
 pub use request::{
-    AppendUnless, Disposition, KeySeekTarget, LeaseSource, LiteTopics, Position, Pull, PullResult,
+    ConditionalAppend, Disposition, KeySeekTarget, LeaseSource, LiteTopics, Position, Pull,
+    PullResult,
 };
 pub use router::{RequestDeadlines, Router, Rpc};
 pub use stored::{PartitionId, Response, StoredRecord, TopicAndPartition};

@@ -395,7 +395,7 @@ impl PartitionWriter {
             let batch = records::batch::with_producer(&batch, id, epoch, next_sequence)
                 .map_err(|error| Kind::Invalid.error(error))?;
             let request = Request::Store {
-                place: topic_partition.clone(),
+                topic_partition: topic_partition.clone(),
                 topic: self.topic,
                 batch,
                 is_delayed,

@@ -26,7 +26,7 @@ impl RecoveryCheck {
         RecoveryCheck {
             topic,
             partition,
-            recovery_epoch: partition_image.map(|metadata| metadata.safety.unclean_epoch()),
+            recovery_epoch: partition_image.map(|metadata| metadata.election_state.unclean_epoch()),
         }
     }
 

@@ -214,7 +214,7 @@ impl InternalClient {
         position: Position,
         timeout: Duration,
     ) -> Result<i64> {
-        let request = Request::Locate { place: topic_partition.clone(), at: position };
+        let request = Request::ResolveOffset { topic_partition: topic_partition.clone(), position };
         Ok(self
             .router
             .call_leader(topic_partition, &request, self.router.deadlines_after(timeout))
@@ -230,7 +230,7 @@ impl InternalClient {
         topic_partition: TopicAndPartition,
         timeout: Duration,
     ) -> Result<i64> {
-        let request = Request::FetchOffset { group: group.clone(), place: topic_partition };
+        let request = Request::FetchOffset { group: group.clone(), topic_partition };
         Ok(self
             .router
             .call_coordinator(group, &request, self.router.deadlines_after(timeout))
@@ -249,7 +249,7 @@ impl InternalClient {
         let topic_partition = self.topic_partition_of(partition)?;
         let topic_id = partition.topic_id();
         let request = Request::Store {
-            place: topic_partition.clone(),
+            topic_partition: topic_partition.clone(),
             topic: topic_id,
             batch,
             is_delayed: false,

@@ -32,27 +32,27 @@ pub struct LeaseSource {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    #[deprecated = "RN:own:258178:Prepare:PrepareHalfMessage"] Prepare {
-        #[deprecated = "RN:own:1556676:place:topic_partition"] place: TopicAndPartition,
+    PrepareHalfMessage {
+        topic_partition: TopicAndPartition,
         batch: Bytes,
         check_after_ms: i64,
     },
-    #[deprecated = "RN:own:3230476:End:EndHalfMessage"] End {
-        #[deprecated = "RN:own:2819854:place:topic_partition"] place: TopicAndPartition,
+    EndHalfMessage {
+        topic_partition: TopicAndPartition,
         offset: i64,
         message_id: String,
         commits: bool,
     },
-    #[deprecated = "RN:own:5187095:Recall:CancelDelayedMessage"] Recall {
-        #[deprecated = "RN:own:3802515:place:topic_partition"] place: TopicAndPartition,
+    CancelDelayedMessage {
+        topic_partition: TopicAndPartition,
         offset: i64,
         message_id: String,
-        #[deprecated = "RN:own:7961500:due:deliver_at_ms"] due: i64,
+        deliver_at_ms: i64,
     },
     Lease {
         source: LeaseSource,
         token: i64,
-        #[deprecated = "RN:own:1536523:time:lease_duration"] time: Duration,
+        lease_duration: Duration,
         is_sequential: bool,
         /// No ACL denies the consumer writing to the group's dead-letter topic.
         may_dead_letter: bool,
@@ -60,69 +60,69 @@ pub(crate) enum Request {
         filter: Expression,
     },
     /// Reads the messages of an earlier lease again.
-    #[deprecated = "RN:own:9136833:Repeat:RereadLeased"] Repeat {
+    RereadLeased {
         source: LeaseSource,
         token: i64,
     },
     /// Ends when a lease may find messages.
-    #[deprecated = "RN:own:4366076:Wait:WaitForMessages"] Wait {
+    WaitForMessages {
         source: LeaseSource,
     },
     Settle {
-        #[deprecated = "RN:own:1700566:place:topic_partition"] place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         group: Arc<str>,
         offset: i64,
         token: i64,
         disposition: Disposition,
     },
     Pull {
-        #[deprecated = "RN:own:2835731:place:topic_partition"] place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
         count: usize,
         filter: Expression,
         wait: Duration,
     },
-    #[deprecated = "RN:own:8458171:Locate:ResolveOffset"] Locate {
-        #[deprecated = "RN:own:5167437:place:topic_partition"] place: TopicAndPartition,
-        #[deprecated = "RN:own:4675327:at:position"] at: Position,
+    ResolveOffset {
+        topic_partition: TopicAndPartition,
+        position: Position,
     },
     /// Makes a group's queues known to the tools that show lag.
-    #[deprecated = "RN:own:8612046:Register:RegisterShareTopic"] Register {
+    RegisterShareTopic {
         group: Arc<str>,
         topic: Arc<str>,
     },
     CommitOffset {
         group: Arc<str>,
-        #[deprecated = "RN:own:3352413:place:topic_partition"] place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         offset: i64,
     },
     FetchOffset {
         group: Arc<str>,
-        #[deprecated = "RN:own:8407031:place:topic_partition"] place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
     },
     /// Sets where a group reads a lite topic.
     Seek {
-        #[deprecated = "RN:own:3559827:place:topic_partition"] place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         group: Arc<str>,
         key: Arc<str>,
         start: KeySeekTarget,
     },
     /// An `EndHalfMessage` or a `CancelDelayedMessage` that touches only a message of this owner.
-    #[deprecated = "RN:own:4685648:Owned:AsOwner"] Owned {
+    AsOwner {
         owner: String,
         task: Box<Request>,
     },
     /// A batch with a producer id.
     Store {
-        #[deprecated = "RN:own:3909970:place:topic_partition"] place: TopicAndPartition,
+        topic_partition: TopicAndPartition,
         /// The name alone could refer to a topic that was deleted and created again.
         topic: TopicId,
         batch: Bytes,
         is_delayed: bool,
     },
     /// The retry of a `PrepareHalfMessage`, which an earlier leader may have stored already.
-    #[deprecated = "RN:own:4315032:PrepareAgain:RetryHalfMessage"] PrepareAgain {
-        #[deprecated = "RN:own:5787322:place:topic_partition"] place: TopicAndPartition,
+    RetryHalfMessage {
+        topic_partition: TopicAndPartition,
         batch: Bytes,
         check_after_ms: i64,
     },
@@ -136,22 +136,22 @@ impl link::Request for Request {
     fn effect(&self) -> Effect {
         match self {
             Request::Pull { .. }
-            | Request::Repeat { .. }
-            | Request::Wait { .. }
-            | Request::Locate { .. }
+            | Request::RereadLeased { .. }
+            | Request::WaitForMessages { .. }
+            | Request::ResolveOffset { .. }
             | Request::FetchOffset { .. } => Effect::Read,
             // These apply only to the lease or the message that they name.
             Request::Lease { .. }
             | Request::Settle { .. }
-            | Request::End { .. }
-            | Request::Recall { .. } => Effect::Conditional,
+            | Request::EndHalfMessage { .. }
+            | Request::CancelDelayedMessage { .. } => Effect::Conditional,
             Request::Store { .. }
-            | Request::PrepareAgain { .. }
+            | Request::RetryHalfMessage { .. }
             | Request::CommitOffset { .. }
-            | Request::Register { .. }
+            | Request::RegisterShareTopic { .. }
             | Request::Seek { .. } => Effect::IdempotentWrite,
-            Request::Prepare { .. } => Effect::Write,
-            Request::Owned { task, .. } => task.effect(),
+            Request::PrepareHalfMessage { .. } => Effect::Write,
+            Request::AsOwner { task, .. } => task.effect(),
         }
     }
 }
@@ -168,7 +168,7 @@ link::request!(Read, "gateway.read", Read, Data => Result<Response>);
 
 /// Appends a batch of one record, unless a record with `key` lies at or after `from`. The reply is the last such record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[deprecated = "RN:pub:895314:AppendUnless:ConditionalAppend"] pub struct AppendUnless {
+pub struct ConditionalAppend {
     /// Where the batch belongs.
     pub partition: PartitionId,
     /// The batch.
@@ -181,7 +181,7 @@ link::request!(Read, "gateway.read", Read, Data => Result<Response>);
     pub header: Option<(String, String)>,
 }
 
-link::request!(AppendUnless, "gateway.append_unless", IdempotentWrite, Data => Result<Option<crate::stored::StoredRecord>>);
+link::request!(ConditionalAppend, "gateway.append_unless", IdempotentWrite, Data => Result<Option<crate::stored::StoredRecord>>);
 
 /// Waits until one of the partitions has records at its fetch offset. The response is false after a timeout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -210,9 +210,9 @@ pub(crate) enum TransactionStep {
     /// Ends once the partition takes writes.
     Probe(TopicAndPartition),
     /// Tells the coordinator all partitions of the transaction.
-    Begin { producer: i64, epoch: i16, timeout: Duration, #[deprecated = "RN:own:9450160:places:partitions"] places: Vec<TopicAndPartition> },
+    Begin { producer: i64, epoch: i16, timeout: Duration, partitions: Vec<TopicAndPartition> },
     /// A [`Request::Store`] of a transactional batch.
-    Store { #[deprecated = "RN:own:4324601:place:topic_partition"] place: TopicAndPartition, topic: TopicId, batch: Bytes, is_delayed: bool },
+    Store { topic_partition: TopicAndPartition, topic: TopicId, batch: Bytes, is_delayed: bool },
     /// Asks the coordinator to commit or abort. The response says which has happened.
     End { producer: i64, epoch: i16, commits: bool },
     /// Ends once the coordinator has written all markers of this producer.
@@ -294,7 +294,7 @@ pub enum Position {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pull {
     /// The partition.
-    #[deprecated = "RN:pub:9140259:place:topic_partition"] pub place: TopicAndPartition,
+    pub topic_partition: TopicAndPartition,
     /// The first offset. One below the start of the log stands for the start.
     pub offset: i64,
     /// The most messages.

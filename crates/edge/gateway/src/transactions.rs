@@ -93,7 +93,7 @@ impl Transactor {
             producer: producer.id.0,
             epoch: producer.epoch.0,
             timeout,
-            places: partitions,
+            partitions,
         };
         self.write_step(flow, &coordinator, begin).await?;
         let deadlines = self.router.deadlines_after(timeout);
@@ -179,7 +179,7 @@ impl Transaction<'_> {
         let topic_partition = (topic.name.clone(), partition);
         let batch = batch.map_err(|error| Kind::Invalid.error(error))?;
         let step = TransactionStep::Store {
-            place: topic_partition.clone(),
+            topic_partition: topic_partition.clone(),
             topic: topic.id,
             batch,
             is_delayed,

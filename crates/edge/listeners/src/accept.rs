@@ -12,7 +12,7 @@ use broker::activity::{Connections, Registration};
 use env::JoinSet;
 use env::net::{Listener, Stream};
 
-use crate::counts::{ConnectionPermit, Counts};
+use crate::counts::{ConnectionCounter, ConnectionPermit};
 use crate::proxy;
 
 /// The pause after running out of file descriptors.
@@ -28,7 +28,7 @@ const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection from a load balancer first has to send its PROXY header. A connection above the limits in `counts` is closed at once. `table` is the list of open connections that operators see.
 pub async fn accept_loop<F: Future<Output = ()> + Send + 'static>(
     listener: &mut Listener,
-    counts: &Arc<Counts>,
+    counts: &Arc<ConnectionCounter>,
     table: Option<&Arc<Connections>>,
     serve: impl Fn(Stream, SocketAddr, ConnectionPermit) -> F,
 ) -> Infallible {

@@ -18,20 +18,20 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The limits on connections, each with the name of its setting for the log.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:1446736:Limits:ConnectionLimits"] pub struct Limits {
+pub struct ConnectionLimits {
     /// The limit on all connections.
     pub total: (usize, &'static str),
     /// The limit on the connections from one IP address.
     pub per_ip: (usize, &'static str),
 }
 
-impl Limits {
+impl ConnectionLimits {
     /// The limits of AMQP and of STOMP. `open_files_max` is the limit of the process, whose logs need descriptors too.
     #[must_use]
-    pub fn for_amqp_and_stomp(config: &BrokerConfig, open_files_max: usize) -> Limits {
+    pub fn for_amqp_and_stomp(config: &BrokerConfig, open_files_max: usize) -> ConnectionLimits {
         let total = (config.amqp.connections_max, "amqp.max.connections")
             .min((open_files_max / 2, "half of the limit on open files"));
-        Limits { total, ..Limits::of(config) }
+        ConnectionLimits { total, ..ConnectionLimits::from_config(config) }
     }
 
     /// The connection limits of a protocol that can have very many clients. `configured` is the protocol's own limit, with the name of its setting. It is capped at three quarters of the process's open files, because logs and Kafka clients need descriptors too.
@@ -40,15 +40,18 @@ impl Limits {
         config: &BrokerConfig,
         configured: (usize, &'static str),
         open_files_max: usize,
-    ) -> Limits {
+    ) -> ConnectionLimits {
         let open_files_cap = (open_files_max / 4 * 3, "three quarters of the limit on open files");
-        Limits { total: configured.min(open_files_cap), ..Limits::of(config) }
+        ConnectionLimits {
+            total: configured.min(open_files_cap),
+            ..ConnectionLimits::from_config(config)
+        }
     }
 
     /// The limits from `max.connections` and `max.connections.per.ip`.
     #[must_use]
-    #[deprecated = "RN:pub:3064260:of:from_config"] pub fn of(config: &BrokerConfig) -> Limits {
-        Limits {
+    pub fn from_config(config: &BrokerConfig) -> ConnectionLimits {
+        ConnectionLimits {
             total: (config.max_connections, "max.connections"),
             per_ip: (config.max_connections_per_ip, "max.connections.per.ip"),
         }
@@ -56,10 +59,10 @@ impl Limits {
 }
 
 /// The open connections of all listeners of one front end.
-#[deprecated = "RN:pub:3684184:Counts:ConnectionCounter"] pub struct Counts {
+pub struct ConnectionCounter {
     pub(crate) protocol: &'static str,
     per_user: ResourcePool,
-    limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
+    limits: Box<dyn Fn(IpAddr) -> ConnectionLimits + Send + Sync>,
     gauge: Option<&'static AtomicUsize>,
     open: Mutex<OpenCounts>,
 }
@@ -75,20 +78,20 @@ struct OpenCounts {
 
 /// Counts a connection against the limits until it is dropped.
 pub struct ConnectionPermit {
-    counts: Arc<Counts>,
+    counts: Arc<ConnectionCounter>,
     address: IpAddr,
     user_permit: Option<Box<PoolReservation>>,
     pub(crate) registration: Option<Registration>,
 }
 
-impl Counts {
+impl ConnectionCounter {
     /// Creates the connection counters of one protocol. `limits` is called for each connection, so that settings can change. `gauge` follows the number of open connections, for metrics.
     pub fn new(
         protocol: &'static str,
-        limits: impl Fn(IpAddr) -> Limits + Send + Sync + 'static,
+        limits: impl Fn(IpAddr) -> ConnectionLimits + Send + Sync + 'static,
         gauge: Option<&'static AtomicUsize>,
-    ) -> Arc<Counts> {
-        Arc::new(Counts {
+    ) -> Arc<ConnectionCounter> {
+        Arc::new(ConnectionCounter {
             protocol,
             per_user: ResourcePool::default(),
             limits: Box::new(limits),
@@ -128,9 +131,12 @@ impl Counts {
     }
 
     /// Takes a permit for a new connection from `peer`. Returns `None` if the total or the per-IP connection limit is reached. Each such rejection is counted, but logging is rate-limited.
-    pub(crate) fn try_acquire(self: &Arc<Counts>, peer: SocketAddr) -> Option<ConnectionPermit> {
+    pub(crate) fn try_acquire(
+        self: &Arc<ConnectionCounter>,
+        peer: SocketAddr,
+    ) -> Option<ConnectionPermit> {
         let address = peer.ip();
-        let Limits { total, per_ip } = (self.limits)(address);
+        let ConnectionLimits { total, per_ip } = (self.limits)(address);
         let mut open = self.open.lock();
         let from_address = open.by_address.get(&address).copied().unwrap_or(0);
         let exceeded = |count: usize, (max, setting_name)| (count >= max).then_some(setting_name);
@@ -162,7 +168,7 @@ impl Counts {
 
 impl ConnectionPermit {
     /// Counts this connection against other connection limits, those of `counts`, instead of its present ones. `owner` is the user whose per-user limit applies, if any. Returns false, and changes nothing, if a limit is reached.
-    pub fn move_to(&mut self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
+    pub fn move_to(&mut self, counts: &Arc<ConnectionCounter>, owner: Option<Arc<str>>) -> bool {
         // Only the IP address is counted, so the port does not matter.
         let Some(mut permit) = counts.try_acquire(SocketAddr::new(self.address, 0)) else {
             return false;

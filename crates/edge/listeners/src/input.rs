@@ -40,13 +40,13 @@ pub enum ReadState {
 #[derive(Default)]
 pub struct InputBuffer {
     buffer: BytesMut,
-    #[deprecated = "RN:own:5755613:intake:account"] intake: InputAccount,
+    account: InputAccount,
 }
 
 impl InputBuffer {
     /// Charges the buffer's memory to the quota of `quota_owner`, from the next read on.
     pub fn charge_to(&mut self, quota_owner: QuotaOwner) {
-        self.intake = InputAccount::new(quota_owner);
+        self.account = InputAccount::new(quota_owner);
     }
 
     /// The bytes that have arrived and have not been taken yet.
@@ -57,7 +57,7 @@ impl InputBuffer {
 
     /// Takes all buffered bytes.
     pub fn take_all(&mut self) -> Bytes {
-        self.intake.record_frame();
+        self.account.record_frame();
         std::mem::take(&mut self.buffer).freeze()
     }
 
@@ -65,7 +65,7 @@ impl InputBuffer {
     pub fn take(&mut self, len: usize) -> Option<Bytes> {
         match len.cmp(&self.buffer.len()) {
             std::cmp::Ordering::Less => {
-                self.intake.record_frame();
+                self.account.record_frame();
                 Some(self.buffer.split_to(len).freeze())
             }
             std::cmp::Ordering::Equal => Some(self.take_all()),
@@ -86,7 +86,7 @@ impl InputBuffer {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
 
-        self.intake.record_received(read_buf.filled().len());
+        self.account.record_received(read_buf.filled().len());
         self.buffer.extend_from_slice(read_buf.filled());
         Poll::Ready(Ok(()))
     }
@@ -102,7 +102,7 @@ impl InputBuffer {
         complete_bytes: usize,
     ) -> Poll<()> {
         let missing = complete_bytes.saturating_sub(self.buffer.len());
-        self.intake.poll_reserve(
+        self.account.poll_reserve(
             context,
             budget,
             InputUsage { missing_bytes: missing, ..self.memory_demand(decoded) },
@@ -112,12 +112,12 @@ impl InputBuffer {
     /// Whether the connection waits in the budget's queue.
     #[must_use]
     pub fn waits_for_memory(&self) -> bool {
-        self.intake.is_waiting()
+        self.account.is_waiting()
     }
 
     /// Whether the connection holds reserve memory of the budget, which others may be waiting for.
     pub(crate) fn holds_reserve_memory(&self) -> bool {
-        self.intake.has_loan()
+        self.account.has_loan()
     }
 
     /// Returns the memory that this connection's input no longer needs to the node's budget. A connection calls this before it sleeps.
@@ -132,10 +132,10 @@ impl InputBuffer {
         read_state: ReadState,
     ) -> Result<(), PeerStalled> {
         let demand = self.memory_demand(decoded);
-        self.intake.release_unused(demand);
+        self.account.release_unused(demand);
         // A connection that does not read must not hold up those behind it in the queue for memory.
         if read_state != ReadState::Active {
-            self.intake.leave_queue();
+            self.account.leave_queue();
         }
 
         let awaited_from_peer = match read_state {
@@ -146,14 +146,14 @@ impl InputBuffer {
             ReadState::Active | ReadState::PausedByNode => AwaitedFromPeer::Nothing,
             ReadState::PausedByPeer => AwaitedFromPeer::Reading,
         };
-        self.intake.poll_peer_progress(context, protocol, awaited_from_peer, || stream.socket())
+        self.account.poll_peer_progress(context, protocol, awaited_from_peer, || stream.socket())
     }
 
     /// Drops the buffer of a connection that reads no more. Only its complete requests keep memory.
     pub fn discard(&mut self, request_bytes: usize) {
         self.buffer = BytesMut::new();
-        self.intake.leave_queue();
-        self.intake.release_unused(InputUsage { request_bytes, ..InputUsage::default() });
+        self.account.leave_queue();
+        self.account.release_unused(InputUsage { request_bytes, ..InputUsage::default() });
     }
 
     /// What this connection's input needs of the node's memory budget: its buffered bytes, and the frames that were `decoded` from them.

@@ -19,7 +19,7 @@ pub mod websocket;
 pub use accept::accept_loop;
 pub use backlog::{SlowConsumerMonitor, UnsentBytes};
 pub use broker::budget::{SOCKET_READ_BYTES_MAX, UNCOUNTED_INPUT_BYTES};
-pub use counts::{ConnectionPermit, Counts, Limits};
+pub use counts::{ConnectionCounter, ConnectionLimits, ConnectionPermit};
 pub use duplex::{
     ConnectionWriter, DuplexConnection, DuplexProtocol, Mailbox, PartialMessageMemory,
     RequestMemory, SendProgress, has_lasted,
@@ -28,6 +28,6 @@ pub use input::{DecodedMemory, InputBuffer, ReadState};
 pub use login::{BEARER_USER, log_in};
 pub use output::{OutputBuffer, linger};
 pub use reservation::TransactionMemory;
-pub use service::{Service, Serving};
+pub use service::{ConnectionAcceptor, HandshakeOutcome};
 pub use tasks::Tasks;
 pub use tls::{Tls, accept_tls, secure_with_login};

@@ -1,6 +1,6 @@
 //! The login of protocols that send a user name and a password.
 
-use security::{Caller, Entrance, LoginError, SecurityGuard};
+use security::{Caller, ConnectionInfo, LoginError, SecurityGuard};
 
 /// With this user name, the password is a bearer token.
 pub const BEARER_USER: &str = "$bearer";
@@ -11,13 +11,15 @@ pub const BEARER_USER: &str = "$bearer";
 #[env::boxed]
 pub async fn log_in(
     authenticator: &SecurityGuard,
-    (connection_info, certified): (Entrance, Option<Caller>),
+    (connection_info, certified): (ConnectionInfo, Option<Caller>),
     user: Option<&str>,
     password: &[u8],
 ) -> Option<Result<Caller, LoginError>> {
     let password = str::from_utf8(password).unwrap_or_default();
     Some(match certified {
-        _ if authenticator.is_open() => Ok(authenticator.anonymous(connection_info.address)),
+        _ if authenticator.is_auth_disabled() => {
+            Ok(authenticator.anonymous(connection_info.address))
+        }
         Some(caller) => Ok(caller),
         None if user? == BEARER_USER => {
             authenticator.log_in_bearer(password, connection_info).await

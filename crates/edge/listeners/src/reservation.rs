@@ -14,15 +14,15 @@ const ITEM_OVERHEAD_BYTES: usize = 128;
 pub struct TransactionMemory {
     budget: Budget,
     writer: ConnectionWriter,
-    #[deprecated = "RN:own:9686049:grant:budget_reservation"] grant: RequestReservation,
+    budget_reservation: RequestReservation,
     bytes: usize,
     /// The part of `bytes` that `grant` holds, or that needs no grant.
     granted_bytes: usize,
-    #[deprecated = "RN:own:6547593:excess:ungranted_charge"] excess: Excess,
+    ungranted_charge: UngrantedCharge,
 }
 
 /// Charges the bytes that the budget has not granted to the connection.
-#[deprecated = "RN:own:6504782:Excess:UngrantedCharge"] enum Excess {
+enum UngrantedCharge {
     Open(PartialMessageMemory),
     /// A commit cannot wait for memory, so it may grow only to `bytes_max` while memory is short.
     Committing {
@@ -43,10 +43,11 @@ impl TransactionMemory {
         TransactionMemory {
             budget: budget.clone(),
             writer: writer.clone(),
-            grant: budget.request_reservation_for(budget.quota_owner(caller, protocol)),
+            budget_reservation: budget
+                .request_reservation_for(budget.quota_owner(caller, protocol)),
             bytes: 0,
             granted_bytes: 0,
-            excess: Excess::Open(writer.track_partial_memory()),
+            ungranted_charge: UngrantedCharge::Open(writer.track_partial_memory()),
         }
     }
 
@@ -56,20 +57,23 @@ impl TransactionMemory {
     pub fn grow(&mut self, bytes: usize) -> bool {
         self.bytes += bytes + ITEM_OVERHEAD_BYTES;
         // The first few kilobytes are free.
-        if self.grant.try_reserve_long_lived(self.bytes.saturating_sub(UNCOUNTED_INPUT_BYTES)) {
+        if self
+            .budget_reservation
+            .try_reserve_long_lived(self.bytes.saturating_sub(UNCOUNTED_INPUT_BYTES))
+        {
             self.granted_bytes = self.bytes;
         }
 
         let ungranted_bytes = self.bytes - self.granted_bytes;
-        match &mut self.excess {
-            Excess::Open(connection_charge) => {
+        match &mut self.ungranted_charge {
+            UngrantedCharge::Open(connection_charge) => {
                 connection_charge.set(ungranted_bytes);
                 // The limit is the most that the budget could grant on an idle node.
                 ungranted_bytes == 0
                     || self.bytes.max(self.writer.partial_bytes())
                         <= self.budget.long_lived_bytes_max()
             }
-            Excess::Committing { load: connection_charge, bytes_max } => {
+            UngrantedCharge::Committing { load: connection_charge, bytes_max } => {
                 connection_charge.set(ungranted_bytes);
                 // A commit cannot wait for memory, so it may grow up to a limit that was fixed when it began.
                 ungranted_bytes == 0 || self.bytes <= *bytes_max
@@ -80,6 +84,6 @@ impl TransactionMemory {
     /// Records that the client has requested the commit, so that the memory no longer waits for more input.
     pub fn begin_commit(&mut self) {
         let load = self.writer.track_request_memory(self.bytes - self.granted_bytes);
-        self.excess = Excess::Committing { load, bytes_max: 2 * self.bytes };
+        self.ungranted_charge = UngrantedCharge::Committing { load, bytes_max: 2 * self.bytes };
     }
 }

@@ -10,26 +10,26 @@ use env::Supervisor;
 use env::net::{Listener, Stream};
 
 use crate::accept::accept_loop;
-use crate::counts::{ConnectionPermit, Counts};
+use crate::counts::{ConnectionCounter, ConnectionPermit};
 use crate::tasks::Tasks;
 
 /// The result of a handshake: the future that serves the connection, and the caller if one has authenticated.
-#[deprecated = "RN:pub:9345826:Serving:HandshakeOutcome"] pub type Serving = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::Caller>);
+pub type HandshakeOutcome = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::Caller>);
 
 /// Accepts connections until it is closed, and ends them when it stops.
-#[deprecated = "RN:pub:1803819:Service:ConnectionAcceptor"] pub struct Service {
+pub struct ConnectionAcceptor {
     supervisor: Supervisor,
     tasks: Tasks,
-    counts: Arc<Counts>,
+    counts: Arc<ConnectionCounter>,
     connection_table: Arc<Connections>,
     is_closed: Arc<AtomicBool>,
 }
 
-impl Service {
+impl ConnectionAcceptor {
     /// Creates the acceptor of one protocol, which does not listen yet. `counts` enforces its connection limits, and `table` lists its open connections for operators.
     #[must_use]
-    pub fn new(counts: Arc<Counts>, table: &Arc<Connections>) -> Service {
-        Service {
+    pub fn new(counts: Arc<ConnectionCounter>, table: &Arc<Connections>) -> ConnectionAcceptor {
+        ConnectionAcceptor {
             supervisor: Supervisor::default(),
             tasks: Tasks::default(),
             counts,
@@ -40,13 +40,13 @@ impl Service {
 
     /// Makes a panic in one of its accept loops stop the node.
     #[must_use]
-    pub fn supervised_by(self, supervisor: Supervisor) -> Service {
-        Service { supervisor, ..self }
+    pub fn supervised_by(self, supervisor: Supervisor) -> ConnectionAcceptor {
+        ConnectionAcceptor { supervisor, ..self }
     }
 
     /// The counts of the service's open connections.
     #[must_use]
-    pub fn counts(&self) -> Arc<Counts> {
+    pub fn counts(&self) -> Arc<ConnectionCounter> {
         self.counts.clone()
     }
 
@@ -58,7 +58,7 @@ impl Service {
         mut listener: Listener,
         handshake: impl Fn(Stream, SocketAddr) -> F + Send + Sync + 'static,
     ) where
-        F: Future<Output = Option<Serving>> + Send + 'static,
+        F: Future<Output = Option<HandshakeOutcome>> + Send + 'static,
     {
         let counts = self.counts.clone();
         let is_closed = self.is_closed.clone();

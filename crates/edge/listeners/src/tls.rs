@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use env::net::Stream;
-use security::{Caller, Entrance, SecurityGuard};
+use security::{Caller, ConnectionInfo, SecurityGuard};
 
 /// Whether the connections of a listener use TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum Tls {
 pub async fn accept_tls(
     authenticator: &SecurityGuard,
     stream: Stream,
-    connection_info: &mut Entrance,
+    connection_info: &mut ConnectionInfo,
     (tls, alpn_protocols): (Tls, &[&[u8]]),
     timeout: Duration,
 ) -> io::Result<Stream> {
@@ -45,7 +45,7 @@ pub async fn accept_tls(
 pub async fn secure_with_login(
     authenticator: &SecurityGuard,
     stream: Stream,
-    connection_info: &mut Entrance,
+    connection_info: &mut ConnectionInfo,
     tls: Tls,
     alpn_protocols: &[&[u8]],
 ) -> io::Result<(Stream, Option<Caller>)> {

@@ -490,7 +490,9 @@ impl MirrorAdmin {
 
         let request = MirrorRequest::Promoted(image.cluster_id().to_owned());
         let (choice, mut acls, mut reversals): (Choice, BTreeSet<Acl>, Vec<Reversal>) =
-            admin::decode_response(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
+            admin::decode_response(
+                &connection.send_node_request(request.encode(), SOURCE_WAIT).await?,
+            )?;
 
         // Track the ACLs that the other cluster has copied, so that they are removed here once they are removed there.
         acls.retain(|acl| choice.acls && acls::is_mirrored_kind(acl));
@@ -529,7 +531,7 @@ impl MirrorAdmin {
             for topic in reversals.iter().filter_map(|reversal| image.topic_by_id(reversal.topic)) {
                 scope.add_reversed_topic(&topic.name);
             }
-            let tracked = scope.confine(&acls).intersection(&acls).cloned().collect();
+            let tracked = scope.narrow_to_mirrored(&acls).intersection(&acls).cloned().collect();
             mirror.acls = tracked;
 
             self.apply_change("ReverseMirror", name, async {

@@ -75,7 +75,7 @@ pub(crate) async fn log_in(
     Json(credentials): Json<Credentials>,
 ) -> Result<WithCookie<Json<Session>>> {
     let authenticator = call.gateway().guard();
-    let is_authentication_off = authenticator.is_open();
+    let is_authentication_off = authenticator.is_auth_disabled();
     if is_authentication_off {
         return Ok(WithCookie(
             Json(Session { login_required: false, user: None }),

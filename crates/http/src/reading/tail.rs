@@ -137,7 +137,7 @@ impl TopicTail {
     /// Fails if the stream's credentials are no longer valid, or its caller may no longer read the topic.
     async fn check_access(&self) -> Result<()> {
         let call = &self.request.call;
-        let requires_authentication = !call.gateway().guard().is_open();
+        let requires_authentication = !call.gateway().guard().is_auth_disabled();
         if requires_authentication {
             call.app
                 .auth_cache
@@ -164,7 +164,7 @@ impl TopicTail {
             let Some(partition) = topic.partition(partition_index) else { continue };
             let position_epoch = self.epochs.get(&partition_index).copied().map(LeaderEpoch);
             let epoch = position_epoch
-                .or(partition.safety.assumed_offset_epoch())
+                .or(partition.election_state.assumed_offset_epoch())
                 .unwrap_or(partition.leader_epoch);
             let unchecked = LogPosition {
                 topic: topic.id,

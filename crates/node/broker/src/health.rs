@@ -336,8 +336,8 @@ impl LeaderlessPartitions {
         {
             let is_member = |node: &NodeId| image.broker(*node).is_some();
             // The next election compares the logs of all replicas, because none is known to have all committed records.
-            let awaits_all_replicas =
-                partition.safety.needs_log_comparison && partition.isr_and_elr().next().is_none();
+            let awaits_all_replicas = partition.election_state.needs_log_comparison
+                && partition.isr_and_elr().next().is_none();
             // After a crash, the only replica with all committed records has to be compared with a second one.
             let awaits_second_replica =
                 image.lacks_second_replica(partition) && partition.isr_and_elr().count() == 1;

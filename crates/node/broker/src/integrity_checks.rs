@@ -28,8 +28,7 @@ pub(crate) struct IntegrityChecks {
     tasks: JoinSet<(ReplicaId, bool)>,
     running: BTreeSet<ReplicaId>,
     /// The replicas that have passed, and whether the balancer's current planning pass has needed them.
-    #[deprecated = "RN:own:9851071:intact:verified_replicas"]
-    intact: BTreeMap<ReplicaId, bool>,
+    verified_replicas: BTreeMap<ReplicaId, bool>,
 }
 
 impl IntegrityChecks {
@@ -41,7 +40,7 @@ impl IntegrityChecks {
             permits: Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX)),
             tasks,
             running: Default::default(),
-            intact: Default::default(),
+            verified_replicas: Default::default(),
         }
     }
 
@@ -57,7 +56,7 @@ impl IntegrityChecks {
             if is_intact {
                 // No planning pass of the balancer has used this result yet.
                 let is_needed = false;
-                self.intact.insert(replica, is_needed);
+                self.verified_replicas.insert(replica, is_needed);
             }
         }
         self.running.len() < running_before
@@ -73,7 +72,7 @@ impl IntegrityChecks {
         staying: &[NodeId],
     ) -> bool {
         for node in staying {
-            if let Some(is_needed) = self.intact.get_mut(&(topic, partition, *node)) {
+            if let Some(is_needed) = self.verified_replicas.get_mut(&(topic, partition, *node)) {
                 // Keeps the result cached for the balancer's next planning pass.
                 *is_needed = true;
                 return true;
@@ -110,6 +109,6 @@ impl IntegrityChecks {
 
     /// Drops the results that the balancer's planning pass has not used, because they would be stale by the time they are needed.
     pub fn forget_unused(&mut self) {
-        self.intact.retain(|_, is_needed| std::mem::take(is_needed));
+        self.verified_replicas.retain(|_, is_needed| std::mem::take(is_needed));
     }
 }

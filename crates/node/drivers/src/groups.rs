@@ -174,7 +174,8 @@ impl Machine for GroupShard {
     /// Reports, for each requested partition, the offsets that consumer groups have not read (their claim): all from the committed offset on.
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         for (topic, index) in report.requested_partitions() {
-            let Some(safety) = topic.partition(index).map(|partition| &partition.safety) else {
+            let Some(safety) = topic.partition(index).map(|partition| &partition.election_state)
+            else {
                 continue;
             };
             for (committed, commit_epoch) in self.consumer_positions(&topic.name, index) {

@@ -39,7 +39,7 @@ impl<'a> BatchSender<'a> {
     /// Describes a client that produces to a topic directly. Nothing is checked for another node, or while authorization is off.
     #[must_use]
     pub fn from_caller(guard: &SecurityGuard, caller: &'a Caller) -> BatchSender<'a> {
-        if guard.is_open() || caller.is_node() {
+        if guard.is_auth_disabled() || caller.is_node() {
             return BatchSender::default();
         }
 

@@ -108,7 +108,7 @@ impl Replicas {
             let topic = self.topic(TopicRef::Id(topic));
             topic.is_ok_and(|topic| topic.config().log.durability == Durability::Relaxed)
         };
-        partition_image.safety.may_be_truncated_after(epoch)
+        partition_image.election_state.may_be_truncated_after(epoch)
             || (partition_image.leader_epoch > epoch && is_unsynced())
     }
 

@@ -94,7 +94,7 @@ impl Replicas {
         let loss_history = image
             .topic_by_id(id.topic_id)
             .and_then(|topic| topic.partition(id.index))
-            .map(|partition_image| &partition_image.safety);
+            .map(|partition_image| &partition_image.election_state);
         let batch_to_verify = last.filter(|last| {
             is_old
                 || loss_history

@@ -163,7 +163,7 @@ impl WatermarkTasks {
             let leader_partition =
                 PartitionAtEpoch { topic, partition, leader_epoch: partition_image.leader_epoch.0 };
             // `settled` is the offset that the metadata has so far.
-            (leads_with_full_isr && offset > partition_image.safety.replicated_offset())
+            (leads_with_full_isr && offset > partition_image.election_state.replicated_offset())
                 .then_some((leader_partition, offset.0))
         });
         offsets.collect()

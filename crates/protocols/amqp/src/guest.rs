@@ -4,16 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use broker::security::{Caller, Entrance};
+use broker::security::{Caller, ConnectionInfo};
 use gateway::Gateway;
-use listeners::{Counts, DuplexConnection, Serving};
+use listeners::{ConnectionCounter, DuplexConnection, HandshakeOutcome};
 
 /// A connection that has not authenticated.
 pub(crate) struct UnauthenticatedClient {
     pub gateway: Arc<Gateway>,
-    pub connection_counts: Arc<Counts>,
+    pub connection_counts: Arc<ConnectionCounter>,
     pub duplex: DuplexConnection,
-    pub connection_info: Entrance,
+    pub connection_info: ConnectionInfo,
     /// The address of its listener.
     pub listener: Option<SocketAddr>,
     pub has_tls: bool,
@@ -50,7 +50,7 @@ impl UnauthenticatedClient {
     }
 
     /// Returns the task that sends what was written and closes the socket, with no authenticated caller.
-    pub(crate) fn close(self) -> Serving {
+    pub(crate) fn close(self) -> HandshakeOutcome {
         (Box::pin(self.duplex.close()), None)
     }
 }

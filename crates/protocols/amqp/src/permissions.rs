@@ -125,7 +125,7 @@ impl Permissions<'_> {
                 .allowing_pattern_acl(Action::Describe, &AclTarget::exchange(vhost, ""))
                 .is_some()
             || self.gateway.config().security.super_users.iter().any(|user| user == principal)
-            || self.gateway.guard().is_open()
+            || self.gateway.guard().is_auth_disabled()
             || policy.acls().iter().any(is_ordinary_allow)
     }
 

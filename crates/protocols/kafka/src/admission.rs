@@ -26,14 +26,14 @@ pub(crate) async fn authenticate_connection(
     address: SocketAddr,
 ) -> Option<(Stream, Session)> {
     let guard = server.broker.guard();
-    let _unauthenticated_permit = guard.count_stranger(address.ip())?;
+    let _unauthenticated_permit = guard.track_unauthenticated(address.ip())?;
     let authentication = async {
         let AdmittedConnection { mut stream, caller, needs_login } =
             guard.admit(&server.listener_name, stream, address.ip()).await?;
         let mut session = Session::new(address);
         if needs_login {
             run_sasl_exchange(server, &mut stream, &mut session).await?;
-        } else if !guard.is_open() {
+        } else if !guard.is_auth_disabled() {
             // The listener needs no SASL, so the handshake has already established the principal.
             *session.peer(&server.broker).auth_state.lock() = AuthState::Authenticated(caller);
         }

@@ -61,7 +61,9 @@ impl RequestAuthorizer {
     ) -> Result<Option<Arc<RequestAuthorizer>>, String> {
         let guard = broker.guard();
         let client_id = client_id.cloned().unwrap_or_default();
-        if guard.is_open() && NODE_CLIENT_IDS.iter().any(|prefix| client_id.starts_with(prefix)) {
+        if guard.is_auth_disabled()
+            && NODE_CLIENT_IDS.iter().any(|prefix| client_id.starts_with(prefix))
+        {
             return Ok(None);
         }
 
@@ -134,7 +136,7 @@ impl RequestAuthorizer {
 
     /// Checks a permission on the topic with this `id`, or on the one called `name` if the id is nil.
     pub(crate) fn check_topic_or_id(&self, action: Action, name: &str, id: Uuid) -> AuthResult {
-        if id.is_nil() || self.guard().is_open() {
+        if id.is_nil() || self.guard().is_auth_disabled() {
             return self.check_topic(action, name);
         }
         let image = self.broker().image();
@@ -184,7 +186,7 @@ impl RequestAuthorizer {
 
     /// Checks that the caller is a node of the cluster. No ACL gives this permission, and super users do not have it.
     pub(crate) fn check_is_node(&self) -> AuthResult {
-        if self.guard().is_open() || self.caller.is_node() {
+        if self.guard().is_auth_disabled() || self.caller.is_node() {
             return Ok(());
         }
         self.guard().audit_denial(
@@ -265,7 +267,7 @@ impl RequestAuthorizer {
     }
 
     /// Describes the request's sender for admin operations, which check its permissions and charge its quota.
-    #[deprecated = "RN:own:6940103:author:admin_requester"] pub(crate) fn author(&self, throttling: QuotaEnforcement) -> Requester {
+    pub(crate) fn admin_requester(&self, throttling: QuotaEnforcement) -> Requester {
         Requester {
             caller: self.caller.clone(),
             client_id: self.client_id.as_str().into(),

@@ -208,7 +208,7 @@ impl Connection {
             Some(caller) => {
                 broker.guard().permits(&caller, Action::ClusterAction, Resource::CLUSTER)
             }
-            None => broker.guard().is_open(),
+            None => broker.guard().is_auth_disabled(),
         };
         if is_permitted && *self.server.listener_name == *broker.config().node_listener {
             self.is_from_node = true;

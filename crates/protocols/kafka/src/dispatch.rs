@@ -149,7 +149,7 @@ pub(crate) fn dispatch(
 
     let guard = server.broker.guard();
     // A broker without authentication and quotas needs no authorizer.
-    if !guard.is_open() || guard.has_quotas() {
+    if !guard.is_auth_disabled() || guard.has_quotas() {
         context.authorizer = RequestAuthorizer::for_request(
             &server.broker,
             session,

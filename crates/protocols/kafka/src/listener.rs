@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use broker::Broker;
 use env::net::{Listener, Stream};
-use listeners::{ConnectionPermit, Counts, Limits, Tasks};
+use listeners::{ConnectionCounter, ConnectionLimits, ConnectionPermit, Tasks};
 use monitor::requests::KAFKA_CONNECTIONS;
 
 use crate::admission::authenticate_connection;
@@ -18,7 +18,7 @@ use crate::server_state::ServerState;
 pub struct Server {
     pub(crate) state: Arc<ServerState>,
     pub(crate) tasks: Tasks,
-    connection_counts: Arc<Counts>,
+    connection_counts: Arc<ConnectionCounter>,
 }
 
 impl Server {
@@ -36,9 +36,9 @@ impl Server {
                 listener_name: Arc::from("PLAINTEXT"),
             }),
             tasks: Tasks::default(),
-            connection_counts: Counts::new(
+            connection_counts: ConnectionCounter::new(
                 "kafka",
-                move |_| Limits::of(&node.config()),
+                move |_| ConnectionLimits::from_config(&node.config()),
                 Some(&KAFKA_CONNECTIONS),
             ),
         }

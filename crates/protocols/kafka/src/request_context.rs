@@ -69,8 +69,10 @@ impl RequestContext {
             }
             _ => QuotaEnforcement::Exempt,
         };
-        let outcomes =
-            broker.administration().execute(authorizer.author(throttling), operations, mode).await;
+        let outcomes = broker
+            .administration()
+            .execute(authorizer.admin_requester(throttling), operations, mode)
+            .await;
         if throttling != QuotaEnforcement::Exempt {
             // Charging zero only pauses the connection for any quota debt that the operations have left.
             authorizer.charge_quota(QuotaKind::Mutations, 0.0);

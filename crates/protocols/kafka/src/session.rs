@@ -79,7 +79,7 @@ impl Session {
     /// The shared state of the peer, created on first use. The peer has to log in, unless the broker has no authentication.
     pub(crate) fn peer(&mut self, broker: &Arc<Broker>) -> &Arc<PeerState> {
         self.peer.get_or_insert_with(|| {
-            let login_state = if broker.guard().is_open() {
+            let login_state = if broker.guard().is_auth_disabled() {
                 AuthState::Authenticated(broker.guard().anonymous(self.address.ip()))
             } else {
                 AuthState::Unauthenticated

@@ -16,7 +16,7 @@ use broker::security::{AdmittedConnection, SecurityGuard};
 use broker::{NodeInStartup, NodeMessageHandler};
 use bytes::BytesMut;
 use env::net::{Listener, Stream};
-use listeners::{Counts, Limits};
+use listeners::{ConnectionCounter, ConnectionLimits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -71,8 +71,11 @@ async fn serve(
 ) -> Listener {
     // No limit here, because the guard already limits unauthenticated connections.
     let unlimited = (usize::MAX, "none");
-    let counts =
-        Counts::new("kafka", move |_| Limits { total: unlimited, per_ip: unlimited }, None);
+    let counts = ConnectionCounter::new(
+        "kafka",
+        move |_| ConnectionLimits { total: unlimited, per_ip: unlimited },
+        None,
+    );
     let serve = |stream, peer: SocketAddr, _| {
         let serving = serve_startup_connection(node.clone(), stream, peer.ip());
         async { _ = serving.await }
@@ -95,10 +98,10 @@ async fn serve_startup_connection(
     address: IpAddr,
 ) -> Option<()> {
     let StartingNode { messages, guard, listener } = node;
-    let _unauthenticated_permit = guard.count_stranger(address)?;
+    let _unauthenticated_permit = guard.track_unauthenticated(address)?;
     let AdmittedConnection { mut stream, caller, .. } =
         env::clock::timeout(LOGIN_WITHIN, guard.admit(&listener, stream, address)).await??;
-    if !guard.is_open() && !caller.is_node() {
+    if !guard.is_auth_disabled() && !caller.is_node() {
         env::clock::sleep(LOGIN_WITHIN).await;
         return None;
     }

@@ -21,10 +21,10 @@ impl MqttAgent {
     /// Counts the sessions and the retained messages of the cluster.
     pub async fn count_sessions(&self) -> Result<ShardStats> {
         self.require_cluster_permission(Action::Describe)?;
-        let replies = self.fanout.shard_client.call_all_shards(Request::Census).await?.into_iter();
+        let replies = self.fanout.shard_client.call_all_shards(Request::Stats).await?.into_iter();
         replies
             .map(|reply| {
-                if let Reply::Census(census) = reply {
+                if let Reply::Stats(census) = reply {
                     Ok(census)
                 } else {
                     Err(incomplete_response())
@@ -92,7 +92,7 @@ impl MqttAgent {
         self.require_cluster_permission(Action::Alter)?;
         for evictions in 0..EVICTIONS_MAX {
             match self.call_session_shard(client_id, Request::Delete(client_id.into())).await {
-                Ok(Reply::Held(holder)) => {
+                Ok(Reply::InUseBy(holder)) => {
                     self.fanout.shard_client.evict(holder, Eviction::Operator).await;
                 }
                 Err(error) if !error.is(Kind::NotFound) || evictions == 0 => return Err(error),

@@ -61,10 +61,10 @@ pub(crate) struct Connection {
     negotiated: Negotiated,
     session: Session,
     logout: LogoutWatcher,
-    #[deprecated = "RN:own:7794108:backlog:slow_consumer_monitor"] backlog: SlowConsumerMonitor,
+    slow_consumer_monitor: SlowConsumerMonitor,
     request_queue: RequestQueue,
     send_window: SendWindow,
-    #[deprecated = "RN:own:5143182:saves:session_saves"] saves: SessionSaves,
+    session_saves: SessionSaves,
     deadlines: Deadlines,
     phase: Phase,
     /// A write has failed, so all output is discarded. What the client has sent before may still be readable.
@@ -191,10 +191,10 @@ impl Connection {
             negotiated,
             request_queue: RequestQueue::new(unreleased, outbox_count, session.is_recovered()),
             logout: session.agent().watch_logout(),
-            backlog: SlowConsumerMonitor::default(),
+            slow_consumer_monitor: SlowConsumerMonitor::default(),
             session,
             send_window: SendWindow::new(sent, last_id, is_stale),
-            saves: SessionSaves::new(negotiated.expiry_seconds > 0),
+            session_saves: SessionSaves::new(negotiated.expiry_seconds > 0),
             deadlines: Deadlines::new(negotiated.keep_alive_seconds),
             phase: Phase::Open,
             is_write_closed: false,
@@ -326,7 +326,11 @@ impl Connection {
     fn flush_output(&mut self, context: &mut Context<'_>) {
         let mut is_socket_full = false;
         if !self.is_write_closed {
-            match self.output.poll_send(context, &mut self.stream, self.saves.last_completed) {
+            match self.output.poll_send(
+                context,
+                &mut self.stream,
+                self.session_saves.last_completed,
+            ) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => self.is_write_closed = true,
                 Poll::Pending => is_socket_full = true,
@@ -334,7 +338,7 @@ impl Connection {
         }
 
         let unsent = if is_socket_full { self.output.unsent() } else { None };
-        let is_evicted_for_memory = self.backlog.should_disconnect(
+        let is_evicted_for_memory = self.slow_consumer_monitor.should_disconnect(
             context,
             (self.session.agent().gateway().budget(), "mqtt"),
             unsent,
@@ -478,7 +482,7 @@ impl Connection {
             mut output,
             negotiated,
             session,
-            saves: session_saves,
+            session_saves,
             send_window: window,
             request_queue,
             ..

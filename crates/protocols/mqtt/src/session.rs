@@ -64,7 +64,7 @@ pub struct ResumedProgress {
 /// The session of the agent's client id. Dropping it releases it.
 pub struct Session {
     pub(crate) agent: MqttAgent,
-    #[deprecated = "RN:own:7570060:flow:write_flow"] pub(crate) flow: WriteFlow,
+    pub(crate) write_flow: WriteFlow,
     pub(crate) inbox: Arc<Inbox>,
     /// Identifies this connection as the holder of the session.
     pub(crate) token: u64,
@@ -87,7 +87,7 @@ pub struct Session {
     /// The offsets at which logs were truncated, until the connection has called [`Session::invalidate_truncated`].
     pub(crate) truncations: PartitionOffsets,
     /// Empty unless a subscription has begun while a transaction was open.
-    #[deprecated = "RN:own:924739:held_back:pre_subscription_records"] pub(crate) held_back: Vec<HeldBack>,
+    pub(crate) pre_subscription_records: Vec<PreSubscriptionRecords>,
     /// `None` while the session only takes what the fetchers bring.
     pub(crate) catch_up: Option<Box<CatchUp>>,
     /// Runs while the client's quota is used up.
@@ -109,7 +109,7 @@ pub(crate) struct KeyedSubscription {
 /// Records that are older than a subscription, and that an open transaction held back when it began.
 ///
 /// The shards had not seen them either, so those with the retain flag complete its retained messages.
-#[deprecated = "RN:own:3706115:HeldBack:PreSubscriptionRecords"] pub(crate) struct HeldBack {
+pub(crate) struct PreSubscriptionRecords {
     pub subscription_key: u64,
     pub partition: PartitionId,
     /// They end before this offset.
@@ -154,7 +154,7 @@ pub(crate) struct CurrentChunk {
     /// The matches that are still to be sent, in reverse order.
     pub hits: Vec<Hit>,
     /// Below this offset, the client was offline.
-    #[deprecated = "RN:pub:7485003:online_from:reconnect_offset"] pub online_from: i64,
+    pub reconnect_offset: i64,
 }
 
 /// A message of a chunk that a subscription matches. Hits sort by their messages.
@@ -184,7 +184,7 @@ pub(crate) struct PartitionBacklog {
     /// Where the shard has found matching messages.
     pub indexed: Backlog,
     /// The end of the partition when the client came back.
-    #[deprecated = "RN:pub:6772730:online_from:reconnect_offset"] pub online_from: i64,
+    pub reconnect_offset: i64,
 }
 
 /// A running read of a partition in which the session is behind.
@@ -199,7 +199,7 @@ pub(crate) struct RetainedCursor {
     pub subscription_key: u64,
     pub pending: PendingRetained,
     /// From these offsets on, the subscription gets messages from the partitions instead.
-    #[deprecated = "RN:pub:1157319:barrier:live_start_offsets"] pub barrier: PartitionOffsets,
+    pub live_start_offsets: PartitionOffsets,
 }
 
 /// Retained messages that are read and not sent yet.
@@ -286,11 +286,11 @@ impl MqttAgent {
             level: protocol_level,
         };
         let holder = SessionHolder { node: node.0, epoch, token };
-        let has_authentication = !gateway.guard().is_open();
+        let has_authentication = !gateway.guard().is_auth_disabled();
         let mut claim = Claim {
             holder,
             peer,
-            is_guarded: has_authentication,
+            has_authentication,
             is_clean,
             expiry_seconds,
             will,
@@ -312,20 +312,20 @@ impl MqttAgent {
                     let shard = shards
                         .partition(shard_client.shard_of(client)?)
                         .ok_or_else(incomplete_response)?;
-                    session.recovery_epoch = shard.safety.unclean_epoch().0.unsigned_abs();
+                    session.recovery_epoch = shard.election_state.unclean_epoch().0.unsigned_abs();
 
                     let is_stale = resumed.is_stale;
                     if let Some(progress) = session.resume(*resumed).await? {
                         return Ok((session, Some(ResumedProgress { progress, is_stale })));
                     }
                 }
-                Reply::Held(holder) => {
+                Reply::InUseBy(holder) => {
                     // After a freeze, the holder may be the next connection of this very client.
-                    session.flow.require_not_fenced()?;
+                    session.write_flow.require_not_fenced()?;
                     shard_client.evict(holder, Eviction::TakenOver).await;
                     claim.replaces = Some(holder);
                 }
-                Reply::Foreign => {
+                Reply::OwnedByOtherUser => {
                     let reason = "The session of this client id belongs to another user.";
                     return Err(session.agent.deny_connect(reason));
                 }
@@ -377,7 +377,7 @@ impl Session {
     fn new(agent: MqttAgent, token: u64, in_flight_max: u16, release: Release) -> Session {
         Session {
             inbox: agent.fanout.shard_client.inboxes.add(token),
-            flow: agent.new_write_flow(),
+            write_flow: agent.new_write_flow(),
             agent,
             token,
             first_holder_token: token,
@@ -391,7 +391,7 @@ impl Session {
             first_unjoined_subscription_key: 0,
             current_chunk: None,
             truncations: PartitionOffsets::new(),
-            held_back: Vec::new(),
+            pre_subscription_records: Vec::new(),
             catch_up: None,
             throttle: None,
             rotation: 0,
@@ -433,7 +433,7 @@ impl Session {
     /// Whether a message or a save waits for free disk space.
     #[must_use]
     pub fn is_waiting_for_disk(&self) -> bool {
-        self.flow.is_blocked()
+        self.write_flow.is_blocked()
     }
 
     /// Ready once the connection has to end. Polling also registers the task that new messages wake.
@@ -452,7 +452,7 @@ impl Session {
     /// After a failure, the connection has to end. [`Kind::NotHeld`] says that another connection has the session.
     pub fn save(&mut self, progress: Progress) -> impl Future<Output = Result<()>> + Send + use<> {
         let agent = self.agent.clone();
-        let flow = self.flow.clone();
+        let flow = self.write_flow.clone();
         let save = self.snapshot(Some(progress));
         async move {
             agent.charge_quota_and_wait(QuotaKind::Produce, size_of(&save)).await;
@@ -549,7 +549,7 @@ impl Session {
     ) -> Subscription {
         let mut stored = subscription.clone();
         for held_back in self
-            .held_back
+            .pre_subscription_records
             .iter()
             .filter(|held_back| held_back.subscription_key == *subscription_key)
         {
@@ -570,7 +570,9 @@ impl Session {
         {
             pending_by_key.entry(*subscription_key).or_insert_with(|| pending.clone());
         }
-        for held_back in self.held_back.iter().filter(|held_back| held_back.sends_retained) {
+        for held_back in
+            self.pre_subscription_records.iter().filter(|held_back| held_back.sends_retained)
+        {
             if let Some(subscription) = self.subscription(held_back.subscription_key) {
                 let filter = subscription.filter.clone();
                 pending_by_key.insert(
@@ -584,7 +586,7 @@ impl Session {
 
     /// Completes the connection's progress with the session's next offset in each partition, their leader epochs, and the retained messages that are not sent yet.
     fn add_cursors(&mut self, mut progress: Progress) -> Progress {
-        let leader_epochs = self.epochs();
+        let leader_epochs = self.leader_epochs();
         let mut cursors = self.agent.fanout.positions(|prefix| self.can_match_prefix(prefix));
 
         self.apply_truncations();
@@ -595,11 +597,16 @@ impl Session {
         self.inbox.apply_cursors(&mut cursors);
         cursors.extend(self.current_chunk.as_ref().and_then(CurrentChunk::cursor));
         // Forget the records from before a subscription that the cursor has passed.
-        self.held_back.retain(|held_back| {
+        self.pre_subscription_records.retain(|held_back| {
             cursors.get(&held_back.partition).is_none_or(|cursor| *cursor < held_back.end)
         });
         let pending_retained = self.pending_retained();
-        Progress { cursors: cursors.into_iter().collect(), owed: pending_retained, epochs: leader_epochs, ..progress }
+        Progress {
+            cursors: cursors.into_iter().collect(),
+            pending_retained,
+            epochs: leader_epochs,
+            ..progress
+        }
     }
 
     /// Drops the start offsets of subscriptions that the cursors have reached, because they exclude nothing any more.

@@ -39,8 +39,7 @@ pub(crate) struct ClientConnection {
     write_buffer: OutputBuffer,
     /// How many bytes the task has ever taken from the send queue.
     total_dequeued_bytes: u64,
-    #[deprecated = "RN:own:9837954:unsent_watchdog:slow_consumer_monitor"]
-    unsent_watchdog: SlowConsumerMonitor,
+    slow_consumer_monitor: SlowConsumerMonitor,
     revocation: LogoutWatcher,
     ping_timer: Timer,
     /// The pings since the client last sent something.
@@ -95,7 +94,7 @@ impl ClientConnection {
             listener_info,
             write_buffer: OutputBuffer::default(),
             total_dequeued_bytes: 0,
-            unsent_watchdog: SlowConsumerMonitor::default(),
+            slow_consumer_monitor: SlowConsumerMonitor::default(),
             revocation,
             ping_timer,
             unanswered_pings: 0,
@@ -351,7 +350,7 @@ impl ClientConnection {
         let queued_max = CROWDED_PENDING_BYTES_MAX.max(self.session.options.payload_max * 2);
         let is_far_behind = queue_status.queued_bytes > queued_max;
 
-        self.unsent_watchdog.should_disconnect(context, (budget, "nats"), unsent)
+        self.slow_consumer_monitor.should_disconnect(context, (budget, "nats"), unsent)
             || (is_far_behind && budget.deliveries().is_full())
             // Publishers on other nodes are not slowed down by this node's budget, so they can overrun it.
             || (unsent.is_some() && self.stall_timer.is_some() && budget.deliveries().is_overrun())

@@ -161,7 +161,7 @@ impl Client {
         }
 
         let service = table.services.find_covering(subject);
-        if !router.auth().is_open() {
+        if !router.auth().is_auth_disabled() {
             authorize_publish(agent, client, &table, &message, service)
                 .inspect_err(|_| DropReason::Denied.record())?;
         }

@@ -53,7 +53,7 @@ impl GrpcServerState {
                 .filter(|(_, commands)| !commands.is_closed() && now < session.alive_until)?;
             // With authentication on, only the user who sent the message may see it and decide.
             let may_write = auth.is_login_current(caller)
-                && (auth.is_open() || is_owned_by(&entry.record(), &owner_hash(caller)))
+                && (auth.is_auth_disabled() || is_owned_by(&entry.record(), &owner_hash(caller)))
                 && auth.permits(caller, Action::Write, Resource::topic(topic));
             may_write.then(|| (published.name.clone(), commands.clone()))
         });

@@ -9,14 +9,16 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::config::FrontEnd;
-use broker::security::Entrance;
+use broker::security::ConnectionInfo;
 use env::clock::sleep;
 use env::net::{Listener, Stream};
 use futures_util::FutureExt;
 use gateway::Gateway;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use listeners::{ConnectionPermit, Counts, Limits, SlowConsumerMonitor, Tasks, Tls};
+use listeners::{
+    ConnectionCounter, ConnectionLimits, ConnectionPermit, SlowConsumerMonitor, Tasks, Tls,
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -43,7 +45,7 @@ const NO_QUORUM_REASON: &str = "the node cannot reach a majority of the cluster"
 pub struct Server {
     state: Arc<GrpcServerState>,
     tasks: Tasks,
-    connection_counts: Arc<Counts>,
+    connection_counts: Arc<ConnectionCounter>,
 }
 
 impl Server {
@@ -62,8 +64,11 @@ impl Server {
             .lock()
             .push(Arc::<GrpcServerState>::downgrade(&state));
         let tasks = Tasks::default();
-        let connection_counts =
-            Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None);
+        let connection_counts = ConnectionCounter::new(
+            "rocketmq",
+            move |_| ConnectionLimits::from_config(&gateway.config()),
+            None,
+        );
         tasks.spawn_supervised(
             &state.gateway.env().supervisor,
             sessions::maintain_sessions(state.clone()),
@@ -121,10 +126,11 @@ async fn serve_connection(
     let auth = server.gateway.guard();
     let address = permit.address();
     let permit = Mutex::new(Some(permit));
-    let unauthenticated_slot = auth.count_stranger(address).ok_or(io::ErrorKind::QuotaExceeded)?;
+    let unauthenticated_slot =
+        auth.track_unauthenticated(address).ok_or(io::ErrorKind::QuotaExceeded)?;
     let unauthenticated_slot = Mutex::new(Some(unauthenticated_slot));
 
-    let mut connection_info = Entrance::new(FrontEnd::RocketMq, address);
+    let mut connection_info = ConnectionInfo::new(FrontEnd::RocketMq, address);
     let stream = listeners::accept_tls(
         auth,
         stream,

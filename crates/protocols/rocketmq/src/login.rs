@@ -20,7 +20,7 @@ impl GrpcConnection {
         let gateway = &self.server.gateway;
         let auth = self.server.gateway.guard();
         // No listener requires authentication.
-        if auth.is_open() {
+        if auth.is_auth_disabled() {
             return Ok(auth.anonymous(self.info.address));
         }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use broker::security::{Caller, Entrance, LogoutWatcher, UnauthenticatedConnection};
+use broker::security::{Caller, ConnectionInfo, LogoutWatcher, UnauthenticatedConnection};
 use listeners::ConnectionPermit;
 use parking_lot::Mutex;
 
@@ -14,7 +14,7 @@ use crate::unsent::SendProgress;
 /// One connection.
 pub(crate) struct GrpcConnection {
     pub server: Arc<GrpcServerState>,
-    pub info: Entrance,
+    pub info: ConnectionInfo,
     pub last_signature: Mutex<Option<VerifiedSignature>>,
     /// Counts the connection as unauthenticated until its first valid call.
     pub unauthenticated_slot: Mutex<Option<UnauthenticatedConnection>>,

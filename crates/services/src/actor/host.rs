@@ -83,7 +83,8 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             }
         }
         // An instance whose mailbox has no sender ends after its last call. Dropping its keep-alive would cancel that call.
-        let _keep_alives = Vec::from_iter(self.instances.drain().map(|(_, instance)| instance.keep_alive));
+        let _keep_alives =
+            Vec::from_iter(self.instances.drain().map(|(_, instance)| instance.keep_alive));
         timeout(DRAIN, async { while self.tasks.join_next().await.is_some() {} }).await;
     }
 

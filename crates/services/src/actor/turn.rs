@@ -42,9 +42,9 @@ pub struct Turn<'a, S> {
     /// The user who sent the call.
     pub caller: Caller,
     /// The JSON of the state before the call.
-    #[deprecated = "RN:own:571555:before:state_before"] before: Vec<u8>,
+    state_before: Vec<u8>,
     reminders: BTreeMap<String, Option<Duration>>,
-    #[deprecated = "RN:own:3320940:is_last:wants_deactivation"] is_last: bool,
+    wants_deactivation: bool,
 }
 
 impl Activation {
@@ -97,7 +97,7 @@ impl<S> Turn<'_, S> {
 
     /// Ends the activation after this call, if it succeeds.
     pub fn deactivate(&mut self) {
-        self.is_last = true;
+        self.wants_deactivation = true;
     }
 }
 
@@ -115,14 +115,21 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
         };
         let before = json::encode(&state)?;
         let caller = Caller::from_call(&activation.bus, call);
-        Ok(Turn { state, activation, caller, before, reminders: BTreeMap::new(), is_last: false })
+        Ok(Turn {
+            state,
+            activation,
+            caller,
+            state_before: before,
+            reminders: BTreeMap::new(),
+            wants_deactivation: false,
+        })
     }
 
     /// Ends an actor's turn (the handling of one call). Returns the reply headers that tell the broker what to commit: the state if it has changed, the changed reminders (durable timers), and a request to deactivate.
     pub(super) fn into_commit_headers(self) -> Result<HeaderBlockBuilder, Failure> {
         let mut commit_headers = HeaderBlockBuilder::default();
         let after = json::encode(&self.state)?;
-        if after != self.before {
+        if after != self.state_before {
             let text = match &after[..] {
                 // `-` deletes the stored state, since the default needs none.
                 after if after == json::encode(&S::default())? => "-".to_owned(),
@@ -141,7 +148,8 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
             }
             commit_headers = commit_headers.with(headers::REMIND, reminder_header(name, *delay));
         }
-        Ok(commit_headers.with_optional(headers::DEACTIVATE, self.is_last.then_some("true")))
+        Ok(commit_headers
+            .with_optional(headers::DEACTIVATE, self.wants_deactivation.then_some("true")))
     }
 }
 

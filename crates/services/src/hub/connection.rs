@@ -29,14 +29,14 @@ pub(super) async fn serve(shared: Arc<HubShared>, stream: Stream) {
     });
     send_buffer.put_line(&format!("INFO {info}"));
 
-    let id = shared.switch.lock().routes.add_connection(send_buffer.clone());
+    let id = shared.state.lock().routes.add_connection(send_buffer.clone());
     let connection = Connection { shared, id, send_buffer, is_verbose: AtomicBool::new(false) };
     match wire::run_connection(stream, BytesMut::new(), &connection.send_buffer, &connection).await
     {
         CloseReason::Closed | CloseReason::Io(_) => {}
         close_reason => tracing::warn!(reason = %close_reason, "the hub has ended a connection"),
     }
-    connection.shared.with_switch(|state| state.remove_connection(id));
+    connection.shared.with_state(|state| state.remove_connection(id));
 }
 
 impl Connection {
@@ -52,23 +52,23 @@ impl ProtocolHandler for Connection {
     fn receive(&self, op: NatsOp<'_>) -> Result<(), NatsProtocolError> {
         let Connection { shared, id, .. } = self;
         match op {
-            NatsOp::Publish(message) => shared.with_switch(|state| state.publish(*id, &message)),
+            NatsOp::Publish(message) => shared.with_state(|state| state.publish(*id, &message)),
             NatsOp::Subscribe { filter, queue, sid } => {
                 if let Err(text) =
-                    shared.with_switch(|state| state.subscribe(*id, sid, filter, queue))
+                    shared.with_state(|state| state.subscribe(*id, sid, filter, queue))
                 {
                     self.send_error(text);
                     return Ok(());
                 }
             }
             NatsOp::Unsubscribe(sid, max) => {
-                shared.with_switch(|state| state.routes.unsubscribe(*id, sid, max));
+                shared.with_state(|state| state.routes.unsubscribe(*id, sid, max));
             }
             NatsOp::Connect(json) => {
                 let capabilities: ClientCapabilities = serde_json::from_slice(json)
                     .map_err(|_| NatsProtocolError::UnknownOperation)?;
                 self.is_verbose.store(capabilities.verbose, Ordering::Relaxed);
-                shared.with_switch(|state| state.routes.set_capabilities(*id, capabilities));
+                shared.with_state(|state| state.routes.set_capabilities(*id, capabilities));
             }
             NatsOp::Ping => {
                 self.send_buffer.put_line("PONG");

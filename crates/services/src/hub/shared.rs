@@ -11,15 +11,15 @@ use super::switch::HubState;
 
 pub(super) struct HubShared {
     pub(super) env: Env,
-    #[deprecated = "RN:own:9684913:switch:state"] pub(super) switch: Mutex<HubState>,
+    pub(super) state: Mutex<HubState>,
     /// Wakes the timer's task when something is due earlier than it expects.
     pub(super) timer_wakeup: Notify,
 }
 
 impl HubShared {
     /// Runs `change` on the hub's state under its lock, and wakes the timer task if something is now due earlier.
-    #[deprecated = "RN:own:8921874:with_switch:with_state"] pub(super) fn with_switch<T>(&self, change: impl FnOnce(&mut HubState) -> T) -> T {
-        let mut state = self.switch.lock();
+    pub(super) fn with_state<T>(&self, change: impl FnOnce(&mut HubState) -> T) -> T {
+        let mut state = self.state.lock();
         let result = change(&mut state);
         if state.bring_tick_forward() {
             self.timer_wakeup.notify_one();
@@ -29,7 +29,7 @@ impl HubShared {
 
     pub(super) async fn run_timers(self: Arc<HubShared>) {
         loop {
-            let pause = self.switch.lock().tick();
+            let pause = self.state.lock().tick();
             timeout(pause, self.timer_wakeup.notified()).await;
         }
     }

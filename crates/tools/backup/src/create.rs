@@ -378,7 +378,7 @@ impl BackupRun<'_> {
             let current =
                 image.topic_by_id(topic.id).and_then(|topic| topic.partition(partition_index));
             if topic.partition(partition_index).zip(current).is_some_and(|(earlier, current)| {
-                current.safety.may_be_truncated_after(earlier.leader_epoch)
+                current.election_state.may_be_truncated_after(earlier.leader_epoch)
             }) {
                 self.failures
                     .insert((topic.id.0, partition_index), "it was recovered meanwhile".to_owned());

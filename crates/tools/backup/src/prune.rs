@@ -157,7 +157,10 @@ impl ReferencedObjects {
         for partition in backups.iter().flat_map(|backup| &backup.partitions) {
             if let Some(name) =
                 // Backups often share a manifest, which is read only once for each start offset.
-                partition.manifest.as_deref().filter(|name| seen.insert((*name, partition.start)))
+                partition
+                    .manifest
+                    .as_deref()
+                    .filter(|name| seen.insert((*name, partition.start)))
             {
                 reads.push(
                     async move { (name, list_manifest_objects(bucket, partition, name).await) },

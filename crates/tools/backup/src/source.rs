@@ -228,7 +228,7 @@ async fn send_request<T: DeserializeOwned>(
     connection: &Connection,
     request: Vec<u8>,
 ) -> Result<T, BackupError> {
-    let response = connection.ask_node(request, REQUEST_TIMEOUT).await?;
+    let response = connection.send_node_request(request, REQUEST_TIMEOUT).await?;
     if let Some(bytes) = response.strip_prefix(&[0]) {
         return postcard::from_bytes(bytes).map_err(|_| {
             malformed("the node's answer cannot be read; use the release that the cluster runs")

@@ -200,9 +200,9 @@ impl FileSink {
         offset: i64,
     ) -> Result<Vec<String>, ExportError> {
         self.writers.join()?;
-        let Cursor { max_timestamp_ms, topic_id, .. } =
-            self.partitions[partition].cursor;
-        self.output_dir.record_truncation(partition, Cursor::new(offset, max_timestamp_ms, topic_id))
+        let Cursor { max_timestamp_ms, topic_id, .. } = self.partitions[partition].cursor;
+        self.output_dir
+            .record_truncation(partition, Cursor::new(offset, max_timestamp_ms, topic_id))
     }
 
     /// Decodes and buffers the records of one batch that lie between the export's cursor and its end offset. Flushes full buffers, and starts a new file when a schema needs other columns. Remembers the checksum of the last record, to detect a truncation later.

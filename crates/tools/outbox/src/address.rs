@@ -186,5 +186,9 @@ fn tls_settings(settings: &Settings, is_local: bool) -> Result<Option<TlsSetting
         Some(_) => return Err(invalid("sslmode is disable, require, verify-ca or verify-full")),
     };
     let truststore = ca_file.map(|path| KeyStoreSource::File(path, Secret::default()));
-    Ok(Some(TlsSettings { truststore, ignores_host: skips_hostname_check, ..TlsSettings::default() }))
+    Ok(Some(TlsSettings {
+        truststore,
+        ignores_host: skips_hostname_check,
+        ..TlsSettings::default()
+    }))
 }

@@ -40,8 +40,9 @@ impl BrokerTransport {
             return Ok(None);
         }
 
-        let response =
-            connection.ask_node(admin::encode(RegistryCall::NAME, call), REQUEST_TIMEOUT).await?;
+        let response = connection
+            .send_node_request(admin::encode(RegistryCall::NAME, call), REQUEST_TIMEOUT)
+            .await?;
         let response = match admin::decode_response(&response) {
             Ok(response) => response,
             Err(error) => Err(match error.kind {

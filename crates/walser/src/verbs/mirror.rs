@@ -107,7 +107,7 @@ pub(super) async fn mirror_of_topic(cluster: &Cluster, topic: &str) -> Option<St
         .feature(wire::WALSER)
         .filter(|level| *level >= broker::read::STORED_ISOLATION_FEATURE_LEVEL)?;
     let request = MirrorRequest::Of(topic.to_owned()).encode();
-    admin::decode_response(&node.ask_node(request, RESPONSE_TIMEOUT).await.ok()?).ok()?
+    admin::decode_response(&node.send_node_request(request, RESPONSE_TIMEOUT).await.ok()?).ok()?
 }
 
 /// Sends a request that changes a mirror, and prints a line such as "paused the mirror NAME". `outcome` is its first word.

@@ -82,7 +82,11 @@ impl NodeClient {
     /// Fetches the node's view of the cluster's health. `None` if the broker does not tell, or is not Walser.
     pub(super) async fn fetch_health(&self) -> Option<ClusterHealth> {
         decode_response(
-            &self.0.ask_node(OperatorRequest::Condition.encode(), HEALTH_TIMEOUT).await.ok()?,
+            &self
+                .0
+                .send_node_request(OperatorRequest::Condition.encode(), HEALTH_TIMEOUT)
+                .await
+                .ok()?,
         )
         .ok()
     }
@@ -101,8 +105,10 @@ impl NodeClient {
         request: impl AdminRequest,
         wait: Duration,
     ) -> Result<T, Failure> {
-        let response =
-            self.0.ask_node(request.encode(), RESPONSE_TIMEOUT.saturating_add(wait)).await?;
+        let response = self
+            .0
+            .send_node_request(request.encode(), RESPONSE_TIMEOUT.saturating_add(wait))
+            .await?;
         admin::decode_response(&response).map_err(|error| {
             let advice =
                 (error.kind == Kind::Unsupported).then(|| VERSION_MISMATCH_ADVICE.to_owned());
@@ -133,7 +139,7 @@ impl NodeClient {
         &self,
         request: &OperatorRequest,
     ) -> Result<T, Failure> {
-        decode_response(&self.0.ask_node(request.encode(), RESPONSE_TIMEOUT).await?)
+        decode_response(&self.0.send_node_request(request.encode(), RESPONSE_TIMEOUT).await?)
             .map_err(Failure::failed)
     }
 }

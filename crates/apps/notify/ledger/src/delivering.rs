@@ -22,8 +22,11 @@ impl Delivery {
         if let DeliveryProgress::Trying { is_at_most_once, .. } = self.progress {
             self.log_attempt(now, OUTCOME_LOST.to_owned());
             self.failures += 1;
-            self.progress =
-                if is_at_most_once { DeliveryProgress::Unknown } else { DeliveryProgress::Waiting(now) };
+            self.progress = if is_at_most_once {
+                DeliveryProgress::Unknown
+            } else {
+                DeliveryProgress::Waiting(now)
+            };
         }
     }
 

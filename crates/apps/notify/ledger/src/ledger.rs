@@ -37,7 +37,7 @@ pub struct StepContext<'a> {
     pub(crate) users_visited: usize,
     pub(crate) bytes_written: usize,
     /// The messages of the visited users.
-    #[deprecated = "RN:own:8059637:messages_scanned:messages_visited"] pub(crate) messages_scanned: usize,
+    pub(crate) messages_visited: usize,
 }
 
 impl StepContext<'_> {
@@ -54,7 +54,7 @@ impl StepContext<'_> {
             wakes_watchers: false,
             users_visited: 0,
             bytes_written: 0,
-            messages_scanned: 0,
+            messages_visited: 0,
         }
     }
 
@@ -62,7 +62,7 @@ impl StepContext<'_> {
     pub(crate) fn is_exhausted(&self) -> bool {
         self.users_visited.max(self.records.len()) >= STEP_MAX
             || self.bytes_written >= STEP_BYTES_MAX
-            || self.messages_scanned >= STEP_SLOTS_MAX
+            || self.messages_visited >= STEP_SLOTS_MAX
     }
 }
 
@@ -200,7 +200,9 @@ impl Ledger {
                 check_app(app_of(&key), app)?;
                 match operation {
                     UserOperation::Read(selection) => self.read_user(step.catalog, &key, selection),
-                    operation => self.update_user(step, &key, |update| update.apply(operation, request_id)),
+                    operation => {
+                        self.update_user(step, &key, |update| update.apply(operation, request_id))
+                    }
                 }
             }
             Request::Scan { app: (id, name), from, scan } => {
@@ -361,7 +363,8 @@ impl Ledger {
             since.filter(|&ChangeCursor(instance_id, _)| instance_id == self.instance_id).and_then(
                 |ChangeCursor(_, seen)| usize::try_from(self.change_count.checked_sub(seen)?).ok(),
             );
-        let first_missed = missed_count.and_then(|missed_count| changes.len().checked_sub(missed_count));
+        let first_missed =
+            missed_count.and_then(|missed_count| changes.len().checked_sub(missed_count));
         Reply::InboxChanges(
             ChangeCursor(self.instance_id, self.change_count),
             first_missed.map(|start| changes.range(start..).copied().collect()),

@@ -31,14 +31,19 @@ impl StoredMessage {
     /// Whether this notification message belongs in a list with `filter`, by its state or that of its deliveries.
     fn matches_filter(&self, filter: Filter) -> bool {
         let unsent_reason = || match self.stage == MessageStage::Unsent {
-            true if let State::Unsent(_, unsent_reason) = self.decode().state => Some(unsent_reason),
+            true if let State::Unsent(_, unsent_reason) = self.decode().state => {
+                Some(unsent_reason)
+            }
             _ => None,
         };
         match filter {
             Filter::Waiting => self.stage == MessageStage::Waiting,
             Filter::Sent => self.is_in_inbox(),
             Filter::Cancelled => {
-                matches!(unsent_reason(), Some(UnsentReason::Cancelled(_) | UnsentReason::Withdrawn(_)))
+                matches!(
+                    unsent_reason(),
+                    Some(UnsentReason::Cancelled(_) | UnsentReason::Withdrawn(_))
+                )
             }
             Filter::Expired => unsent_reason() == Some(UnsentReason::Expired),
             Filter::Dropped => {

@@ -117,8 +117,11 @@ impl UserUpdate<'_, '_> {
         &mut self,
         new_message: &NewMessage,
     ) -> Result<(MessageId, Message, bool), LedgerError> {
-        let id =
-            MessageId::from_idempotency_key(self.app_id(), &self.user_key, &new_message.idempotency_key);
+        let id = MessageId::from_idempotency_key(
+            self.app_id(),
+            &self.user_key,
+            &new_message.idempotency_key,
+        );
         if let Some(existing) = self.message(id) {
             return if existing.fingerprint == new_message.message.fingerprint {
                 Ok((id, existing, false))

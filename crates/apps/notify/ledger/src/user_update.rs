@@ -32,7 +32,7 @@ impl Ledger {
         let old_stats = user_state.stats(&key);
         let old_profile = user_state.decode_profile();
         step.users_visited += 1;
-        step.messages_scanned += user_state.messages.len();
+        step.messages_visited += user_state.messages.len();
 
         let mut update = UserUpdate {
             ledger: self,
@@ -47,8 +47,7 @@ impl Ledger {
         update.process_due_messages();
         update.save_profile(&old_profile);
 
-        let UserUpdate { user_key: key, mut user_state, has_inbox_changed, .. } =
-            update;
+        let UserUpdate { user_key: key, mut user_state, has_inbox_changed, .. } = update;
         let deadline = user_state.next_deadline(self.retention_ms);
         if deadline != user_state.timer_ms {
             self.timers.reschedule(&key, user_state.timer_ms, deadline);
@@ -97,7 +96,10 @@ impl UserUpdate<'_, '_> {
             UserOperation::Erase => {
                 let erased_users = (!self.user_state.is_empty()).into();
                 self.erase();
-                Ok(Reply::Counts(MessageCounts { applied: erased_users, ..MessageCounts::default() }, None))
+                Ok(Reply::Counts(
+                    MessageCounts { applied: erased_users, ..MessageCounts::default() },
+                    None,
+                ))
             }
             UserOperation::Read(_) => unreachable!("reading needs no visit"),
         }

@@ -8,7 +8,7 @@ use http::call::AppState;
 use http::error::internal;
 use http::exchange::parse_query;
 use http::routes::{RequiredAccess, Route, route};
-use listeners::{Counts, Limits};
+use listeners::{ConnectionCounter, ConnectionLimits};
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -168,7 +168,7 @@ async fn follow(
 
     // An application can make tokens for any number of users, so the limit on streams counts for the application.
     let quota_owner =
-        (!call.gateway().guard().is_open()).then_some(subscriber(&call)?.app().into());
+        (!call.gateway().guard().is_auth_disabled()).then_some(subscriber(&call)?.app().into());
     // Move the connection from the limit on HTTP connections to the limit on streams. That fails if the latter is reached.
     let slot = call.head.extensions.get::<ConnectionSlot>();
     let counts_as_stream =
@@ -279,8 +279,8 @@ fn subscriber(call: &Call) -> Result<&Subscriber> {
 }
 
 /// Returns the node's shared counter of the HTTP connections that stream notifications, and creates it on first use. Its limit is `notify.max.streams`.
-fn stream_counts(app: &AppState) -> Arc<Counts> {
-    struct Streams(Arc<Counts>);
+fn stream_counts(app: &AppState) -> Arc<ConnectionCounter> {
+    struct Streams(Arc<ConnectionCounter>);
     let weak_gateway = Arc::downgrade(&app.gateway);
     let open_files_max = app.open_files_max;
     let initial_config = app.gateway.config();
@@ -290,9 +290,12 @@ fn stream_counts(app: &AppState) -> Arc<Counts> {
             .upgrade()
             .map_or_else(|| initial_config.clone(), |gateway| gateway.config());
         let streams_max = (config.notify.streams_max, "notify.max.streams");
-        let limits = Limits::capped_by_open_files(&config, streams_max, open_files_max);
+        let limits = ConnectionLimits::capped_by_open_files(&config, streams_max, open_files_max);
         // No lower limit for each address: behind a proxy, all end users have the same one.
-        Limits { per_ip: limits.total, ..limits }
+        ConnectionLimits { per_ip: limits.total, ..limits }
     };
-    app.gateway.extension_or_init(|| Streams(Counts::new("http", limits, Some(&STREAMS)))).0.clone()
+    app.gateway
+        .extension_or_init(|| Streams(ConnectionCounter::new("http", limits, Some(&STREAMS))))
+        .0
+        .clone()
 }

@@ -229,7 +229,9 @@ impl Machine for HostedLedger {
                     // Each pair is a notification template, and whether the user accepts it. An answer with a rejection must get through.
                     answers.templates.iter().all(|&(_, accepts)| accepts)
                 }
-                operation => matches!(operation, UserOperation::Send(_) | UserOperation::SetContact(..)),
+                operation => {
+                    matches!(operation, UserOperation::Send(_) | UserOperation::SetContact(..))
+                }
             },
             Some(Request::Scan { scan, .. }) => matches!(scan, Scan::Broadcast(_)),
             _ => false,

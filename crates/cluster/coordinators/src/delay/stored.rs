@@ -72,7 +72,7 @@ pub struct RecordContent {
     codec: Codec,
     /// What follows the numbers in the label of a delayed record: nothing, or one byte that counts
     /// how often the record was postponed, and then its author.
-    #[deprecated = "RN:own:5248879:author_trailer:postponements_and_author"] author_trailer: Vec<u8>,
+    postponements_and_author: Vec<u8>,
     /// The record waits until this time instead of being delivered.
     postponed_until: Option<Timestamp>,
 }
@@ -85,7 +85,7 @@ impl RecordContent {
         RecordContent {
             bytes,
             codec: Codec::None,
-            author_trailer: Vec::new(),
+            postponements_and_author: Vec::new(),
             postponed_until: None,
         }
     }
@@ -115,18 +115,25 @@ impl RecordContent {
         };
         let author_fields = author_fields.unwrap_or_default().to_vec();
         let size = content.bytes.capacity() + author_fields.len();
-        (RecordContent { codec: batch.codec(), author_trailer: author_fields, ..content }, size)
+        (
+            RecordContent {
+                codec: batch.codec(),
+                postponements_and_author: author_fields,
+                ..content
+            },
+            size,
+        )
     }
 
     /// The encoded author of a delayed record, if it has one.
     #[must_use]
     pub fn author(&self) -> Option<&[u8]> {
-        self.author_trailer.get(1..)
+        self.postponements_and_author.get(1..)
     }
 
     /// Makes a due record that has an author wait again, instead of being delivered.
     pub fn postpone(&mut self, now: Timestamp) {
-        let Some(postponements) = self.author_trailer.first_mut() else { return };
+        let Some(postponements) = self.postponements_and_author.first_mut() else { return };
         let wait_ms = 2_i64.saturating_pow(u32::from(*postponements)).saturating_mul(1_000);
         self.postponed_until = Some(now.plus_ms(wait_ms.min(POSTPONED_MS_MAX)));
         *postponements = postponements.saturating_add(1);
@@ -134,7 +141,7 @@ impl RecordContent {
 
     /// The label for a copy of the record that stays hidden.
     fn label_with_author(&self, kind: u8, numbers: &[i64]) -> Vec<u8> {
-        [&encode_label(kind, numbers)[..], &self.author_trailer].concat()
+        [&encode_label(kind, numbers)[..], &self.postponements_and_author].concat()
     }
 
     /// Copies a record without the headers of these names.
@@ -471,7 +478,9 @@ pub fn build_next_batch(
     const RECORD_OVERHEAD_MAX: usize = 48;
     let mut size = 0;
     let fitting = selected_timers.iter().take_while(|next| {
-        size += next.content.bytes.len() + next.content.author_trailer.len() + RECORD_OVERHEAD_MAX;
+        size += next.content.bytes.len()
+            + next.content.postponements_and_author.len()
+            + RECORD_OVERHEAD_MAX;
         size <= BATCH_BYTES
     });
     let records = selected_timers.split_off(..fitting.count().max(1))?;

@@ -33,7 +33,7 @@ pub struct DeadLetterBatch {
     /// The group, the topic and the partition.
     source: (Arc<str>, Arc<str>, i32),
     topic_id: Option<String>,
-    #[deprecated = "RN:own:2102880:is_stamped:adds_source_topics"] is_stamped: bool,
+    adds_source_topics: bool,
     remaining: VecDeque<DeadRange>,
     written: Vec<DeadRange>,
     batch: BatchBuilder,
@@ -54,7 +54,7 @@ impl DeadLetterBatch {
         DeadLetterBatch {
             source,
             topic_id: None,
-            is_stamped: true,
+            adds_source_topics: true,
             remaining: dead_ranges.into(),
             written: Vec::new(),
             batch,
@@ -72,7 +72,7 @@ impl DeadLetterBatch {
     /// Leaves out the broker's stamp, because a client has supplied the records.
     #[must_use]
     pub fn without_stamp(self) -> DeadLetterBatch {
-        DeadLetterBatch { is_stamped: false, ..self }
+        DeadLetterBatch { adds_source_topics: false, ..self }
     }
 
     /// The offset of the next record that needs a dead letter. `None` if the batch is complete.
@@ -155,7 +155,7 @@ impl DeadLetterBatch {
 
         let copied = original.into_iter().flat_map(|record| record.headers);
         // One header lists the topics from which the record was dead-lettered.
-        let sources = self.is_stamped.then(|| dead_letter_sources(topic, copied.clone()));
+        let sources = self.adds_source_topics.then(|| dead_letter_sources(topic, copied.clone()));
         let copied: Vec<_> = copied
             .filter(|(name, _)| {
                 !name.starts_with(DLQ_HEADER_PREFIX) && *name != HIDDEN_HEADER.as_bytes()

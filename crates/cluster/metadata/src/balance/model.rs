@@ -166,8 +166,12 @@ impl<'a> ClusterModel<'a> {
     ///
     /// A running reassignment counts as finished. It is added to the plan, and its new replicas reserve disk space.
     fn add_partition_load(&mut self, partition: usize) {
-        let sized_partition @ SizedPartition { topic, partition_index, image: partition_image, bytes } =
-            self.partitions[partition];
+        let sized_partition @ SizedPartition {
+            topic,
+            partition_index,
+            image: partition_image,
+            bytes,
+        } = self.partitions[partition];
         let weight = self.weight(partition);
         let is_movable = self.is_movable(partition) && partition_image.is_fully_in_sync();
         if !partition_image.is_fully_in_sync() && self.is_movable(partition) {
@@ -197,13 +201,15 @@ impl<'a> ClusterModel<'a> {
                     .filter(|node| !reassignment.origin.contains(node)),
             );
             // Bytes that were already copied count twice, which errs on the safe side.
-            adding_replicas.iter().filter(|node| !partition_image.isr.contains(node)).for_each(|node| {
-                self.reserve_disk_space(
-                    sized_partition,
-                    *node,
-                    self.image.directory_of(topic, partition_index, *node),
-                );
-            });
+            adding_replicas.iter().filter(|node| !partition_image.isr.contains(node)).for_each(
+                |node| {
+                    self.reserve_disk_space(
+                        sized_partition,
+                        *node,
+                        self.image.directory_of(topic, partition_index, *node),
+                    );
+                },
+            );
             self.plan.running.push(RunningMove {
                 topic: topic.id,
                 partition: partition_index,

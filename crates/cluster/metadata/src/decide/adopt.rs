@@ -59,7 +59,7 @@ fn adopted_topic_records(
         vec![MetadataRecord::Topic { id, name: name.clone(), internal: topic.internal }];
     for (partition_index, leader_epoch) in (0..).zip(&topic.leader_epochs) {
         let image = PartitionImage {
-            safety: Default::default(),
+            election_state: Default::default(),
             remote: None,
             mirror: None,
             leader: Some(node),

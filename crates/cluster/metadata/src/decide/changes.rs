@@ -40,14 +40,15 @@ impl DecisionContext<'_> {
             set_leader(&mut next, Some(successor));
         }
 
-        next.safety.eligible =
+        next.election_state.eligible =
             self.eligible_replicas(topic, partition_index, before, &next, lost_replica);
         // After a crash, the next election compares the replicas' logs. That is no longer needed once there is a leader and the ELR is empty.
-        next.safety.needs_log_comparison &=
-            next.leader.is_none() || !next.safety.eligible.is_empty();
+        next.election_state.needs_log_comparison &=
+            next.leader.is_none() || !next.election_state.eligible.is_empty();
         // An unclean election may have lost records.
-        if next.safety.unclean_epoch != before.safety.unclean_epoch {
-            next.safety.losses = next.safety.losses.with_loss(next.safety.unclean_epoch);
+        if next.election_state.unclean_epoch != before.election_state.unclean_epoch {
+            next.election_state.losses =
+                next.election_state.losses.with_loss(next.election_state.unclean_epoch);
         }
 
         if next == *before {
@@ -55,7 +56,8 @@ impl DecisionContext<'_> {
         }
 
         next.partition_epoch = before.partition_epoch + 1;
-        let safety_records = next.safety.change_records(&before.safety, topic.id, partition_index);
+        let safety_records =
+            next.election_state.change_records(&before.election_state, topic.id, partition_index);
         [MetadataRecord::partition_change(topic.id, partition_index, next)]
             .into_iter()
             .chain(safety_records)
@@ -129,9 +131,10 @@ impl DecisionContext<'_> {
         next: &PartitionImage,
         lost_replica: Option<NodeId>,
     ) -> NodeList {
-        let is_unclean = next.safety.unclean_epoch != before.safety.unclean_epoch;
+        let is_unclean = next.election_state.unclean_epoch != before.election_state.unclean_epoch;
         // If the election compared the logs, the other ISR and ELR members still have all committed records.
-        let were_logs_compared = next.safety.log_comparison_epoch == next.safety.unclean_epoch;
+        let were_logs_compared =
+            next.election_state.log_comparison_epoch == next.election_state.unclean_epoch;
         if is_unclean && !were_logs_compared {
             return NodeList::default();
         }
@@ -156,7 +159,7 @@ impl DecisionContext<'_> {
         let mut records = Vec::new();
         for topic in self.image.topics_by_id() {
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
-                if !partition.safety.eligible.is_empty() {
+                if !partition.election_state.eligible.is_empty() {
                     // `change_partition` recomputes the ELR, and returns no record if it is unchanged.
                     records.extend(self.change_partition(
                         topic,

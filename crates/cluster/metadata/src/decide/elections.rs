@@ -159,23 +159,26 @@ fn force_leader(
     match choice.contains_log_of {
         // The leader has the whole log of an ISR or ELR member, so the election is clean.
         Some(node) if partition.isr_and_elr().any(|replica| replica == node) => {
-            next.safety.needs_log_comparison = false;
-            next.safety.log_comparison_epoch = next.leader_epoch.0;
+            next.election_state.needs_log_comparison = false;
+            next.election_state.log_comparison_epoch = next.leader_epoch.0;
             // Only a log whose disk was rolled back ends earlier.
-            next.safety.replicated_offset = next.safety.replicated_offset.min(choice.log_end);
+            next.election_state.replicated_offset =
+                next.election_state.replicated_offset.min(choice.log_end);
             if image.lacks_second_replica(partition) {
-                next.safety.losses = next.safety.losses.with_loss(next.leader_epoch.0);
+                next.election_state.losses =
+                    next.election_state.losses.with_loss(next.leader_epoch.0);
             }
         }
         Some(_) => return Err(ControllerError::EligibleLeadersNotAvailable),
         None => {
-            next.safety =
-                next.safety.after_unclean_election(next.leader_epoch, Offset(choice.log_end));
+            next.election_state = next
+                .election_state
+                .after_unclean_election(next.leader_epoch, Offset(choice.log_end));
             // A crashed replica goes on without a second one. It lacks records only if its disk was rolled back.
             if partition.awaits_log_comparison()
                 && partition.isr_and_elr().any(|node| node == leader)
             {
-                next.safety.log_comparison_epoch = next.leader_epoch.0;
+                next.election_state.log_comparison_epoch = next.leader_epoch.0;
             }
         }
     }

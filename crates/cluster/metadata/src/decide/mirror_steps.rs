@@ -77,7 +77,9 @@ pub(super) fn start_mirroring(
     source_start_offset: i64,
     source_epoch: i32,
 ) -> Vec<MetadataRecord> {
-    let Ok((topic, _)) = find_partition(view.image, topic_id, partition_index) else { return Vec::new() };
+    let Ok((topic, _)) = find_partition(view.image, topic_id, partition_index) else {
+        return Vec::new();
+    };
     let mirror = MirroredPartition {
         phase: MirrorPhase::Copying,
         start: source_start_offset.max(0),
@@ -194,8 +196,14 @@ pub(super) fn reverse_topic(
             continue;
         };
         let leader_epoch = LeaderEpoch(epoch_above_source(seal.epoch.max(*epoch))?);
-        let safety = local.safety.after_unclean_election(leader_epoch, Offset(seal.end.max(0)));
-        let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..local.clone() };
+        let safety =
+            local.election_state.after_unclean_election(leader_epoch, Offset(seal.end.max(0)));
+        let next = PartitionImage {
+            leader_epoch,
+            isr: [leader].into(),
+            election_state: safety,
+            ..local.clone()
+        };
         records.extend(view.change_partition(topic, partition_index, next, None));
 
         let mirror = MirroredPartition {

@@ -181,8 +181,13 @@ pub(super) fn apply_broker_change(
     if partition.leader.is_none_or(|leader| leader == node && (is_lost || !broker_change.is_alive))
     {
         if is_lost {
-            next.safety.eligible =
-                next.safety.eligible.iter().copied().filter(|replica| *replica != node).collect();
+            next.election_state.eligible = next
+                .election_state
+                .eligible
+                .iter()
+                .copied()
+                .filter(|replica| *replica != node)
+                .collect();
         }
         let may_lead = |member| {
             if member == node { broker_change.is_alive } else { view.image.is_alive(member) }
@@ -194,26 +199,27 @@ pub(super) fn apply_broker_change(
         // The only replica goes on with the records it has. Consumers with a stored offset have to learn of that.
         let leader = next.leader;
         set_leader(&mut next, leader);
-        next.safety = next.safety.after_unclean_election(next.leader_epoch, Offset::ZERO);
+        next.election_state =
+            next.election_state.after_unclean_election(next.leader_epoch, Offset::ZERO);
     }
 
     if is_last_complete && matches!(data_loss, DataLoss::Unsynced) {
         // The loss is noted for the epoch of the partition's next leader.
         let is_elected = next.leader.is_some() && next.leader_epoch > partition.leader_epoch;
         let loss_epoch = if is_elected { next.leader_epoch.0 } else { next.leader_epoch.0 + 1 };
-        next.safety.losses = next.safety.losses.with_loss(loss_epoch);
+        next.election_state.losses = next.election_state.losses.with_loss(loss_epoch);
         if !is_elected && let leader @ Some(_) = next.leader {
             set_leader(&mut next, leader);
         }
     }
 
-    next.safety.needs_log_comparison = match data_loss {
+    next.election_state.needs_log_comparison = match data_loss {
         // `change_partition` clears the flag again if the replica does not stay complete.
         DataLoss::Crashed | DataLoss::Unsynced => is_replicated,
         DataLoss::TailUncertain if is_last_complete => is_replicated,
         DataLoss::DiskReplaced | DataLoss::Lost if is_last_complete => false,
         DataLoss::None | DataLoss::TailUncertain | DataLoss::DiskReplaced | DataLoss::Lost => {
-            partition.safety.needs_log_comparison
+            partition.election_state.needs_log_comparison
         }
     };
     view.change_partition(topic, partition_index, next, is_lost.then_some(node))
@@ -221,12 +227,12 @@ pub(super) fn apply_broker_change(
 
 /// Elects a new leader: the first live in-sync replica in replica order, else the first live eligible leader replica (ELR). Elects none while the replicas' logs have to be compared after a crash.
 pub(super) fn elect_leader(partition: &mut PartitionImage, may_lead: impl Fn(NodeId) -> bool) {
-    let may_elect = !partition.safety.needs_log_comparison;
+    let may_elect = !partition.election_state.needs_log_comparison;
     let candidates =
         || partition.replicas.iter().copied().filter(|node| may_elect && may_lead(*node));
     let leader = candidates()
         .find(|node| partition.isr.contains(node))
-        .or_else(|| candidates().find(|node| partition.safety.eligible.contains(node)));
+        .or_else(|| candidates().find(|node| partition.election_state.eligible.contains(node)));
     // A partition that stays without a leader keeps its leader epoch.
     if leader.is_some() || partition.leader.is_some() {
         set_leader(partition, leader);

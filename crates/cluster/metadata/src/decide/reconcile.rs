@@ -142,7 +142,7 @@ fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoa
 
     if is_growing
         && let Some(leader) = partition.leader
-        && partition.safety.eligible.is_empty()
+        && partition.election_state.eligible.is_empty()
         && partition.replicas.iter().any(|node| !image.is_alive(*node))
         && let Some(new_replica) = best_broker_for_replica(image, &partition.replicas, loads)
     {

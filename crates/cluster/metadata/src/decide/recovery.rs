@@ -48,8 +48,9 @@ pub(crate) fn recovery_records(
             next.isr = NodeList::default();
             next.leader_epoch = LeaderEpoch(next.leader_epoch.0.saturating_add(EPOCHS_SKIPPED));
             // The end of the next leader's log is unknown, so `Offset::MAX` leaves the replicated offset as it is.
-            next.safety = next.safety.after_unclean_election(next.leader_epoch, Offset::MAX);
-            next.safety.needs_log_comparison = true;
+            next.election_state =
+                next.election_state.after_unclean_election(next.leader_epoch, Offset::MAX);
+            next.election_state.needs_log_comparison = true;
             if !topic.has_fixed_replication_factor && next.replicas.iter().any(survives) {
                 next.replicas = next.replicas.iter().copied().filter(survives).collect();
             }

@@ -89,7 +89,8 @@ fn rewrite_for_single_node(
             // The original cluster may have been recovered since the backup, and each recovery skips `EPOCHS_SKIPPED` epochs.
             let leader_epoch =
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
-            let mut safety = partition.safety.after_unclean_election(leader_epoch, Offset::ZERO);
+            let mut safety =
+                partition.election_state.after_unclean_election(leader_epoch, Offset::ZERO);
             safety.losses = safety.losses.with_loss(leader_epoch.0);
 
             let leader = Some(node);
@@ -101,12 +102,12 @@ fn rewrite_for_single_node(
                 partition_epoch: 0,
                 replicas,
                 isr,
-                safety,
+                election_state: safety,
                 remote: None,
                 mirror: None,
             };
             records.push(MetadataRecord::partition(topic.id, partition_index, &restored));
-            records.extend(restored.safety.change_records(
+            records.extend(restored.election_state.change_records(
                 &ElectionState::default(),
                 topic.id,
                 partition_index,

@@ -263,7 +263,7 @@ fn add_partitions(
 fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
     let isr: NodeList = replicas.iter().copied().filter(|node| image.is_alive(*node)).collect();
     PartitionImage {
-        safety: Default::default(),
+        election_state: Default::default(),
         remote: None,
         mirror: None,
         leader: isr.iter().copied().min_by_key(|node| image.leader_penalty(*node, None)),

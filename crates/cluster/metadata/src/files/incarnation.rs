@@ -121,8 +121,7 @@ impl IncarnationFile {
         let sequence = self.sequence.saturating_add(1);
         // The first write stores the file's creation time. A copy of the file has another one, which exposes it.
         let created_ns = state.created_ns.or_else(|| file.created_ns());
-        let mut bytes =
-            encode(sequence, &IncarnationState { created_ns, ..state.clone() });
+        let mut bytes = encode(sequence, &IncarnationState { created_ns, ..state.clone() });
         if bytes.len() > SLOT_BYTES {
             return Err(io::Error::other("too many nodes for the file"));
         }

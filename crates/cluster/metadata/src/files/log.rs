@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::entry::records_len;
 use super::recovery::RecoveredLog;
 use super::segment::{self, RollReason};
-use super::writer::{Frame, Job, Writer};
+use super::writer::{Frame, Writer, WriterCommand};
 use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES;
 use crate::quorum::types::{Entry, LogId, StorageError, Types, Vote};
@@ -157,7 +157,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let vote = *vote;
         self.writer
-            .run(|done| Job::Vote { vote, done })
+            .run(|done| WriterCommand::Vote { vote, done })
             .await
             .map_err(|error| StorageIOError::<NodeId>::write_vote(&error))?;
         self.vote = Some(vote);
@@ -175,7 +175,9 @@ impl RaftLogStorage<Types> for LogStore {
         if let Some(id) = committed
             && !self.is_alone.load(Ordering::Acquire)
         {
-            self.writer.send(Job::Committed { id }).map_err(|error| log_write_error(&error))?;
+            self.writer
+                .send(WriterCommand::Committed { id })
+                .map_err(|error| log_write_error(&error))?;
         }
         Ok(())
     }
@@ -225,7 +227,7 @@ impl RaftLogStorage<Types> for LogStore {
         };
         let frame = Frame { bytes, previous, last, is_rewritten_on_start: is_renewed };
         self.writer
-            .send(Job::Append { frame, done: callback })
+            .send(WriterCommand::Append { frame, done: callback })
             .map_err(|error| log_write_error(&error))
     }
 
@@ -241,7 +243,11 @@ impl RaftLogStorage<Types> for LogStore {
             state.last_log_id()
         };
         self.writer
-            .run(|done| Job::RollSegment { origin: RollReason::Truncated, previous, done })
+            .run(|done| WriterCommand::RollSegment {
+                origin: RollReason::Truncated,
+                previous,
+                done,
+            })
             .await
             .map_err(|error| log_write_error(&error))
     }
@@ -269,12 +275,16 @@ impl RaftLogStorage<Types> for LogStore {
         if needs_new_segment {
             let previous = Some(upto);
             self.writer
-                .run(|done| Job::RollSegment { origin: RollReason::Snapshot, previous, done })
+                .run(|done| WriterCommand::RollSegment {
+                    origin: RollReason::Snapshot,
+                    previous,
+                    done,
+                })
                 .await
                 .map_err(|error| log_write_error(&error))?;
         }
         self.writer
-            .run(|done| Job::Purge { upto, done })
+            .run(|done| WriterCommand::Purge { upto, done })
             .await
             .map_err(|error| log_write_error(&error))
     }

@@ -68,7 +68,11 @@ impl Preallocator {
             while self.end < target_end {
                 // The first step only completes the segment's last block, which may need no space.
                 let step = STEP_BYTES - self.end % STEP_BYTES;
-                let step = if self.end == segment_len { PAGE_BYTES - segment_len % PAGE_BYTES } else { step };
+                let step = if self.end == segment_len {
+                    PAGE_BYTES - segment_len % PAGE_BYTES
+                } else {
+                    step
+                };
                 if file.allocate(self.end, step).is_err() {
                     break;
                 }

@@ -37,7 +37,7 @@ use crate::quorum::types::{LogId, Types, Vote};
 /// Receives the result of a job.
 pub(crate) type Done = oneshot::Sender<io::Result<()>>;
 
-#[deprecated = "RN:own:3832500:Job:WriterCommand"] pub(crate) enum Job {
+pub(crate) enum WriterCommand {
     /// Write one frame.
     Append { frame: Frame, done: LogFlushed<Types> },
     /// Allocate this much space for future entries, or as much as there is.
@@ -69,14 +69,14 @@ pub(crate) struct Frame {
 /// A handle that sends jobs to the thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Writer {
-    jobs: Sender<Job>,
+    jobs: Sender<WriterCommand>,
     /// The space allocated for future entries.
     pub(crate) reserved_space: ReservedSpace,
     stopping: Arc<AtomicBool>,
 }
 
 impl Writer {
-    pub(crate) fn send(&self, job: Job) -> io::Result<()> {
+    pub(crate) fn send(&self, job: WriterCommand) -> io::Result<()> {
         self.jobs.send(job).map_err(|_| stopped())
     }
 
@@ -86,7 +86,7 @@ impl Writer {
     }
 
     /// Sends a job and waits for its result.
-    pub(crate) async fn run(&self, job: impl FnOnce(Done) -> Job) -> io::Result<()> {
+    pub(crate) async fn run(&self, job: impl FnOnce(Done) -> WriterCommand) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         self.send(job(done))?;
         result.await.unwrap_or_else(|_| Err(stopped()))
@@ -160,7 +160,7 @@ const DEFERRED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl WriterThread {
     /// Waits for the next command to the writer thread; `None` once all senders are gone. Meanwhile, keeps retrying the appends that were deferred on a full disk.
-    #[deprecated = "RN:own:9115668:next_job:next_command"] fn next_job(&mut self, queue: &Receiver<Job>) -> Option<Job> {
+    fn next_command(&mut self, queue: &Receiver<WriterCommand>) -> Option<WriterCommand> {
         while !self.deferred_frames.is_empty() && self.failure.is_none() {
             match queue.recv_timeout(DEFERRED_RETRY_INTERVAL) {
                 Ok(command) => return Some(command),
@@ -175,19 +175,19 @@ impl WriterThread {
     }
 
     /// The loop of the thread that writes the metadata log: carries out the commands in order and reports each result, until it is stopped.
-    fn run(mut self, queue: &Receiver<Job>) {
-        while let Some(command) = self.next_job(queue) {
+    fn run(mut self, queue: &Receiver<WriterCommand>) {
+        while let Some(command) = self.next_command(queue) {
             match command {
-                Job::Append { frame, done } => {
+                WriterCommand::Append { frame, done } => {
                     done.log_io_completed(
                         self.run_unless_failed(|writer| writer.write_or_defer(frame)),
                     );
                 }
-                Job::Preallocate { bytes, done } => {
+                WriterCommand::Preallocate { bytes, done } => {
                     let _ = done
                         .send(self.run_unless_failed(|writer| writer.flush_and_preallocate(bytes)));
                 }
-                Job::RollSegment { origin: reason, previous, done } => {
+                WriterCommand::RollSegment { origin: reason, previous, done } => {
                     let result = self.run_unless_failed(|writer| {
                         writer.retry_while_disk_full(|writer| {
                             writer.write_deferred()?;
@@ -196,10 +196,10 @@ impl WriterThread {
                     });
                     let _ = done.send(result);
                 }
-                Job::Purge { upto, done } => {
+                WriterCommand::Purge { upto, done } => {
                     let _ = done.send(self.run_unless_failed(|writer| writer.purge(upto)));
                 }
-                Job::Vote { vote, done } => {
+                WriterCommand::Vote { vote, done } => {
                     let result = self.run_unless_failed(|writer| {
                         writer.retry_while_disk_full(|writer| {
                             vote::write(&*writer.files.disk, &writer.files.dir, &vote)
@@ -208,12 +208,12 @@ impl WriterThread {
                     });
                     let _ = done.send(result);
                 }
-                Job::Committed { id } => {
+                WriterCommand::Committed { id } => {
                     if self.failure.is_none() {
                         self.committed.put(&*self.files.disk, &self.files.dir, &id);
                     }
                 }
-                Job::Stop { done } => {
+                WriterCommand::Stop { done } => {
                     // The next start writes these frames again if they cannot be written now.
                     if self.failure.is_none() {
                         let _ = self.write_deferred();

@@ -129,8 +129,8 @@ impl Image {
         };
         let is_back = |node: &NodeId| self.is_alive(*node) && !absent.contains(node);
         // A topic with relaxed durability has already recorded a possible loss for its next leader epoch, so it does not wait.
-        let expects_loss = partition.safety.last_loss_epoch() > partition.leader_epoch;
-        if !partition.safety.needs_log_comparison
+        let expects_loss = partition.election_state.last_loss_epoch() > partition.leader_epoch;
+        if !partition.election_state.needs_log_comparison
             || expects_loss
             || partition.isr_and_elr().filter(is_back).count() != 1
         {

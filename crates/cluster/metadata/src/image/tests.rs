@@ -250,7 +250,7 @@ fn records_that_do_not_fit_are_refused() {
     let topic = MetadataRecord::Topic { id, name: "t".to_owned(), internal: false };
     let partition = |number| {
         let image = PartitionImage {
-            safety: Default::default(),
+            election_state: Default::default(),
             remote: None,
             mirror: None,
             leader: None,

@@ -100,7 +100,7 @@ pub struct PartitionImage {
     pub isr: NodeList,
     /// What protects its committed records. An [`Outcome`](crate::Outcome) leaves it out.
     #[serde(skip)]
-    #[deprecated = "RN:pub:5601237:safety:election_state"] pub safety: ElectionState,
+    pub election_state: ElectionState,
     /// Its records in the bucket. Not serialized in an outcome either.
     #[serde(skip)]
     pub remote: Option<Arc<RemoteLogRange>>,
@@ -124,11 +124,11 @@ impl PartitionImage {
 
     /// Whether it gets a leader only after the logs of its replicas were compared.
     pub(crate) fn awaits_log_comparison(&self) -> bool {
-        self.leader.is_none() && self.safety.needs_log_comparison
+        self.leader.is_none() && self.election_state.needs_log_comparison
     }
 
     /// The replicas that hold all committed records: those in sync, and the eligible ones.
     pub fn isr_and_elr(&self) -> impl Iterator<Item = NodeId> {
-        self.isr.iter().chain(self.safety.eligible.iter()).copied()
+        self.isr.iter().chain(self.election_state.eligible.iter()).copied()
     }
 }

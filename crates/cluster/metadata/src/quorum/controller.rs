@@ -28,7 +28,7 @@ use super::error::QuorumError;
 use super::node::{Node, Submission};
 use super::types::{Applied, Batch};
 use crate::decide::decide;
-use crate::files::writer::{Job, Writer};
+use crate::files::writer::{Writer, WriterCommand};
 use crate::files::{entry, preallocation};
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -222,7 +222,8 @@ impl Controller {
         if !reserved_space.fits(len, frees_space) {
             let bytes = preallocation::required_bytes(len, frees_space);
             // If the log has failed, the write that follows reports it.
-            let preallocation = self.writer.run(|done| Job::Preallocate { bytes, done }).await;
+            let preallocation =
+                self.writer.run(|done| WriterCommand::Preallocate { bytes, done }).await;
             return preallocation.is_err() || reserved_space.fits(len, frees_space);
         }
         true

@@ -33,7 +33,7 @@ const INCARNATIONS_SKIPPED: u64 = 1_000_000;
 
 /// What a node says about itself with every message and reply.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[deprecated = "RN:own:3880744:Stamp:SenderState"] pub(super) struct Stamp {
+pub(super) struct SenderState {
     pub(super) identity: Option<Identity>,
     pub(super) incarnations: BTreeMap<NodeId, u64>,
     pub(super) may_vote: bool,
@@ -83,7 +83,7 @@ struct DirectoryState {
     /// This process has registered. A recovery does not count.
     has_registered: bool,
     /// The nodes that must answer before a copy is trusted.
-    #[deprecated = "RN:own:6845341:witnesses:copy_verifiers"] witnesses: BTreeSet<NodeId>,
+    copy_verifiers: BTreeSet<NodeId>,
     /// The nodes that this process has heard from.
     responded_nodes: BTreeSet<NodeId>,
 }
@@ -215,9 +215,9 @@ impl DataDirectory {
         self.state.lock().has_registered = true;
     }
 
-    #[deprecated = "RN:own:8699691:stamp:sender_state"] pub(super) fn stamp(&self) -> Stamp {
+    pub(super) fn sender_state(&self) -> SenderState {
         let IncarnationState { identity, incarnations, .. } = self.incarnation_state();
-        Stamp { identity, incarnations, may_vote: self.may_vote() }
+        SenderState { identity, incarnations, may_vote: self.may_vote() }
     }
 
     /// Makes the node stop, because going on could lose records. Only the first reason is kept.
@@ -235,7 +235,11 @@ impl DataDirectory {
     /// Compares the cluster identity that another node has sent with this node's. An operator's recovery gives the cluster a new identity, and names the survivors. Halts this node if it is not one of them.
     ///
     /// If both are of one cluster, merges the peer's incarnations: the counters that expose old copies of data directories.
-    pub(super) fn observe_peer(&self, peer: Option<NodeId>, sender_state: Option<&Stamp>) -> ClusterMatch {
+    pub(super) fn observe_peer(
+        &self,
+        peer: Option<NodeId>,
+        sender_state: Option<&SenderState>,
+    ) -> ClusterMatch {
         let mut state = self.state.lock();
         let peer_identity = sender_state.and_then(|sender_state| sender_state.identity.as_ref());
         let local_identity = state.stored.identity.as_ref();
@@ -256,7 +260,9 @@ impl DataDirectory {
         }
 
         let mut has_changed = state.adopt_identity(peer_identity);
-        for (&node, &incarnation) in sender_state.iter().flat_map(|sender_state| &sender_state.incarnations) {
+        for (&node, &incarnation) in
+            sender_state.iter().flat_map(|sender_state| &sender_state.incarnations)
+        {
             if node == self.node {
                 state.incarnation_seen_by_peers = state.incarnation_seen_by_peers.max(incarnation);
             } else if state.incarnation(node) < incarnation {
@@ -267,7 +273,7 @@ impl DataDirectory {
 
         has_changed |= self.detect_old_copy(&mut state);
         state.responded_nodes.extend(peer);
-        state.trust_copy_if_witnessed();
+        state.trust_copy_if_verified();
         if has_changed {
             self.changed.notify_one();
         }
@@ -301,10 +307,10 @@ impl DataDirectory {
     }
 
     /// Names the nodes that can tell whether a copy is old.
-    #[deprecated = "RN:own:6781679:set_witnesses:set_copy_verifiers"] pub(super) fn set_witnesses(&self, witnesses: BTreeSet<NodeId>) {
+    pub(super) fn set_copy_verifiers(&self, witnesses: BTreeSet<NodeId>) {
         let mut state = self.state.lock();
-        state.witnesses = witnesses;
-        state.trust_copy_if_witnessed();
+        state.copy_verifiers = witnesses;
+        state.trust_copy_if_verified();
     }
 
     /// Trusts the copied directory of a node that is alone, because no other node has shown it to be old.
@@ -454,8 +460,8 @@ impl DirectoryState {
     }
 
     /// Trusts a copied directory once all `copy_verifiers` have been heard, and none has shown it to be old.
-    #[deprecated = "RN:own:6855491:trust_copy_if_witnessed:trust_copy_if_verified"] fn trust_copy_if_witnessed(&mut self) {
-        if !self.witnesses.is_empty() && self.witnesses.is_subset(&self.responded_nodes) {
+    fn trust_copy_if_verified(&mut self) {
+        if !self.copy_verifiers.is_empty() && self.copy_verifiers.is_subset(&self.responded_nodes) {
             self.replace_trust(DirectoryTrust::Copied, DirectoryTrust::Whole);
         }
     }

@@ -150,7 +150,7 @@ impl ClusterDiscovery {
                 Reply::Stopping
             }
         };
-        reply.without_stamp()
+        reply.without_sender_state()
     }
 
     /// The addresses that the node waits for, each with the reason.

@@ -35,16 +35,16 @@ pub(super) async fn handle_message(
     validity: Validity,
 ) -> Response {
     if let Some(reason) = rejection_reason(&node, &envelope) {
-        return Reply::Rejected { reason }.without_stamp();
+        return Reply::Rejected { reason }.without_sender_state();
     }
 
     let reply = match observe_peer(&node, &envelope) {
         _ if node.has_left.load(Ordering::Acquire) || node.data_dir.is_halted() => {
-            return Reply::Stopping.without_stamp();
+            return Reply::Stopping.without_sender_state();
         }
         ClusterMatch::Different => {
             return Reply::Rejected { reason: handle_foreign_cluster(&node, &envelope) }
-                .without_stamp();
+                .without_sender_state();
         }
         // An operator has recovered the cluster without the sender. The identity in the response tells it to halt.
         ClusterMatch::LeftBehind => {
@@ -52,15 +52,17 @@ pub(super) async fn handle_message(
         }
         ClusterMatch::Same => match dispatch_message(&node, &envelope, validity).await {
             Ok(reply) => reply,
-            Err(error) => return Reply::Failed { reason: error.to_string() }.without_stamp(),
+            Err(error) => {
+                return Reply::Failed { reason: error.to_string() }.without_sender_state();
+            }
         },
     };
-    reply.with_stamp(node.data_dir.stamp())
+    reply.with_sender_state(node.data_dir.sender_state())
 }
 
 /// Checks whether the sender of a message belongs to this cluster. If so, records its address and that it is alive.
 fn observe_peer(node: &Node, envelope: &Envelope) -> ClusterMatch {
-    let sender_state = Some(&envelope.stamp);
+    let sender_state = Some(&envelope.sender_state);
     // A node that has no id yet wants to join, so it belongs to no other cluster.
     let Some(sender) = envelope.from else { return ClusterMatch::Same };
     let cluster_match = node.data_dir.observe_peer(Some(sender), sender_state);

@@ -46,7 +46,8 @@ pub(super) fn handle_join_request(
 fn choose_id(node: &Node, requested_id: Option<NodeId>) -> Reply {
     // A new leader may not have replayed the cluster's id yet, or the ids that are in use.
     let last_applied = node.raft.data_metrics().borrow().last_applied;
-    let is_current = last_applied.is_some_and(|highest_id| highest_id.leader_id.term == node.leadership().term);
+    let is_current =
+        last_applied.is_some_and(|highest_id| highest_id.leader_id.term == node.leadership().term);
     if !node.leads_with_majority() || !is_current || node.published.image().level() < Level::OLDEST
     {
         return Reply::Leader(node.known_leader());

@@ -9,7 +9,7 @@ use openraft::CommittedLeaderId;
 use serde::{Deserialize, Serialize};
 
 use super::clocks::{ClockReading, ClockSync};
-use super::data_directory::Stamp;
+use super::data_directory::SenderState;
 use super::error::QuorumError;
 use super::status::MemberStatus;
 use super::types::{LogId, Vote};
@@ -30,7 +30,7 @@ pub(super) struct Envelope {
     pub(super) address: String,
     /// `None` if the sender only knows the address.
     pub(super) to: Option<NodeId>,
-    #[deprecated = "RN:own:7648870:stamp:sender_state"] pub(super) stamp: Stamp,
+    pub(super) sender_state: SenderState,
     pub(super) message: Message,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Envelope {
 pub(super) struct Response {
     pub(super) reply: Reply,
     /// `None` from a node that is no member of the sender's cluster, or stops.
-    #[deprecated = "RN:own:2100456:stamp:sender_state"] pub(super) stamp: Option<Stamp>,
+    pub(super) sender_state: Option<SenderState>,
     pub(super) levels: LevelRange,
 }
 
@@ -283,18 +283,18 @@ impl Envelope {
             from: None,
             address: String::new(),
             to: None,
-            stamp: Stamp::default(),
+            sender_state: SenderState::default(),
             message,
         }
     }
 }
 
 impl Reply {
-    #[deprecated = "RN:own:7377885:with_stamp:with_sender_state"] pub(super) fn with_stamp(self, stamp: Stamp) -> Response {
-        Response { reply: self, stamp: Some(stamp), levels: LevelRange::SUPPORTED }
+    pub(super) fn with_sender_state(self, stamp: SenderState) -> Response {
+        Response { reply: self, sender_state: Some(stamp), levels: LevelRange::SUPPORTED }
     }
 
-    #[deprecated = "RN:own:6151715:without_stamp:without_sender_state"] pub(super) fn without_stamp(self) -> Response {
-        Response { reply: self, stamp: None, levels: LevelRange::SUPPORTED }
+    pub(super) fn without_sender_state(self) -> Response {
+        Response { reply: self, sender_state: None, levels: LevelRange::SUPPORTED }
     }
 }

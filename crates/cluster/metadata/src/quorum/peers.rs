@@ -9,7 +9,7 @@ use link::{CallError, ClusterMembership, FailureCause, Link, Rejection, Validity
 use parking_lot::Mutex;
 
 use super::addresses::Addresses;
-use super::data_directory::{ClusterMatch, DataDirectory, Stamp};
+use super::data_directory::{ClusterMatch, DataDirectory, SenderState};
 use super::messages::{Envelope, Message, Reply, Response};
 use super::status::Reachability;
 use super::types::StoredMembership;
@@ -130,7 +130,7 @@ impl Peers {
             if verifiers.is_empty() {
                 verifiers = members.nodes().map(|(node, _)| *node).filter(is_other).collect();
             }
-            data_dir.set_witnesses(verifiers);
+            data_dir.set_copy_verifiers(verifiers);
         }
         self.addresses.set_joined(members);
     }
@@ -186,7 +186,7 @@ impl Peers {
     fn process_response(
         &self,
         node: Option<NodeId>,
-        Response { reply, stamp: sender_state, levels }: Response,
+        Response { reply, sender_state, levels }: Response,
         address: impl FnOnce() -> String,
     ) -> Result<Reply, PeerError> {
         if let Reply::Failed { reason } = reply {
@@ -230,7 +230,10 @@ impl Peers {
             from: self.addresses.local.node,
             address: self.local_address().to_owned(),
             to,
-            stamp: self.data_dir.as_ref().map_or_else(Stamp::default, |data_dir| data_dir.stamp()),
+            sender_state: self
+                .data_dir
+                .as_ref()
+                .map_or_else(SenderState::default, |data_dir| data_dir.sender_state()),
             message,
         }
     }

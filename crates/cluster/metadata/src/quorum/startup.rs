@@ -25,7 +25,7 @@ use super::{
     sessions, tasks,
 };
 use crate::files::incarnation::DirectoryTrust;
-use crate::files::writer::Job;
+use crate::files::writer::WriterCommand;
 use crate::ids::NodeId;
 use crate::limits::OPERATIONS_WAITING_MAX;
 
@@ -141,7 +141,7 @@ impl Quorum {
             Ok(startup) => startup,
             Err(error) => {
                 // Stop the writer thread, so that the caller can open the files again.
-                let _ = files.writer.run(|done| Job::Stop { done }).await;
+                let _ = files.writer.run(|done| WriterCommand::Stop { done }).await;
                 return Err(error);
             }
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::data_directory::Stamp;
+use super::data_directory::SenderState;
 use crate::files::incarnation::DirectoryTrust;
 use crate::ids::NodeId;
 use crate::level::Level;
@@ -63,7 +63,7 @@ pub enum Reachability {
 }
 
 impl Reachability {
-    pub(super) fn of(stamp: Option<&Stamp>) -> Reachability {
+    pub(super) fn of(stamp: Option<&SenderState>) -> Reachability {
         if stamp.is_none_or(|stamp| stamp.may_vote) {
             Reachability::Answers
         } else {

@@ -82,14 +82,14 @@ impl Follower {
             // It has been in sync since any unclean election, so it has nothing left to discard.
             LeaderEpoch(0)
         } else {
-            image.safety.unclean_epoch().max(image.safety.last_loss_epoch())
+            image.election_state.unclean_epoch().max(image.election_state.last_loss_epoch())
         };
         Follower {
             leader,
             leader_high_watermark: high_watermark,
             stored_end: ends.map_or(high_watermark, |ends| ends.stored_end),
             last_unclean_epoch,
-            tombstones_removed_below: image.safety.replicated_offset(),
+            tombstones_removed_below: image.election_state.replicated_offset(),
         }
     }
 

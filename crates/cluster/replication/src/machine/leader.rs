@@ -126,7 +126,7 @@ impl Leader {
     /// Adopts the replicas and the ISR from the metadata. That completes any pending proposal to the controller.
     pub(super) fn update_replicas_and_isr(&mut self, local_node: NodeId, image: &PartitionImage) {
         self.pending_isr_change = None;
-        self.has_eligible_leader_replicas = !image.safety.eligible.is_empty()
+        self.has_eligible_leader_replicas = !image.election_state.eligible.is_empty()
             && !is_injected_by_test(InjectedBug::EligibleReplicaIsIgnored);
         self.followers.retain(|follower| image.replicas.contains(&follower.node));
         for node in image.replicas.iter().copied().filter(|node| *node != local_node) {

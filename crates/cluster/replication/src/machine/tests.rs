@@ -15,7 +15,7 @@ const LAG_MAX: Duration = Duration::from_secs(30);
 
 fn image(leader: i32, epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage {
     PartitionImage {
-        safety: Default::default(),
+        election_state: Default::default(),
         remote: None,
         mirror: None,
         leader: Some(NodeId(leader)),
@@ -271,7 +271,7 @@ fn a_follower_deposes_a_leader_that_lacks_its_epoch_only_with_evidence() {
     let follower = Log { end: 9, last_epoch: 1 };
     let answered = |settled, diverging| {
         let mut image = image(1, 2, 0, &[1]);
-        image.safety = image.safety.with_replicated_offset(Offset(settled));
+        image.election_state = image.election_state.with_replicated_offset(Offset(settled));
         let mut replica = Replica::new(NodeId(2), Offset(9));
         replica.apply_metadata(&image, None);
 

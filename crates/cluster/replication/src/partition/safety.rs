@@ -37,7 +37,7 @@ impl Partition {
             // Any other node may have an old replica, and be assigned again.
             1 if !self.context.has_peers() => Offset::MAX,
             // All replicas have passed this offset.
-            _ if all_in_sync => image.safety.replicated_offset(),
+            _ if all_in_sync => image.election_state.replicated_offset(),
             _ => Offset::ZERO,
         };
 
@@ -47,7 +47,7 @@ impl Partition {
         }
 
         self.last_log_comparison_epoch
-            .store(image.safety.log_comparison_epoch().0, Ordering::Release);
+            .store(image.election_state.log_comparison_epoch().0, Ordering::Release);
         if image.isr.contains(&self.storage.node) {
             self.may_be_stale.store(false, Ordering::Release);
         }

@@ -58,7 +58,7 @@ impl Partition {
             partition_epoch: i32::MAX,
             replicas: [self.storage.node].into(),
             isr: NodeList::default(),
-            safety: ElectionState::default(),
+            election_state: ElectionState::default(),
             remote: self.remote_log(),
             mirror: None,
         });

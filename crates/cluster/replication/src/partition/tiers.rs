@@ -83,9 +83,9 @@ impl Partition {
         };
 
         // An unclean election or a crash since the last upload may have replaced the uploaded records here.
-        let may_diverge = remote
-            .last_epoch
-            .is_some_and(|last_epoch| image.safety.may_be_truncated_after(LeaderEpoch(last_epoch)));
+        let may_diverge = remote.last_epoch.is_some_and(|last_epoch| {
+            image.election_state.may_be_truncated_after(LeaderEpoch(last_epoch))
+        });
         // This replica already leads in this epoch.
         if image.leader_epoch <= self.leader_epoch() && self.is_leader() {
             return false;

@@ -143,7 +143,7 @@ impl Cluster {
 
         let all = [NodeId(0), NodeId(1), NodeId(2)];
         let image = PartitionImage {
-            safety: Default::default(),
+            election_state: Default::default(),
             remote: None,
             mirror: None,
             leader: Some(NodeId(0)),

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use super::schema::Schema;
 use super::types::{Enum, Field, Record, Type, TypeId, TypeKind, Types};
 use crate::limits::{BREAKS_MAX, WALK_DEPTH_MAX};
-use crate::outcomes::{BudgetExceeded, Incompatibility, BYTES_PER_STEP, WorkBudget};
+use crate::outcomes::{BYTES_PER_STEP, BudgetExceeded, Incompatibility, WorkBudget};
 use crate::values::{excerpt, join_path, list_names};
 
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.

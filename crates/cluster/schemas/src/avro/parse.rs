@@ -241,12 +241,7 @@ impl Parser {
             index_by_name(fields.iter().map(|field| &field.name)).map_err(|duplicate| {
                 format!("the record {} has the field {duplicate} twice", excerpt(&name.0))
             })?;
-        Ok(TypeKind::Record(Box::new(Record {
-            is_error,
-            first_nested_type,
-            fields,
-            positions,
-        })))
+        Ok(TypeKind::Record(Box::new(Record { is_error, first_nested_type, fields, positions })))
     }
 
     /// Parses one field of an Avro record, and checks that its default fits its type. `namespace` is the record's.

@@ -98,11 +98,15 @@ pub(super) fn is_multiple(number: &Number, step: &Number) -> bool {
     };
     if power >= step_power {
         // `step_digits` has at most 64 bits, so more than 64 factors of ten cannot change whether it divides the number.
-        return (step_power..power).take(64).fold(digits % step_digits, |rest, _| rest * 10 % step_digits) == 0;
+        return (step_power..power)
+            .take(64)
+            .fold(digits % step_digits, |rest, _| rest * 10 % step_digits)
+            == 0;
     }
 
-    let scaled =
-        10_u128.checked_pow(step_power.abs_diff(power)).and_then(|factor| factor.checked_mul(step_digits));
+    let scaled = 10_u128
+        .checked_pow(step_power.abs_diff(power))
+        .and_then(|factor| factor.checked_mul(step_digits));
     scaled.map_or(digits == 0, |divisor| digits.is_multiple_of(divisor))
 }
 

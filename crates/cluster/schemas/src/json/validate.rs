@@ -12,7 +12,9 @@ use super::numbers::{BOUNDS, canonical_text, is_multiple};
 use super::patterns::RegexCache;
 use super::types::{ALL_TYPES, ARRAY, OBJECT, describe_types};
 use crate::limits::WALK_DEPTH_MAX;
-use crate::outcomes::{BYTES_PER_STEP, BudgetExceeded, ValidationError, WorkBudget, expected_error};
+use crate::outcomes::{
+    BYTES_PER_STEP, BudgetExceeded, ValidationError, WorkBudget, expected_error,
+};
 use crate::values::{describe_value, excerpt, list_names};
 
 /// A failed attempt builds a message, which costs more than a step.

@@ -38,7 +38,7 @@ impl SecurityGuard {
         let mut caller = self.anonymous(address);
         let Some(listener) = self.find_listener(listener_name) else {
             // A listener without security settings is usable only while nothing is enforced.
-            return self.is_open().then_some(AdmittedConnection {
+            return self.is_auth_disabled().then_some(AdmittedConnection {
                 stream,
                 caller,
                 needs_login: false,
@@ -150,7 +150,7 @@ impl SecurityGuard {
         let is_unprotected = listener.keyring.is_none() && !listener.settings.has_authentication();
         listener.is_inter_broker
             && is_unprotected
-            && !self.is_open()
+            && !self.is_auth_disabled()
             && self.is_super_user("User:ANONYMOUS")
     }
 
@@ -163,7 +163,9 @@ impl SecurityGuard {
             Some(keyring) if keyring.tls_configs.load().for_nodes.is_some() => {
                 return self.check_own_certificate(listener, keyring);
             }
-            None if self.is_open() || self.treats_all_peers_as_nodes(listener) => return Ok(()),
+            None if self.is_auth_disabled() || self.treats_all_peers_as_nodes(listener) => {
+                return Ok(());
+            }
             Some(_) => "set ssl.truststore.location to the CA of their certificates",
             None => {
                 "set inter.broker.listener.name to a listener with TLS, or to a PLAINTEXT listener with User:ANONYMOUS in super.users"

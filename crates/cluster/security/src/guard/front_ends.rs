@@ -18,18 +18,18 @@ use crate::tls::{IncomingHandshake, PeerRole, TlsMaterial};
 
 /// How a client has reached a front end.
 #[derive(Clone, Copy, Debug)]
-#[deprecated = "RN:pub:5028457:Entrance:ConnectionInfo"] pub struct Entrance {
+pub struct ConnectionInfo {
     /// The address that it connects from.
     pub address: IpAddr,
     pub(super) front_end: FrontEnd,
     has_certificate: bool,
 }
 
-impl Entrance {
+impl ConnectionInfo {
     /// A connection without TLS.
     #[must_use]
-    pub fn new(front_end: FrontEnd, address: IpAddr) -> Entrance {
-        Entrance { address: address.to_canonical(), front_end, has_certificate: false }
+    pub fn new(front_end: FrontEnd, address: IpAddr) -> ConnectionInfo {
+        ConnectionInfo { address: address.to_canonical(), front_end, has_certificate: false }
     }
 }
 
@@ -50,7 +50,7 @@ impl SecurityGuard {
         &self,
         stream: Stream,
         alpn: &[&[u8]],
-        connection_info: &mut Entrance,
+        connection_info: &mut ConnectionInfo,
     ) -> io::Result<Stream> {
         let requirements = &self.config.auth_requirements;
         let is_exempt = requirements.exempt.contains(&connection_info.front_end);
@@ -67,7 +67,7 @@ impl SecurityGuard {
         &self,
         stream: Stream,
         alpn: &[&[u8]],
-        connection_info: &mut Entrance,
+        connection_info: &mut ConnectionInfo,
     ) -> io::Result<(Stream, Option<Caller>)> {
         let listener = self.config.auth_requirements.certificate_login_listener.as_ref();
         let Some(keyring) = listener.and_then(|name| self.find_listener(name)?.keyring.as_deref())
@@ -108,7 +108,7 @@ impl SecurityGuard {
         mtls_keyring: Option<&Keyring>,
         stream: Stream,
         alpn: &[&[u8]],
-        connection_info: &mut Entrance,
+        connection_info: &mut ConnectionInfo,
     ) -> io::Result<(Stream, Option<Certificate>)> {
         let config = match (mtls_keyring, self.keyrings().next()) {
             (Some(keyring), _) => keyring.tls_configs.load().for_front_ends.clone(),
@@ -138,7 +138,7 @@ impl SecurityGuard {
     /// Fails if the connection lacks a required client certificate. Call it before any login is used, including a cached one.
     pub fn check_client_certificate(
         &self,
-        connection_info: Entrance,
+        connection_info: ConnectionInfo,
     ) -> Result<(), AuthenticationTooWeak> {
         let lacks_certificate = self.config.auth_requirements.mtls_listener.is_some()
             && !connection_info.has_certificate;
@@ -151,7 +151,7 @@ impl SecurityGuard {
     /// Fails if the connection lacks a required client certificate, or if the broker requires bearer tokens. Call it before a login with a password, or with a key derived from one.
     pub(super) fn check_password_allowed(
         &self,
-        connection_info: Entrance,
+        connection_info: ConnectionInfo,
     ) -> Result<(), AuthenticationTooWeak> {
         self.check_client_certificate(connection_info)?;
         if self.config.auth_requirements.requires_token {
@@ -163,7 +163,7 @@ impl SecurityGuard {
     /// Rejects a connection that misses `requirement`, unless the operator has exempted its protocol (front end).
     fn reject_unless_exempt(
         &self,
-        connection_info: Entrance,
+        connection_info: ConnectionInfo,
         requirement: &'static str,
     ) -> Result<(), AuthenticationTooWeak> {
         if !self.config.auth_requirements.exempt.contains(&connection_info.front_end) {

@@ -12,7 +12,7 @@ use access::limits::ITERATIONS;
 use access::{AuthMethod, Credential, ScramHash, Secret};
 use ring::hmac;
 
-use super::front_ends::{AuthenticationTooWeak, Entrance};
+use super::front_ends::{AuthenticationTooWeak, ConnectionInfo};
 use super::quotas::DefaultRateLimit;
 use super::{ListenerState, SecurityGuard};
 use crate::audit::Event;
@@ -54,7 +54,7 @@ impl SecurityGuard {
         &self,
         user: &str,
         password: &str,
-        connection_info @ Entrance { address, .. }: Entrance,
+        connection_info @ ConnectionInfo { address, .. }: ConnectionInfo,
     ) -> Result<Caller, LoginError> {
         self.check_password_allowed(connection_info)?;
 
@@ -81,7 +81,7 @@ impl SecurityGuard {
     pub async fn log_in_bearer(
         &self,
         token: &str,
-        connection_info @ Entrance { address, .. }: Entrance,
+        connection_info @ ConnectionInfo { address, .. }: ConnectionInfo,
     ) -> Result<Caller, LoginError> {
         self.check_client_certificate(connection_info)?;
         let requirements = &self.config.auth_requirements;
@@ -104,7 +104,7 @@ impl SecurityGuard {
         user: &str,
         message: &[u8],
         signature: &[u8],
-        connection_info @ Entrance { address, .. }: Entrance,
+        connection_info @ ConnectionInfo { address, .. }: ConnectionInfo,
     ) -> Result<Caller, LoginError> {
         self.check_password_allowed(connection_info)?;
         let (credential, caller) = self.look_up_credential(user, ScramHash::Sha512, address);

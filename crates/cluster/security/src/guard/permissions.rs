@@ -249,7 +249,7 @@ impl SecurityGuard {
         action: Action,
         filter_and_topic: (&str, &str),
     ) -> bool {
-        self.is_open()
+        self.is_auth_disabled()
             || is_allowed(&self.decide_nats_subject(
                 self.policy.load().acls(),
                 principal_and_address,
@@ -282,7 +282,7 @@ impl SecurityGuard {
         action: Action,
         filter_and_topic: (&str, &str),
     ) -> bool {
-        self.is_open()
+        self.is_auth_disabled()
             || is_allowed(&self.decide_mqtt_topic(
                 self.policy.load().acls(),
                 client,
@@ -351,7 +351,7 @@ impl SecurityGuard {
     /// and a caller whose login has ended nothing.
     #[must_use]
     pub fn permits_if(&self, caller: &Caller, principal_may: impl FnOnce() -> bool) -> bool {
-        self.is_open() || caller.is_node() || (principal_may() && !self.is_revoked(caller))
+        self.is_auth_disabled() || caller.is_node() || (principal_may() && !self.is_revoked(caller))
     }
 
     /// Whether a principal at an address has a permission. The principal may be a caller of another node.
@@ -368,7 +368,7 @@ impl SecurityGuard {
     /// Whether any denying ACL applies to a principal. Most have none, so the steps of their AMQP routes need no checks.
     #[must_use]
     pub fn has_denials(&self, principal: &str) -> bool {
-        !self.is_open()
+        !self.is_auth_disabled()
             && self.policy.load().acls().has_denials(principal)
             && !self.is_super_user(principal)
     }

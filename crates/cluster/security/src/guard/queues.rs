@@ -19,7 +19,7 @@ impl SecurityGuard {
     /// The policy arrives through [`SecurityGuard::set_policy`] a moment after its change. That would be too
     /// late here, because a new queue would be open to other protocols for that moment.
     pub fn observe_queues(self: &Arc<SecurityGuard>, quorum: &Quorum) {
-        if !self.is_open() {
+        if !self.is_auth_disabled() {
             self.advance_image(&quorum.observe(self.clone()));
         }
     }

@@ -48,7 +48,7 @@ impl TlsPeers {
     }
 
     /// Closes the connections of the peers for which `is_accepted` is false, and returns how many those were.
-    #[deprecated = "RN:own:5209484:close_unless:close_rejected"] pub(crate) fn close_unless(&self, is_accepted: impl Fn(&Peer) -> bool) -> usize {
+    pub(crate) fn close_rejected(&self, is_accepted: impl Fn(&Peer) -> bool) -> usize {
         let open: Vec<Arc<Peer>> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         let rejected = open.iter().filter(|peer| !is_accepted(peer));
 

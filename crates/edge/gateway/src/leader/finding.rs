@@ -20,7 +20,7 @@ impl RequestHandler {
         self: Arc<RequestHandler>,
         request: SearchStep,
     ) -> Result<Response> {
-        let SearchStep { topic: (topic_name, topic_id), stretch: range, sought: query } = request;
+        let SearchStep { topic: (topic_name, topic_id), range, query } = request;
         let partition_index = range.partition;
         let offsets = range.offsets;
         let partition =

@@ -164,7 +164,7 @@ impl RequestHandler {
     /// Reads committed messages that match the request's filter, and waits for the first. Also returns the next offset to read.
     pub(crate) async fn read_filtered(&self, request: Pull) -> Result<PullResult> {
         let Pull {
-            place: topic_partition,
+            topic_partition,
             offset,
             count: max_count,
             bytes: max_bytes,

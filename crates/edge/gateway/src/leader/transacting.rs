@@ -36,7 +36,7 @@ impl RequestHandler {
             TransactionStep::Probe(topic_partition) => {
                 self.check_writable(&topic_partition).await?;
             }
-            TransactionStep::Begin { producer, epoch, timeout, places: partitions } => {
+            TransactionStep::Begin { producer, epoch, timeout, partitions } => {
                 let begin = transactions.begin_for_gateway(
                     producer_of(producer, epoch),
                     timeout,
@@ -44,7 +44,7 @@ impl RequestHandler {
                 );
                 begin.await.map_err(to_gateway_error)?;
             }
-            TransactionStep::Store { place: topic_partition, topic, batch, is_delayed } => {
+            TransactionStep::Store { topic_partition, topic, batch, is_delayed } => {
                 self.append(
                     topic_partition,
                     Some(topic),

@@ -15,7 +15,7 @@ use records::{Batch, BatchHeader, LeaderEpoch, Offset, ProducerId, Record, Times
 use super::{AppendKind, Attempt, Delivery, ExpectedMessage, RequestHandler};
 use crate::error::{Kind, Result, unavailable};
 use crate::idempotency::FindBatches;
-use crate::request::AppendUnless;
+use crate::request::ConditionalAppend;
 use crate::stored::{FIRST_DELIVERY, Response, StoredRecord, TopicAndPartition};
 
 impl RequestHandler {
@@ -123,9 +123,9 @@ impl RequestHandler {
     /// Waits until the in-sync replicas have the batch or the conflicting record.
     pub(super) async fn append_unless_conflict(
         self: Arc<RequestHandler>,
-        request: AppendUnless,
+        request: ConditionalAppend,
     ) -> Result<Option<StoredRecord>> {
-        let AppendUnless { partition: id, batch, from, key, header } = request;
+        let ConditionalAppend { partition: id, batch, from, key, header } = request;
         let partition =
             self.replicas.topic(TopicRef::Id(id.topic_id()))?.leader_partition(id.number)?;
         self.validate_schemas(&(partition.id().topic.clone(), id.number), &batch).await?;

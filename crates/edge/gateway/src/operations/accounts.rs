@@ -170,7 +170,7 @@ impl Agent {
 
         let mut changes =
             Vec::from_iter(acls.into_iter().map(PolicyChange::AddAcl).chain(credentials));
-        report.is_idle = total_count > 0 && self.gateway.guard().is_open();
+        report.is_idle = total_count > 0 && self.gateway.guard().is_auth_disabled();
         report.added = changes.len();
         report.unchanged = total_count - changes.len();
         changes.splice(

@@ -208,11 +208,8 @@ impl Agent {
         // Wait for the quota that earlier steps have used before this step, so that no match is delayed by it.
         self.charge_quota_and_wait(QuotaKind::Fetch, 0).await;
 
-        let request = SearchStep {
-            topic: (topic.name.clone(), topic.id),
-            stretch: range.clone(),
-            sought: query,
-        };
+        let request =
+            SearchStep { topic: (topic.name.clone(), topic.id), range: range.clone(), query };
         let deadlines = router.deadlines_after(deadline.saturating_sub(router.now()));
         let response = router.call_leader(&topic_partition, &request, deadlines).await?;
         // `is_early` says that the leader has stopped at its byte limit. Those bytes are charged even if few matched.

@@ -30,7 +30,7 @@ impl Agent {
     pub async fn register_share_topic(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
         self.require_group_read(&group, &topic)?;
         let router = &self.gateway.router;
-        let request = Request::Register { group: group.clone(), topic };
+        let request = Request::RegisterShareTopic { group: group.clone(), topic };
         router
             .call_coordinator(&group, &request, router.deadlines_after(CALL_TIME_MAX))
             .await
@@ -49,8 +49,7 @@ impl Agent {
         let (topic, _) = &topic_partition;
         self.require_group_read(&group, topic)?;
         let router = &self.gateway.router;
-        let request =
-            Request::CommitOffset { group: group.clone(), place: topic_partition, offset };
+        let request = Request::CommitOffset { group: group.clone(), topic_partition, offset };
         router.call_coordinator(&group, &request, router.deadlines_after(timeout)).await.map(drop)
     }
 
@@ -66,7 +65,7 @@ impl Agent {
         let (topic, _) = &topic_partition;
         self.require_visible(Resource::topic(topic))?;
         let router = &self.gateway.router;
-        let request = Request::FetchOffset { group: group.clone(), place: topic_partition };
+        let request = Request::FetchOffset { group: group.clone(), topic_partition };
         Ok(router.call_coordinator(&group, &request, router.deadlines_after(timeout)).await?.offset)
     }
 

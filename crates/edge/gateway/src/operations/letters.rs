@@ -80,7 +80,11 @@ impl Agent {
     /// Whether a redrive to the source topic needs the broker's stamp on a dead letter: a header which shows that no client has forged it.
     #[must_use]
     pub fn stamp_policy(&self) -> StampPolicy {
-        if self.gateway.guard().is_open() { StampPolicy::Optional } else { StampPolicy::Required }
+        if self.gateway.guard().is_auth_disabled() {
+            StampPolicy::Optional
+        } else {
+            StampPolicy::Required
+        }
     }
 
     /// The dead letters in a topic that a queue's consumer has already settled. A protocol whose queues consume dead letters supplies the look-up. Without one, there are none.

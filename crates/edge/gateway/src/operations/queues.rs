@@ -95,7 +95,7 @@ impl Agent {
         let request = Request::Lease {
             source,
             token,
-            time: duration,
+            lease_duration: duration,
             is_sequential,
             may_dead_letter,
             count,
@@ -135,8 +135,7 @@ impl Agent {
             let group = group.clone();
             let offset = message.offset;
             let disposition = Disposition::Suspend(Duration::ZERO);
-            let request =
-                Request::Settle { place: topic_partition, group, offset, token, disposition };
+            let request = Request::Settle { topic_partition, group, offset, token, disposition };
             async move { router.call_node(node, &request, CALL_TIME_MAX).await }
         });
         Box::pin(futures_util::future::join_all(Vec::from_iter(releases))).await;
@@ -152,7 +151,7 @@ impl Agent {
         lease_token: i64,
     ) -> Result<Response> {
         self.require_group_read(&source.group, &source.topic)?;
-        let request = Request::Repeat { source: source.clone(), token: lease_token };
+        let request = Request::RereadLeased { source: source.clone(), token: lease_token };
         let read = || self.gateway.router.call_node(node, &request, CALL_TIME_MAX);
         Ok(self.charge_fetch_quota(
             stored::read_within_budget(
@@ -170,7 +169,7 @@ impl Agent {
         self.require_group_read(&source.group, &source.topic)?;
         self.gateway
             .router
-            .call_node(node, &Request::Wait { source }, CALL_TIME_MAX)
+            .call_node(node, &Request::WaitForMessages { source }, CALL_TIME_MAX)
             .await
             .map(drop)
     }
@@ -195,7 +194,7 @@ impl Agent {
         }
 
         let request = Request::Settle {
-            place: topic_partition.clone(),
+            topic_partition: topic_partition.clone(),
             group: queue.clone(),
             offset,
             token,
@@ -249,7 +248,7 @@ impl Agent {
                     // A suspension of zero releases the message without counting its delivery.
                     let disposition = Disposition::Suspend(Duration::ZERO);
                     let request = Request::Settle {
-                        place: topic_partition.clone(),
+                        topic_partition: topic_partition.clone(),
                         group,
                         offset,
                         token,
@@ -286,7 +285,7 @@ impl Agent {
         // Leave a tenth of the timeout for the response.
         let max_wait = max_wait.min(timeout * 9 / 10);
         let request = Request::Pull {
-            place: topic_partition.clone(),
+            topic_partition: topic_partition.clone(),
             offset,
             count: max_count,
             filter,
@@ -315,7 +314,7 @@ impl Agent {
     ) -> Result<i64> {
         let (topic, _) = &topic_partition;
         self.require_visible(Resource::topic(topic))?;
-        let request = Request::Locate { place: topic_partition.clone(), at: position };
+        let request = Request::ResolveOffset { topic_partition: topic_partition.clone(), position };
         Ok(self.call_leader(&topic_partition, request, timeout).await?.offset)
     }
 
@@ -334,7 +333,7 @@ impl Agent {
             (topic.name.clone(), client::partition_for_key(key.as_bytes(), topic.partitions.len()));
         self.call_leader(
             &topic_partition,
-            Request::Seek { place: topic_partition.clone(), group, key, start },
+            Request::Seek { topic_partition: topic_partition.clone(), group, key, start },
             timeout,
         )
         .await
@@ -382,20 +381,23 @@ impl Agent {
         let message_id = message_id.to_owned();
         let commits = matches!(decision, ProducerDecision::Commit);
         let request = match decision {
-            ProducerDecision::Recall(deliver_at_ms) => Request::Recall {
-                place: topic_partition.clone(),
+            ProducerDecision::Recall(deliver_at_ms) => Request::CancelDelayedMessage {
+                topic_partition: topic_partition.clone(),
                 offset,
                 message_id,
-                due: deliver_at_ms,
+                deliver_at_ms,
             },
-            ProducerDecision::Commit | ProducerDecision::Rollback => {
-                Request::End { place: topic_partition.clone(), offset, message_id, commits }
-            }
+            ProducerDecision::Commit | ProducerDecision::Rollback => Request::EndHalfMessage {
+                topic_partition: topic_partition.clone(),
+                offset,
+                message_id,
+                commits,
+            },
         };
 
         // With authentication, the leader checks that the message is the caller's own.
         let request = match self.authenticated_caller() {
-            Some(caller) => Request::Owned { owner: owner_hash(caller), task: Box::new(request) },
+            Some(caller) => Request::AsOwner { owner: owner_hash(caller), task: Box::new(request) },
             _ => request,
         };
         self.call_leader(&topic_partition, request, timeout).await.map(drop)

@@ -101,13 +101,16 @@ impl Agent {
         self.require_not_denied(Action::Write, &dead_letter_topic)?;
 
         let topic_partition = (topic.name.clone(), partition);
-        let first_request = Request::Prepare {
-            place: topic_partition.clone(),
+        let first_request = Request::PrepareHalfMessage {
+            topic_partition: topic_partition.clone(),
             batch: batch.clone(),
             check_after_ms,
         };
-        let retry_request =
-            Request::PrepareAgain { place: topic_partition.clone(), batch, check_after_ms };
+        let retry_request = Request::RetryHalfMessage {
+            topic_partition: topic_partition.clone(),
+            batch,
+            check_after_ms,
+        };
         let prepared = Box::pin(gateway.router.call_leader_with_retry_request(
             &topic_partition,
             &first_request,
@@ -229,7 +232,7 @@ impl Agent {
         let router = &self.gateway.router;
         let topic_partition = (topic.name.clone(), partition);
         let request = Request::Store {
-            place: topic_partition.clone(),
+            topic_partition: topic_partition.clone(),
             topic: topic.id,
             batch: key.set_producer(&batch, batch_index)?,
             is_delayed: false,

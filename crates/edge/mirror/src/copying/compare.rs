@@ -219,7 +219,7 @@ pub(super) async fn verify_against_source(
     let can_skip = worker.can_skip_gaps() || (has_expired && is_gap_safe);
     let has_nothing_yet =
         end.0 <= state.start && (state.synced_ms == 0 || worker.flags().is_initial_copy);
-    let restarts_log = worker.is_repartition()
+    let restarts_log = worker.is_repartition_topic()
         || (start == end && (has_nothing_yet || can_skip))
         || (has_expired && !is_gap_safe && tiered_range.is_none());
 

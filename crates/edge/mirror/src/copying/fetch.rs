@@ -196,7 +196,7 @@ async fn trim_repartition_topic(worker: &mut PartitionWorker, start: Offset) -> 
     let partition = worker.partition.clone();
     let now = worker.now();
     if start <= partition.log_start()
-        || !worker.is_repartition()
+        || !worker.is_repartition_topic()
         || partition.remote_log().is_some()
     {
         return Ok(());

@@ -210,7 +210,7 @@ impl PartitionWorker {
     }
 
     /// Kafka Streams gives a topic for repartitioning no retention, and deletes what it has read of it.
-    #[deprecated = "RN:own:8951515:is_repartition:is_repartition_topic"] pub(super) fn is_repartition(&self) -> bool {
+    pub(super) fn is_repartition_topic(&self) -> bool {
         self.partition.id().topic.ends_with("-repartition")
             && self.source_config("retention.ms") == Some("-1")
     }
@@ -218,7 +218,7 @@ impl PartitionWorker {
     /// Whether the copy may leave out what the source has deleted.
     pub(super) fn can_skip_gaps(&self) -> bool {
         self.metadata.as_ref().is_some_and(|(_, state)| state.phase == MirrorPhase::Skipping)
-            || self.is_repartition()
+            || self.is_repartition_topic()
     }
 
     pub(super) fn flags(&self) -> CopyFlags {
@@ -283,7 +283,9 @@ impl PartitionWorker {
         // The stored sync time is void if the log may have lost records since.
         let checkpoint = current_partition.and_then(|current_partition| {
             current_partition.mirror.as_ref().filter(|state| {
-                !current_partition.safety.may_be_truncated_after(LeaderEpoch(state.synced_epoch))
+                !current_partition
+                    .election_state
+                    .may_be_truncated_after(LeaderEpoch(state.synced_epoch))
             })
         });
         self.checkpoint_ms = checkpoint.map_or(0, |state| state.synced_ms);
@@ -352,7 +354,8 @@ impl PartitionWorker {
         if let Some(reason) = &self.stop_reason {
             return NextAction::SubmitStep(MirrorStep::Stop(reason.clone()));
         }
-        let Some(cursor) = self.cursor.as_ref().filter(|cursor| !cursor.connection.is_lost()) else {
+        let Some(cursor) = self.cursor.as_ref().filter(|cursor| !cursor.connection.is_lost())
+        else {
             return NextAction::VerifyAgainstSource;
         };
 

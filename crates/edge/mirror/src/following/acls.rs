@@ -75,7 +75,8 @@ pub(super) async fn sync_acls(
 
         let guard = &sync.mirrors.internal_client.guard;
         let current = &image.mirror(sync.mirror_name).unwrap_or(sync.mirror).acls;
-        let (desired, rejected) = plan_acls(scope.confine(&source_acls), current, image.policy());
+        let (desired, rejected) =
+            plan_acls(scope.narrow_to_mirrored(&source_acls), current, image.policy());
         let removed = current.difference(&desired).map(|acl| format!("remove the rule: {acl}"));
         let added = desired
             .iter()

@@ -122,7 +122,8 @@ async fn ensure_no_unreplicated_records(
 ) -> Result<(), String> {
     let cluster = &sync.source.cluster;
     let topic = cluster.topic(&topic_partition.topic).await.err_to_string()?;
-    let epoch = topic.partition(topic_partition.partition).and_then(|partition| partition.leader_epoch);
+    let epoch =
+        topic.partition(topic_partition.partition).and_then(|partition| partition.leader_epoch);
     let epoch = epoch.ok_or_else(|| format!("{topic_partition} has no leader at the source"))?;
     match cluster
         .end_offset_for_epoch(&topic_partition.topic, topic_partition.partition, epoch)
@@ -187,7 +188,10 @@ pub(super) async fn describe_late_records(sync: &SyncContext<'_>) -> Vec<String>
 
     // The seal, which records where copying ended, has an epoch above all of the source's. The source only reaches it after a failback has made it a mirror of this cluster. Its new records then come from here, so leave those partitions out.
     sealed.retain(|(topic_partition, _, seal)| {
-        let epoch = source_epochs.get(&(&*topic_partition.topic, topic_partition.partition)).copied().flatten();
+        let epoch = source_epochs
+            .get(&(&*topic_partition.topic, topic_partition.partition))
+            .copied()
+            .flatten();
         epoch.is_none_or(|epoch| epoch.0 < seal.epoch)
     });
 

@@ -33,7 +33,8 @@ pub(super) async fn sync_revoked_keys(
         return Ok(not_revoked);
     }
 
-    let response = connection.ask_node(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT).await;
+    let response =
+        connection.send_node_request(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT).await;
     let source_keys: BTreeMap<String, String> =
         match admin::decode_response(&response.err_to_string()?) {
             Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(not_revoked),

@@ -49,7 +49,7 @@ impl<'a> AclScope<'a> {
     }
 
     /// Narrows the source's ACLs, so that none allows access to what this cluster does not mirror from that source.
-    #[deprecated = "RN:own:3865923:confine:narrow_to_mirrored"] pub(crate) fn confine(&self, acls: &BTreeSet<Acl>) -> BTreeSet<Acl> {
+    pub(crate) fn narrow_to_mirrored(&self, acls: &BTreeSet<Acl>) -> BTreeSet<Acl> {
         self.topics.narrow_acls(acls, |acl| acl.allows && !self.covers_only_mirrored(acl))
     }
 
@@ -153,7 +153,11 @@ mod tests {
             for topic in ["orders", "orders.eu", "pay"] {
                 scope.add_source_topic(topic);
             }
-            assert_eq!(scope.confine(&acls(theirs)), acls(expected), "{topics}: {theirs}");
+            assert_eq!(
+                scope.narrow_to_mirrored(&acls(theirs)),
+                acls(expected),
+                "{topics}: {theirs}"
+            );
         }
     }
 }

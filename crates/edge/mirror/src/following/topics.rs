@@ -128,8 +128,10 @@ async fn source_queue_topics(sync: &SyncContext<'_>) -> Result<BTreeSet<String>,
     if node.versions().feature(wire::WALSER).is_none() {
         return Ok(BTreeSet::new());
     }
-    let response =
-        node.ask_node(MirrorRequest::QueueTopics.encode(), SOURCE_WAIT).await.err_to_string()?;
+    let response = node
+        .send_node_request(MirrorRequest::QueueTopics.encode(), SOURCE_WAIT)
+        .await
+        .err_to_string()?;
     admin::decode_response(&response)
         .map_err(|error| format!("the source does not name its queues: {}", error.message))
 }

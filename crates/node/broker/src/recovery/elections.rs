@@ -318,7 +318,9 @@ let states = tokio::select! {
         let has_candidates = |image: &Image, topic: &TopicImage, partition: &PartitionImage| {
             let is_alive = |node: NodeId| image.is_alive(node);
             let mut replicas = partition.replicas.iter().copied();
-            if partition.safety.needs_log_comparison && partition.isr_and_elr().next().is_none() {
+            if partition.election_state.needs_log_comparison
+                && partition.isr_and_elr().next().is_none()
+            {
                 return replicas.all(|node| is_alive(node) || image.broker(node).is_none());
             }
             partition.isr_and_elr().any(is_alive)

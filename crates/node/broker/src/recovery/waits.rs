@@ -95,7 +95,7 @@ impl SecondReplicaWaits {
                 let key = (topic.id, partition_index);
                 // The time also runs while a second node is alive, because that node may fail to open its log.
                 if partition.leader.is_none()
-                    && partition.safety.needs_log_comparison
+                    && partition.election_state.needs_log_comparison
                     && partition.isr_and_elr().any(|node| image.is_alive(node))
                 {
                     // The wait restarts when a second node dies, because that node may only have been slow to respond.

@@ -126,7 +126,7 @@ impl ClaimsReport {
         let metadata = self.image.topic_by_id(topic).and_then(|topic| topic.partition(index));
         let may_be_truncated = metadata
             .zip(epoch)
-            .is_some_and(|(metadata, epoch)| metadata.safety.may_be_truncated_after(epoch));
+            .is_some_and(|(metadata, epoch)| metadata.election_state.may_be_truncated_after(epoch));
 
         let claimed = self.claims.entry((partition, claimant)).or_default();
         claimed.extend(offsets.into_iter().filter(|range| !range.is_empty()));

@@ -144,7 +144,7 @@ fn position_to_validate(
 ) -> Option<LogPosition> {
     let stored = fetched.offset.as_ref()?;
     let topic = image.topic(topic)?;
-    let safety = &topic.partition(fetched.partition)?.safety;
+    let safety = &topic.partition(fetched.partition)?.election_state;
     let epoch = super::commit_epoch_if_truncated(safety, stored.commit_leader_epoch)?;
     Some(LogPosition {
         topic: topic.id,

@@ -82,8 +82,9 @@ impl Queues {
             let image = self.node.image();
             let metadata =
                 image.topic_by_id(queue.topic).and_then(|topic| topic.partition(partition));
-            if metadata.is_some_and(|metadata| metadata.safety.may_be_truncated_after(leader_epoch))
-            {
+            if metadata.is_some_and(|metadata| {
+                metadata.election_state.may_be_truncated_after(leader_epoch)
+            }) {
                 return Ok(Vec::new());
             }
 

@@ -145,15 +145,13 @@ impl Transactions {
         }
 
         let mut results = self.verify_at_coordinator(txn_producer, &unverified).await.into_iter();
-        let combine =
-            |guard: Result<TransactionVerification, VerificationError>| match guard {
-                Ok(Some(verification)) => {
-                    let result = results.next().unwrap_or(Err(VerificationError::Refused));
-                    result
-                        .map(|()| Some(verification.with_transaction_version(txn_producer.version)))
-                }
-                other => other,
-            };
+        let combine = |guard: Result<TransactionVerification, VerificationError>| match guard {
+            Ok(Some(verification)) => {
+                let result = results.next().unwrap_or(Err(VerificationError::Refused));
+                result.map(|()| Some(verification.with_transaction_version(txn_producer.version)))
+            }
+            other => other,
+        };
         guards.into_iter().map(combine).collect()
     }
 

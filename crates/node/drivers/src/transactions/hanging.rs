@@ -72,8 +72,10 @@ impl Transactions {
             return Vec::new();
         };
 
-        let coordinator_may_have_lost =
-            state_topic.partitions.iter().any(|partition| partition.safety.unclean_epoch().0 > 0);
+        let coordinator_may_have_lost = state_topic
+            .partitions
+            .iter()
+            .any(|partition| partition.election_state.unclean_epoch().0 > 0);
         let topics = self.replicas.topics.topics();
         let partitions = topics.iter().flat_map(|topic| topic.local_partitions());
         let mut suspects = Vec::new();

@@ -123,7 +123,7 @@ impl Transactions {
         let metadata = image.topic(topic).and_then(|topic| topic.partition(*index));
         // A partition without a leader may yet get an unclean election.
         let may_have_lost = metadata.is_some_and(|partition| {
-            partition.leader.is_none() || partition.safety.unclean_epoch().0 > 0
+            partition.leader.is_none() || partition.election_state.unclean_epoch().0 > 0
         });
         if !marker_write.committed || !(may_have_lost || marker_write.may_be_complete) {
             return Some(false);

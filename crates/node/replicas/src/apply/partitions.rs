@@ -239,7 +239,7 @@ impl MetadataApplier {
             .filter(|partition| !partition.replicas.contains(&self.node.id));
         // Epoch 0 means that there has been no unclean election.
         let Some(unclean_epoch) = reassigned_partition
-            .map(|partition| partition.safety.unclean_epoch())
+            .map(|partition| partition.election_state.unclean_epoch())
             .filter(|epoch| epoch.0 > 0)
         else {
             return Ok(());

@@ -260,7 +260,7 @@ impl Tiers {
         let loss_history = image
             .topic_by_id(job.leader_partition.topic)
             .and_then(|topic| topic.partition(job.leader_partition.partition))
-            .map(|partition| &partition.safety);
+            .map(|partition| &partition.election_state);
 
         for ObjectSummary { entry, epochs, transactions } in objects {
             // The metadata lists the transactions that are open at the end of the uploaded records.

@@ -240,7 +240,7 @@ impl QueueManager {
             address: caller.address(),
         });
         let takes_over = author.is_none()
-            && !self.internal_client.guard.is_open()
+            && !self.internal_client.guard.is_auth_disabled()
             && route.is_some_and(|route| node.image().topology().author(&route).is_some());
         let is_changed = image.topology().is_changed_by(&request)?;
         if !is_changed && !takes_over {

@@ -62,7 +62,7 @@ impl<'a> RouteAclCheck<'a> {
     pub(crate) fn check_dead_letter(&self, queue: &Queue) -> Result<(), Acl> {
         let security = &self.queue_manager.internal_client.guard;
         // A broker without authentication has no ACLs to enforce.
-        if security.is_open() {
+        if security.is_auth_disabled() {
             return Ok(());
         }
 

@@ -65,7 +65,8 @@ impl ManagementRequest {
     /// permissions.
     pub(super) fn user_exists(&self, name: &str) -> bool {
         let security = self.agent.gateway().guard();
-        security.policy().users().contains_key(name) || (name == "guest" && security.is_open())
+        security.policy().users().contains_key(name)
+            || (name == "guest" && security.is_auth_disabled())
     }
 
     pub(super) fn require_vhost_and_user(&self, vhost: &str, user: &str) -> Result<()> {

@@ -104,7 +104,7 @@ impl ManagementRequest {
         let open_count = gateway.connections().totals().get("amqp").map_or(0, |counts| counts.open);
         let files_max = monitor::process::open_files_max(gateway.env()).unwrap_or(usize::MAX);
         let (max, limit_name) =
-            listeners::Limits::for_amqp_and_stomp(&gateway.config(), files_max).total;
+            listeners::ConnectionLimits::for_amqp_and_stomp(&gateway.config(), files_max).total;
         Vec::from_iter(
             (open_count >= max).then(|| format!("The connections have reached {limit_name}.")),
         )

@@ -173,7 +173,7 @@ impl ManagementRequest {
         mut permissions: Vec<TopicPermissionDefinition>,
     ) -> Result<()> {
         let gateway = self.agent.gateway();
-        if gateway.config().security.allows_without_acl && !gateway.guard().is_open() {
+        if gateway.config().security.allows_without_acl && !gateway.guard().is_auth_disabled() {
             return Ok(());
         }
 

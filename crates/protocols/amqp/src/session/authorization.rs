@@ -107,7 +107,7 @@ impl VhostConnection {
         let agent = self.agent();
         let caller = agent.caller();
         let security = agent.gateway().guard();
-        if security.is_open() {
+        if security.is_auth_disabled() {
             return Ok(());
         }
 
@@ -194,7 +194,7 @@ impl VhostConnection {
         self.require_on_exchange(Action::Write, exchange)?;
         let agent = self.agent();
         let image = self.agent().gateway().image();
-        if !exchange.is_empty() || agent.gateway().guard().is_open() {
+        if !exchange.is_empty() || agent.gateway().guard().is_auth_disabled() {
             return Ok(());
         }
 

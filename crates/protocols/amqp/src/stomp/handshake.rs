@@ -11,12 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::config::FrontEnd;
-use broker::security::{Caller, Entrance, random_text};
+use broker::security::{Caller, ConnectionInfo, random_text};
 use broker::topology::DEFAULT_HOST;
 use env::clock::timeout;
 use env::net::{Listener, Stream};
 use gateway::Gateway;
-use listeners::{Counts, DuplexConnection, InputBuffer, Limits, Service, Serving, Tls, websocket};
+use listeners::{
+    ConnectionAcceptor, ConnectionCounter, ConnectionLimits, DuplexConnection, HandshakeOutcome,
+    InputBuffer, Tls, websocket,
+};
 
 use super::codec::{Frame, FrameSplitter, Version, Writer, put_error};
 use super::connection::ClientConnection;
@@ -26,26 +29,26 @@ use crate::driver::clients::HandshakeInfo;
 
 /// Creates the STOMP service, which does not listen yet. `open_files_max` is the limit of the process.
 #[must_use]
-pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
+pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> ConnectionAcceptor {
     let supervisor = gateway.env().supervisor.clone();
     let connection_table = gateway.connections().clone();
-    let limits = move |_| Limits::for_amqp_and_stomp(&gateway.config(), open_files_max);
-    Service::new(
-        Counts::new("stomp", limits, Some(&crate::metrics::STOMP_CONNECTIONS)),
+    let limits = move |_| ConnectionLimits::for_amqp_and_stomp(&gateway.config(), open_files_max);
+    ConnectionAcceptor::new(
+        ConnectionCounter::new("stomp", limits, Some(&crate::metrics::STOMP_CONNECTIONS)),
         &connection_table,
     )
     .supervised_by(supervisor)
 }
 
 /// Serves the STOMP connections of a listener until the service stops.
-pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls: Tls) {
+pub fn listen(service: &ConnectionAcceptor, gateway: Arc<Gateway>, listener: Listener, tls: Tls) {
     let connection_counts = service.counts();
     service.listen(listener, move |stream, peer| {
         let gateway = gateway.clone();
         let connection_counts = connection_counts.clone();
         async move {
             // An address may have only so many connections that have not authenticated yet.
-            let _unauthenticated_slot = gateway.guard().count_stranger(peer.ip())?;
+            let _unauthenticated_slot = gateway.guard().track_unauthenticated(peer.ip())?;
             let handshake_result = timeout(
                 HANDSHAKE_TIME,
                 accept_connection(gateway, connection_counts, stream, peer, tls),
@@ -61,13 +64,13 @@ pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls:
 /// Makes the TLS and WebSocket handshakes where needed, and handles the client's first STOMP frame. Returns the task that serves the connection. A rejected client gets an ERROR frame.
 async fn accept_connection(
     gateway: Arc<Gateway>,
-    connection_counts: Arc<Counts>,
+    connection_counts: Arc<ConnectionCounter>,
     stream: Stream,
     peer: SocketAddr,
     tls: Tls,
-) -> io::Result<Serving> {
+) -> io::Result<HandshakeOutcome> {
     let security = gateway.guard();
-    let mut connection_info = Entrance::new(FrontEnd::Amqp, peer.ip());
+    let mut connection_info = ConnectionInfo::new(FrontEnd::Amqp, peer.ip());
     let mut input = InputBuffer::default();
     let (mut stream, certificate_identity) =
         listeners::secure_with_login(security, stream, &mut connection_info, tls, &[b"http/1.1"])
@@ -80,7 +83,7 @@ async fn accept_connection(
         let origins = config.http().allowed_origins;
         let options = websocket::HandshakeOptions {
             subprotocols: &["v12.stomp", "v11.stomp", "v10.stomp"],
-            origins: security.is_open().then_some(&origins),
+            origins: security.is_auth_disabled().then_some(&origins),
             message_bytes_max: config.amqp.message_bytes_max + HEAD_BYTES_MAX,
             is_text: true,
         };
@@ -125,9 +128,9 @@ async fn accept_connection(
 /// Handles STOMP's CONNECT: negotiates the version and the heartbeats, authenticates the client, and writes CONNECTED. `peer_identity` says where the client comes from, and whom its TLS certificate authenticates, if anybody.
 async fn handle_connect(
     gateway: &Arc<Gateway>,
-    connection_counts: &Counts,
+    connection_counts: &ConnectionCounter,
     duplex: &mut DuplexConnection,
-    peer_identity: (Entrance, Option<Caller>),
+    peer_identity: (ConnectionInfo, Option<Caller>),
     bytes: &[u8],
 ) -> Result<ClientConnection, Error> {
     let frame = Frame::parse(bytes, Version::V10)?;

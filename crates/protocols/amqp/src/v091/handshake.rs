@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fields::{Reader, Table, TableBuilder, Value};
 use gateway::{Agent, Kind};
-use listeners::Serving;
+use listeners::HandshakeOutcome;
 
 use super::codec::{self, Field, Frame, MethodId, put_close, put_method};
 use super::connection::ClientConnection;
@@ -50,7 +50,9 @@ impl<T: Into<Exception>> From<T> for HandshakeError {
 }
 
 /// Runs the AMQP 0-9-1 handshake, and returns the task that serves the connection, with its caller. A rejected client gets `connection.close`.
-pub(crate) async fn run_handshake(mut client: UnauthenticatedClient) -> io::Result<Serving> {
+pub(crate) async fn run_handshake(
+    mut client: UnauthenticatedClient,
+) -> io::Result<HandshakeOutcome> {
     match negotiate(&mut client).await {
         Ok(setup) => {
             let caller = setup.connection.agent().caller().clone();
@@ -212,7 +214,7 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
         })?;
 
     // A broker without authentication takes the client's word for its user name.
-    let claimed_user = if client.gateway.guard().is_open() { user } else { None };
+    let claimed_user = if client.gateway.guard().is_auth_disabled() { user } else { None };
     let handshake = HandshakeInfo {
         protocol: "AMQP 0-9-1".to_owned(),
         user: claimed_user.map_or(connection.user(), truncate_name).into(),
@@ -242,7 +244,7 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
         writer,
         claimed_user: claimed_user.map(Into::into),
         bearer_connection_info: (user == Some(listeners::BEARER_USER)
-            && !client.gateway.guard().is_open())
+            && !client.gateway.guard().is_auth_disabled())
         .then_some(client.connection_info),
         channels_max: if channels_max == 0 { CHANNELS_MAX } else { channels_max },
         frame_bytes_max: frame_bytes_max as usize,

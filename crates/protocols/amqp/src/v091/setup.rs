@@ -9,7 +9,7 @@ pub(super) struct ConnectionSetup {
     /// The name that the client has given to a broker without authentication.
     pub claimed_user: Option<Box<str>>,
     /// Where the client has connected from, if it has authenticated with a bearer token. A new token is checked against it.
-    pub bearer_connection_info: Option<broker::security::Entrance>,
+    pub bearer_connection_info: Option<broker::security::ConnectionInfo>,
     pub channels_max: u16,
     pub frame_bytes_max: usize,
     pub supports_blocked: bool,

@@ -8,7 +8,7 @@ use broker::topology::DEFAULT_HOST;
 use bytes::Bytes;
 use fields::Reader;
 use gateway::{Agent, Kind};
-use listeners::Serving;
+use listeners::HandshakeOutcome;
 
 use super::address::encode_for_queue_name;
 use super::connection::ClientConnection;
@@ -68,7 +68,7 @@ async fn authenticate_with_sasl(client: &mut UnauthenticatedClient) -> io::Resul
     let mechanisms = [
         ("EXTERNAL", client.certificate_identity.is_some()),
         ("PLAIN", true),
-        ("ANONYMOUS", client.gateway.guard().is_open()),
+        ("ANONYMOUS", client.gateway.guard().is_auth_disabled()),
     ];
     client.duplex.writer().write(|output| output.tail().extend(SASL_HEADER));
     send_frame(
@@ -105,7 +105,7 @@ async fn authenticate_with_sasl(client: &mut UnauthenticatedClient) -> io::Resul
 pub(crate) async fn run_handshake(
     mut client: UnauthenticatedClient,
     header: [u8; 8],
-) -> io::Result<Serving> {
+) -> io::Result<HandshakeOutcome> {
     let caller = if header == SASL_HEADER {
         authenticate_with_sasl(&mut client).await?
     } else {

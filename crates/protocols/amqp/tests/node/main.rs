@@ -200,7 +200,7 @@ async fn recover_after(broker: &Broker, name: &str, index: i32, outage: impl Fut
     };
     broker.local_node().submit(Operation::ForceLeaders(vec![choice])).await.unwrap();
 
-    assert!(partition().safety.unclean_epoch().0 > 0, "the election was not unclean");
+    assert!(partition().election_state.unclean_epoch().0 > 0, "the election was not unclean");
 }
 
 #[test]

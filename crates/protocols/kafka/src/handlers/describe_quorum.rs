@@ -66,7 +66,8 @@ fn describe_metadata_partition(status: &QuorumStatus, now: i64) -> ResponseParti
         let ago = to_replica_state.heard_ms_ago.and_then(|ago| i64::try_from(ago).ok());
         let last_heard_at = ago.map_or(-1, |ago| now - ago);
         let is_leader = status.leader == Some(to_replica_state.node);
-        let last_stored_index = if is_leader { Some(status.committed) } else { to_replica_state.stored };
+        let last_stored_index =
+            if is_leader { Some(status.committed) } else { to_replica_state.stored };
         ReplicaState {
             replica_id: to_replica_state.node.0,
             replica_directory_id: Uuid::nil(),

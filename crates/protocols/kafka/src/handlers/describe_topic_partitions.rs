@@ -190,7 +190,7 @@ fn describe_partition(
         replica_nodes: leadership.replicas,
         isr_nodes: leadership.in_sync,
         eligible_leader_replicas: Some(
-            partition.safety.eligible.iter().map(|node| node.0).collect(),
+            partition.election_state.eligible.iter().map(|node| node.0).collect(),
         ),
         last_known_elr: Some(Vec::new()),
         offline_replicas: leadership.offline,

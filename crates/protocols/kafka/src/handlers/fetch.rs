@@ -94,7 +94,7 @@ pub(crate) fn handle(
     let params = fetch_params(&broker, context.version, &request);
     let max_wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
     let authorizer =
-        context.authorizer.as_deref().filter(|authorizer| !authorizer.guard().is_open());
+        context.authorizer.as_deref().filter(|authorizer| !authorizer.guard().is_auth_disabled());
     let owner = authorizer.map_or("", |authorizer| authorizer.caller.principal());
     let allows_follower_fetch =
         !request.rack_id.is_empty() && broker.config().balance.reads_from_followers;

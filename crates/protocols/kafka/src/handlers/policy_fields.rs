@@ -17,7 +17,7 @@ const ALLOW: i8 = 3;
 /// Rejects requests about ACLs on a broker without authorization, as Kafka does without an authorizer. ACLs would only seem to protect it.
 pub(super) fn ensure_authorization_enabled(broker: &Broker) -> Result<(), ApiError> {
     let message = "No Authorizer is configured on the broker.";
-    if broker.guard().is_open() {
+    if broker.guard().is_auth_disabled() {
         Err(ApiError::new(ErrorCode::SecurityDisabled, message))
     } else {
         Ok(())

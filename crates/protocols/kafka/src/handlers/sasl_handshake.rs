@@ -19,7 +19,8 @@ pub(crate) fn handle(
     let guard = server.broker.guard();
     let exchange =
         guard.begin_sasl(&server.listener_name, &request.mechanism, context.peer_address.ip());
-    let error = if exchange.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedSaslMechanism };
+    let error =
+        if exchange.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedSaslMechanism };
     // A broker without authentication has no authorizer, and keeps no exchange.
     if let Some(authorizer) = &context.authorizer {
         *authorizer.peer.sasl_exchange.lock() = exchange;

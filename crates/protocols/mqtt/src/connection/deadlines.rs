@@ -53,7 +53,7 @@ impl Connection {
             self.output.tail().extend(encode::PINGRESP);
         }
         if clear_if_expired(&mut self.deadlines.save) {
-            self.saves.request();
+            self.session_saves.request();
         }
         // Deliveries have stood still for too long, so free the buffered messages. They are read from the log again later.
         if clear_if_expired(&mut self.deadlines.stall) {

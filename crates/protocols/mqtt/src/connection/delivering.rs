@@ -164,7 +164,7 @@ impl Connection {
             source,
         };
         // Store the packet id before the PUBLISH leaves. Otherwise the client could get the message twice after a failover.
-        if qos == 2 && self.saves.is_persistent {
+        if qos == 2 && self.session_saves.is_persistent {
             self.hold_output_until_saved();
         }
 
@@ -295,7 +295,7 @@ impl Connection {
         let sent = &mut self.send_window.in_flight[index].sent;
         let packet_id = sent.id;
         let source = std::mem::replace(&mut sent.source, Source::Arrived);
-        if source != Source::Arrived && self.saves.is_persistent {
+        if source != Source::Arrived && self.session_saves.is_persistent {
             self.hold_output_until_saved();
         }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::config::FrontEnd;
-use broker::security::{Caller, Entrance, LoginError, random_text};
+use broker::security::{Caller, ConnectionInfo, LoginError, random_text};
 use env::clock::{sleep, timeout};
 use env::net::Stream;
 use gateway::{Agent, Gateway, Kind};
@@ -33,7 +33,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 struct NewConnection {
     stream: Stream,
     input: InputBuffer,
-    connection_info: Entrance,
+    connection_info: ConnectionInfo,
     /// The user, if the client's certificate authenticates one.
     certificate_user: Option<Caller>,
 }
@@ -71,7 +71,7 @@ pub(crate) async fn open(
     mut permit: ConnectionPermit,
     tls: Tls,
 ) -> Option<(Box<Connection>, ConnectionPermit)> {
-    let unauthenticated_permit = gateway.guard().count_stranger(peer.ip())?;
+    let unauthenticated_permit = gateway.guard().track_unauthenticated(peer.ip())?;
     let handshake = timeout(HANDSHAKE_TIME, read_connect_frame(&gateway, stream, peer, tls)).await;
     let (mut connection, frame) = handshake?
         .inspect_err(|error| tracing::debug!(%peer, %error, "MQTT handshake failed"))
@@ -129,7 +129,7 @@ async fn read_connect_frame(
     tls: Tls,
 ) -> io::Result<(NewConnection, bytes::Bytes)> {
     let guard = gateway.guard();
-    let mut connection_info = Entrance::new(FrontEnd::Mqtt, peer.ip());
+    let mut connection_info = ConnectionInfo::new(FrontEnd::Mqtt, peer.ip());
     let (stream, certificate_user) = listeners::secure_with_login(
         guard,
         stream,
@@ -149,7 +149,7 @@ async fn read_connect_frame(
         let options = websocket::HandshakeOptions {
             subprotocols: &["mqtt", "mqttv3.1"],
             // Without authentication, only the origin check keeps foreign web pages out.
-            origins: guard.is_open().then_some(&origins),
+            origins: guard.is_auth_disabled().then_some(&origins),
             message_bytes_max: config.mqtt.packet_bytes_max as usize + SOCKET_READ_BYTES_MAX,
             is_text: false,
         };
@@ -193,7 +193,7 @@ impl NewConnection {
 async fn authenticate(
     gateway: &Gateway,
     connect: &Connect,
-    connection_info: Entrance,
+    connection_info: ConnectionInfo,
     certificate_user: Option<Caller>,
 ) -> Result<Caller, ConnectError> {
     let password = connect.password.as_deref().unwrap_or_default();

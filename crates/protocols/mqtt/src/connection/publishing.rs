@@ -18,7 +18,7 @@ use crate::codec::encode;
 use crate::codec::packets::{Ack, Fault, Publish, Reason, Version};
 use crate::machine::Message;
 use crate::metrics::{Dropped, PUBLISHED};
-use crate::session::publishing::{BatchIndexes, Packer};
+use crate::session::publishing::{BatchIndexes, RecordBatcher};
 use crate::special::drops_denied_silently;
 
 /// Tells a duplicate from a new message with the same packet id. A client that has lost its state reuses ids without releasing them.
@@ -40,7 +40,7 @@ struct RequestBatchBuilder<'a> {
     unreleased: &'a mut BTreeMap<u16, u32>,
     /// See [`super::intake::RequestQueue::has_retained_space`].
     has_retained_space: &'a mut Option<bool>,
-    #[deprecated = "RN:own:4706263:packer:record_batcher"] packer: Packer<'a>,
+    record_batcher: RecordBatcher<'a>,
     request_batch: Box<RequestBatch>,
     has_qos_2: bool,
 }
@@ -108,7 +108,7 @@ impl RequestBatchBuilder<'_> {
                 .count_with_detail("The retained messages have reached mqtt.max.retained.bytes.");
             return Ok(Outcome::Decided(Reason::QUOTA_EXCEEDED));
         }
-        match authorization.and_then(|()| self.packer.add(message, qos_2_id)) {
+        match authorization.and_then(|()| self.record_batcher.add(message, qos_2_id)) {
             Ok(Some(batch_indexes)) => {
                 if let Some(checksum) = checksum {
                     self.unreleased.insert(packet_id, checksum);
@@ -155,7 +155,8 @@ impl RequestBatchBuilder<'_> {
         let name =
             crate::special::split_delay(&message.name).map_or(&*message.name, |(_, name)| name);
         let topic = &self.config.mqtt.rule_for(name).topic;
-        let bytes = crate::machine::retained_bytes(name, message, self.packer.client_id(), topic);
+        let bytes =
+            crate::machine::retained_bytes(name, message, self.record_batcher.client_id(), topic);
         if self.agent.use_retained_allowance(name, bytes) {
             Ok(true)
         } else if self.request_batch.acks.is_empty() {
@@ -206,7 +207,7 @@ impl Connection {
         loop {
             if let Some(request_batch) = &mut self.request_queue.active_batch {
                 // With QoS 2, the session has to be saved before the append begins.
-                if self.saves.last_completed < request_batch.required_save {
+                if self.session_saves.last_completed < request_batch.required_save {
                     return Ok(None);
                 }
                 let outcomes = match &mut request_batch.append {
@@ -256,7 +257,7 @@ impl Connection {
             version: self.negotiated.version,
             unreleased: &mut self.request_queue.unreleased,
             has_retained_space: &mut self.request_queue.has_retained_space,
-            packer: self.session.packer(),
+            record_batcher: self.session.record_batcher(),
             request_batch: Box::default(),
             has_qos_2: false,
         };
@@ -279,9 +280,10 @@ impl Connection {
             }
         }
 
-        let RequestBatchBuilder { packer, mut request_batch, has_qos_2, .. } = builder;
+        let RequestBatchBuilder { record_batcher: packer, mut request_batch, has_qos_2, .. } =
+            builder;
         // A persistent session first saves its QoS 2 batches as its outbox, so that the cluster can append them again if this node dies.
-        let is_persistent = self.saves.is_persistent;
+        let is_persistent = self.session_saves.is_persistent;
         let is_outbox = has_qos_2 && is_persistent;
         let packed_batches =
             packer.finish(is_outbox.then_some((&self.session, self.request_queue.outbox_count)))?;
@@ -294,7 +296,7 @@ impl Connection {
         if is_outbox
             || (is_persistent && request_batch.acks.iter().any(PendingAck::releases_packet_id))
         {
-            request_batch.required_save = self.saves.request();
+            request_batch.required_save = self.session_saves.request();
         }
         if !packed_batches.is_empty() {
             request_batch.append = Some(self.session.append(packed_batches, is_outbox).boxed());
@@ -368,7 +370,7 @@ impl Connection {
         }
 
         let was_in_use = self.request_queue.unreleased.remove(&packet_id).is_some();
-        if was_in_use && self.saves.is_persistent {
+        if was_in_use && self.session_saves.is_persistent {
             self.hold_output_until_saved();
         }
     }

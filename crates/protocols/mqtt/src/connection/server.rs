@@ -8,7 +8,7 @@ use std::time::Duration;
 use env::clock::{sleep, timeout};
 use env::net::Listener;
 use gateway::Gateway;
-use listeners::{ConnectionPermit, Counts, Limits, Tasks, Tls};
+use listeners::{ConnectionCounter, ConnectionLimits, ConnectionPermit, Tasks, Tls};
 
 use super::handshake;
 use crate::driver::leaving::{disconnect_all, disconnect_all_gracefully};
@@ -18,7 +18,7 @@ use crate::limits::{STOP_TIME, UNAVAILABLE_SECONDS_MAX};
 pub struct Server {
     gateway: Arc<Gateway>,
     tasks: Tasks,
-    counts: Arc<Counts>,
+    counts: Arc<ConnectionCounter>,
     is_stopping: Arc<AtomicBool>,
 }
 
@@ -30,14 +30,14 @@ impl Server {
         let limits_gateway = gateway.clone();
         let limits = move |_| {
             let config = limits_gateway.config();
-            Limits::capped_by_open_files(
+            ConnectionLimits::capped_by_open_files(
                 &config,
                 (config.mqtt.connections_max, "mqtt.max.connections"),
                 open_files_max,
             )
         };
         tasks.spawn_supervised(&gateway.env().supervisor, evict_when_unavailable(gateway.clone()));
-        let counts = Counts::new("mqtt", limits, Some(&crate::metrics::CONNECTIONS));
+        let counts = ConnectionCounter::new("mqtt", limits, Some(&crate::metrics::CONNECTIONS));
         Server { gateway, tasks, counts, is_stopping: Arc::default() }
     }
 

@@ -95,7 +95,7 @@ impl Connection {
             return;
         }
         // Each save writes all subscriptions, which is costly for a large session. A session that is not persistent is saved only so that operators can see it, so its save can wait.
-        if !self.saves.is_persistent
+        if !self.session_saves.is_persistent
             && self.session.subscriptions.len() > SMALL_SESSION_SUBSCRIPTIONS_MAX
         {
             self.deadlines.save.get_or_insert_with(|| Deadline::after(SAVE_PERIOD));

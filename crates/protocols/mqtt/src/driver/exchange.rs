@@ -26,7 +26,7 @@ impl ExchangeTopic<'_> {
         routing_key: &str,
         publisher: (&str, IpAddr),
     ) -> Vec<&'a Arc<Queue>> {
-        if self.guard.is_open() {
+        if self.guard.is_auth_disabled() {
             return topology.route_shared(routing_key, &|_| true);
         }
         let exchange = exchange_resource(DEFAULT_HOST, SHARED_EXCHANGE);

@@ -207,7 +207,7 @@ impl Fanout {
     }
 
     /// The leader epoch of the fetch position in each partition that this node fetches for subscribers. `accepts_prefix` selects the partitions by the MQTT topic prefix that is mapped to their topic.
-    #[deprecated = "RN:own:1777811:epochs:leader_epochs"] pub(crate) fn epochs(
+    pub(crate) fn leader_epochs(
         &self,
         accepts_prefix: impl Fn(&str) -> bool,
     ) -> BTreeMap<PartitionId, i32> {

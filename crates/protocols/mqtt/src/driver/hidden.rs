@@ -183,7 +183,7 @@ impl SuspendedMessages {
             names.iter().map(|name| (*name, ReaderState::Nobody)).collect();
         let mut connected = BTreeSet::new();
         for response in call_live_nodes(shard_client, readiness_request).await {
-            let Reply::Takers(members, readiness) = response.ok()? else { return None };
+            let Reply::MemberReadiness(members, readiness) = response.ok()? else { return None };
             connected.extend(members);
             for (reader_state, is_ready_on_node) in readers.values_mut().zip(readiness) {
                 let state_on_node = is_ready_on_node.map(|is_ready| {

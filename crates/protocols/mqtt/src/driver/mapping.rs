@@ -37,7 +37,7 @@ pub(crate) fn mapped_partitions(
 
 /// The epoch for offsets that an earlier release has stored without one, if the log may have lost its end since.
 pub(crate) fn legacy_offset_epoch(node: &Node, id: PartitionId) -> Option<i32> {
-    Some(id.in_image(&node.image())?.safety.assumed_offset_epoch()?.0)
+    Some(id.in_image(&node.image())?.election_state.assumed_offset_epoch()?.0)
 }
 
 /// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped or given another prefix.

@@ -35,12 +35,15 @@ impl ShardClient {
         self.ensure_shards().await?;
         let topic =
             self.ensure_mapped_topic(self.node().config().mqtt.rule_for(mqtt_topic)).await?;
-        let request =
-            Request::Room { name: mqtt_topic.into(), partition: PartitionId::of(&topic, 0), bytes };
+        let request = Request::ReserveRetained {
+            name: mqtt_topic.into(),
+            partition: PartitionId::of(&topic, 0),
+            bytes,
+        };
 
         let allowance_expiry = Deadline::after(Duration::from_millis(ALLOWANCE_MS.unsigned_abs()));
         match self.call(mqtt_topic, request).await? {
-            Reply::Room { allowance } => {
+            Reply::Reserved { allowance } => {
                 self.allowances
                     .lock()
                     .insert(self.shard_of(mqtt_topic)?, (allowance, allowance_expiry));

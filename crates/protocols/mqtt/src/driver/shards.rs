@@ -250,7 +250,8 @@ impl Machine for SessionShard {
         // A read of retained messages need not wait for the commit, because they are copies of records that are committed in other partitions.
         //
         // The exception is an empty filter, which `Request::wait_for_scan` sends. Retention deletes the original records after that reply, so the copies must be committed.
-        let must_await_commit = !matches!(&request, Request::Retained { filter, .. } if !filter.is_empty());
+        let must_await_commit =
+            !matches!(&request, Request::Retained { filter, .. } if !filter.is_empty());
         let mut changes = Changes::default();
         let reply = self.handle(request, now.0, limits, &mut changes);
         Step { awaits_earlier_appends: must_await_commit, ..to_step(changes, vec![(token, reply)]) }
@@ -270,16 +271,16 @@ impl Machine for SessionShard {
 
     /// Whether handling the request can append records.
     fn may_write((request, _): &Self::Request) -> bool {
-        use Request::{Branches, Census, Describe, List, Members, Retained, Room};
+        use Request::{Branches, Describe, List, Members, ReserveRetained, Retained, Stats};
         !matches!(
             request,
             Branches(_)
-                | Census
+                | Stats
                 | Describe(_)
                 | List { .. }
                 | Members(_)
                 | Retained { .. }
-                | Room { .. }
+                | ReserveRetained { .. }
         )
     }
 

@@ -166,7 +166,7 @@ impl SharedSubscriptions {
         mqtt_topics: &[Box<str>],
     ) -> Reply {
         let Some(share) = self.by_generation.lock().get(&generation).cloned() else {
-            return Reply::Takers(Vec::new(), vec![None; mqtt_topics.len()]);
+            return Reply::MemberReadiness(Vec::new(), vec![None; mqtt_topics.len()]);
         };
 
         let Members { list: members, .. } = &*share.members.lock();
@@ -189,7 +189,10 @@ impl SharedSubscriptions {
             readers.peek().is_some().then(|| readers.any(|member| share.is_active(member)))
         };
         let member_ids = members.iter().map(|member| member.subscriber.member).collect();
-        Reply::Takers(member_ids, mqtt_topics.iter().map(|name| readiness_for(name)).collect())
+        Reply::MemberReadiness(
+            member_ids,
+            mqtt_topics.iter().map(|name| readiness_for(name)).collect(),
+        )
     }
 
     /// Records that another node has a member that may want the messages that this node has suspended.
@@ -317,7 +320,7 @@ impl SharedSubscription {
     fn announce_changes(&self, shard_client: &Arc<ShardClient>, has_new_acls: bool) {
         // Without authentication, no ACL hides a message from a member, so there is nothing to announce.
         let has_returning_member = self.has_returning_member.swap(false, Ordering::AcqRel)
-            && !shard_client.guard.is_open();
+            && !shard_client.guard.is_auth_disabled();
         let has_changed = has_returning_member || has_new_acls;
         self.change_count.fetch_add(u64::from(has_changed), Ordering::AcqRel);
         if has_returning_member {

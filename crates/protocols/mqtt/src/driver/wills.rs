@@ -10,7 +10,7 @@
 use broker::access::Action;
 use broker::groups::delay::DELIVER_AT;
 use gateway::limits::CALL_TIME_MAX;
-use gateway::{AppendUnless, Kind, Position, Result};
+use gateway::{ConditionalAppend, Kind, Position, Result};
 use messages::header_text;
 
 use super::client::ShardClient;
@@ -50,12 +50,12 @@ impl ShardClient {
             .map(|seconds| self.message_timestamp_ms() + 1_000 * i64::from(seconds));
         let message = Message { expires_ms, ..will.message.clone() };
         let record_batches =
-            self.pack(&message, client_id, (&peer.principal, peer.address)).await?;
+            self.build_batches(&message, client_id, (&peer.principal, peer.address)).await?;
 
         // The first batch is for MQTT's topic, and the others have copies for AMQP's queues. Copies and delayed wills are appended unconditionally.
         for (index, packed) in record_batches.iter().enumerate() {
             if index > 0 || record::has_first_header(&packed.batch, DELIVER_AT) {
-                self.ignore_if_queue_deleted(packed, self.append_packed(packed).await)?;
+                self.ignore_if_queue_deleted(packed, self.append_built_batch(packed).await)?;
             } else {
                 let key = record::key_of(mapping, mqtt_topic);
                 let is_appended = self.append_will(job, &due_will, packed, key).await?;
@@ -103,7 +103,7 @@ impl ShardClient {
             Kind::Unavailable.ensure(is_coordinator, "the session has another coordinator")?;
 
             let any_publisher_conflicts = can_be_superseded && conflicts < CONFLICTS_MAX;
-            let request = AppendUnless {
+            let request = ConditionalAppend {
                 partition: packed.partition,
                 batch: packed.batch.clone(),
                 from: start_offset,

@@ -54,7 +54,7 @@ pub struct Backlog {
     /// Below `indexed_end`, only these offsets can have a message with QoS 1 or 2. They are sorted by their start.
     pub spans: Vec<Range<i64>>,
     /// Nothing is known from here on.
-    #[deprecated = "RN:pub:682420:scanned:indexed_end"] pub scanned: i64,
+    pub indexed_end: i64,
 }
 
 /// What waits for one subscription in one partition.
@@ -72,7 +72,7 @@ pub struct PendingMessages {
 
 #[derive(Debug, Default)]
 pub(super) struct FilterIndex {
-    #[deprecated = "RN:own:9140480:scanned:scan_state"] scanned: ScanState,
+    scan_state: ScanState,
     /// Matching changes a filter's spans, and never the shape of the trie.
     filters: FilterTrie<RefCell<IndexedFilter>>,
     changed: BTreeSet<Arc<str>>,
@@ -169,7 +169,7 @@ impl Matches {
 impl FilterIndex {
     pub(super) fn replay_scanned(&mut self, value: Option<&[u8]>) {
         let (scanned, epochs) = value.and_then(decode_with_trailer).unwrap_or_default();
-        self.scanned = ScanState { epochs, ..scanned };
+        self.scan_state = ScanState { epochs, ..scanned };
         self.record_checkpointed_ends();
     }
 
@@ -221,7 +221,7 @@ impl FilterIndex {
                 let unscanned_matches =
                     |scanned: &Range<i64>| Matches { from: scanned.end, ..Matches::default() };
                 let matches = self
-                    .scanned
+                    .scan_state
                     .offsets
                     .iter()
                     .map(|(id, scanned)| (*id, unscanned_matches(scanned)))
@@ -286,9 +286,9 @@ impl FilterIndex {
                 .flat_map(|subscription| self.spans(subscription, cursors, partition));
             let mut spans = Vec::from_iter(spans);
             spans.sort_unstable_by_key(|span| span.start);
-            Backlog { partition, first: scanned.start, spans, scanned: scanned.end }
+            Backlog { partition, first: scanned.start, spans, indexed_end: scanned.end }
         };
-        self.scanned.offsets.iter().map(of_partition).collect()
+        self.scan_state.offsets.iter().map(of_partition).collect()
     }
 
     /// The offset ranges of a partition in which a subscription can have undelivered messages. They begin no earlier than the session's cursor, the subscription's start (`since`), and the first offset that the shard has read.
@@ -299,7 +299,7 @@ impl FilterIndex {
         partition: PartitionId,
     ) -> Vec<Range<i64>> {
         let entry =
-            self.filters.get(&subscription.filter).zip(self.scanned.offsets.get(&partition));
+            self.filters.get(&subscription.filter).zip(self.scan_state.offsets.get(&partition));
         let Some((tracked, scanned)) = entry else { return Vec::new() };
         let lower_bounds =
             [cursors, &subscription.since].map(|offsets| partition_value(offsets, partition));
@@ -324,7 +324,8 @@ impl FilterIndex {
     ) -> Vec<PendingMessages> {
         let Some(tracked) = self.filters.get(&subscription.filter) else { return Vec::new() };
         let in_partition = |(partition, matches): &(PartitionId, Matches)| {
-            let scan_start = self.scanned.offsets.get(partition).map_or(0, |scanned| scanned.start);
+            let scan_start =
+                self.scan_state.offsets.get(partition).map_or(0, |scanned| scanned.start);
             let lower_bounds =
                 [cursors, &subscription.since].map(|offsets| partition_value(offsets, *partition));
             let start = lower_bounds.into_iter().flatten().fold(scan_start, i64::max);
@@ -349,7 +350,7 @@ impl FilterIndex {
 
     /// The prefix under which the records of a partition were scanned.
     pub(super) fn prefix(&self, partition: PartitionId) -> Option<&str> {
-        self.scanned.prefixes.get(&partition).map(|prefix| &**prefix)
+        self.scan_state.prefixes.get(&partition).map(|prefix| &**prefix)
     }
 
     /// Whether the MQTT topic prefix that is mapped to a partition has changed since the shard read it. `prefix` is the present one, or `None` if the partition is no longer mapped.
@@ -358,7 +359,7 @@ impl FilterIndex {
         partition: PartitionId,
         prefix: Option<&Arc<str>>,
     ) -> bool {
-        self.scanned
+        self.scan_state
             .prefixes
             .get(&partition)
             .is_some_and(|scanned_prefix| Some(scanned_prefix) != prefix)
@@ -366,11 +367,11 @@ impl FilterIndex {
 
     /// The leader epoch of the scanned offsets in each partition that has one.
     pub(super) fn epochs(&self) -> impl Iterator<Item = (PartitionId, i32)> {
-        self.scanned.epochs.iter().map(|(partition, (_, newest))| (*partition, *newest))
+        self.scan_state.epochs.iter().map(|(partition, (_, newest))| (*partition, *newest))
     }
 
     pub(super) fn epoch(&self, partition: PartitionId) -> Option<i32> {
-        self.scanned.epochs.get(&partition).map(|(_, newest)| *newest)
+        self.scan_state.epochs.get(&partition).map(|(_, newest)| *newest)
     }
 
     /// The leader epochs of a session's offsets. A cursor that was stored without an epoch gets the first one that the shard has recorded.
@@ -380,28 +381,28 @@ impl FilterIndex {
             (partition, partition_value(&progress.cursors, partition).map_or(newest, |_| first))
         };
         let epochs =
-            self.scanned.epochs.iter().map(default_epoch).chain(progress.epochs.iter().copied());
+            self.scan_state.epochs.iter().map(default_epoch).chain(progress.epochs.iter().copied());
         epochs.collect::<BTreeMap<_, _>>().into_iter().collect()
     }
 
     pub(super) fn set_epoch(&mut self, partition: PartitionId, epoch: i32) {
-        let (_, newest) = self.scanned.epochs.entry(partition).or_insert((epoch, epoch));
+        let (_, newest) = self.scan_state.epochs.entry(partition).or_insert((epoch, epoch));
         *newest = epoch;
         self.is_scan_dirty = true;
     }
 
     /// For each partition, where its scan began and where it goes on.
-    #[deprecated = "RN:own:1407099:scanned:scanned_ranges"] pub(super) fn scanned(&self) -> &BTreeMap<PartitionId, Range<i64>> {
-        &self.scanned.offsets
+    pub(super) fn scanned_ranges(&self) -> &BTreeMap<PartitionId, Range<i64>> {
+        &self.scan_state.offsets
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.scanned.checked_ms.is_some()
+        self.scan_state.checked_ms.is_some()
     }
 
     pub(super) fn scan_start(&self, topic: &str) -> ScanStart {
-        match self.scanned.checked_ms {
-            _ if self.scanned.rules.contains_key(topic) => ScanStart::Start,
+        match self.scan_state.checked_ms {
+            _ if self.scan_state.rules.contains_key(topic) => ScanStart::Start,
             Some(checked_ms) => ScanStart::Since(checked_ms),
             None => ScanStart::Unknown,
         }
@@ -409,7 +410,7 @@ impl FilterIndex {
 
     /// Sets the MQTT topic prefix that is mapped to a partition. A record's MQTT topic is that prefix and its key, so a new prefix renames all earlier records. They are then no longer delivered: the indexed range restarts at its end.
     pub(super) fn set_prefix(&mut self, partition: PartitionId, prefix: &Arc<str>) {
-        let ScanState { offsets, prefixes, .. } = &mut self.scanned;
+        let ScanState { offsets, prefixes, .. } = &mut self.scan_state;
         let Some(offsets) = offsets.get_mut(&partition) else { return };
         let old_prefix = prefixes.insert(partition, prefix.clone());
         if old_prefix.is_some_and(|old_prefix| old_prefix != *prefix) {
@@ -428,19 +429,19 @@ impl FilterIndex {
         now_ms: i64,
         changes: &mut Changes,
     ) {
-        let previous_count = self.scanned.offsets.len();
-        self.scanned.offsets.retain(|partition, _| mapped.contains_key(partition));
-        self.scanned.prefixes.retain(|partition, _| mapped.contains_key(partition));
-        self.scanned.epochs.retain(|partition, _| mapped.contains_key(partition));
-        self.is_scan_dirty |= self.scanned.offsets.len() < previous_count;
+        let previous_count = self.scan_state.offsets.len();
+        self.scan_state.offsets.retain(|partition, _| mapped.contains_key(partition));
+        self.scan_state.prefixes.retain(|partition, _| mapped.contains_key(partition));
+        self.scan_state.epochs.retain(|partition, _| mapped.contains_key(partition));
+        self.is_scan_dirty |= self.scan_state.offsets.len() < previous_count;
         for (partition, prefix) in mapped {
             self.set_prefix(*partition, prefix);
         }
 
-        if self.scanned.offsets.len() == mapped.len() {
-            let is_first = self.scanned.checked_ms.replace(now_ms).is_none();
-            if is_first || self.scanned.rules != *prefixes {
-                self.scanned.rules = prefixes.clone();
+        if self.scan_state.offsets.len() == mapped.len() {
+            let is_first = self.scan_state.checked_ms.replace(now_ms).is_none();
+            if is_first || self.scan_state.rules != *prefixes {
+                self.scan_state.rules = prefixes.clone();
                 self.is_scan_dirty = true;
                 self.checkpoint(changes);
             }
@@ -449,7 +450,7 @@ impl FilterIndex {
 
     /// Starts the scan of a partition at `offset`, or moves it back there after a truncation.
     pub(super) fn start_scan(&mut self, partition: PartitionId, offset: i64) {
-        let scanned = self.scanned.offsets.entry(partition).or_insert(offset..offset);
+        let scanned = self.scan_state.offsets.entry(partition).or_insert(offset..offset);
         *scanned = scanned.start.min(offset)..scanned.end.min(offset);
         self.is_scan_dirty = true;
     }
@@ -471,7 +472,7 @@ impl FilterIndex {
                 }
             });
         }
-        self.scanned.offsets.entry(partition).and_modify(|scanned| scanned.end = end);
+        self.scan_state.offsets.entry(partition).and_modify(|scanned| scanned.end = end);
         self.is_scan_dirty = true;
     }
 
@@ -483,7 +484,7 @@ impl FilterIndex {
                     tracked.is_changed = false;
                     tracked
                         .matches
-                        .retain(|(partition, _)| self.scanned.offsets.contains_key(partition));
+                        .retain(|(partition, _)| self.scan_state.offsets.contains_key(partition));
                     let counts =
                         Vec::from_iter(tracked.matches.iter().map(|(_, matches)| &matches.counts));
                     changes.put(FILTER, &filter, &(&tracked.matches, counts));
@@ -492,18 +493,18 @@ impl FilterIndex {
             });
         }
         if std::mem::take(&mut self.is_scan_dirty) {
-            changes.put(SCANNED, "", &(&self.scanned, &self.scanned.epochs));
+            changes.put(SCANNED, "", &(&self.scan_state, &self.scan_state.epochs));
             self.record_checkpointed_ends();
         }
     }
 
     fn record_checkpointed_ends(&mut self) {
         self.stored_ends =
-            self.scanned.offsets.iter().map(|(id, scanned)| (*id, scanned.end)).collect();
+            self.scan_state.offsets.iter().map(|(id, scanned)| (*id, scanned.end)).collect();
     }
 
     /// The offset from which a new leader would scan a partition.
     pub(super) fn stored_scan_end(&self, partition: PartitionId) -> Option<i64> {
-        Some(self.scanned.offsets.get(&partition)?.end.min(*self.stored_ends.get(&partition)?))
+        Some(self.scan_state.offsets.get(&partition)?.end.min(*self.stored_ends.get(&partition)?))
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct SessionTable {
     /// What [`excess_subscription_bytes`] counts, by user.
     subscription_bytes: UsageByOwner,
     /// Connections whose sessions have ended with their user, until the next tick.
-    #[deprecated = "RN:own:8994614:orphans:connections_to_evict"] orphans: Vec<SessionHolder>,
+    connections_to_evict: Vec<SessionHolder>,
     /// How far the clock may be behind the true time. It extends the expiry of sessions that disconnect meanwhile.
     pub clock_uncertainty_seconds: u32,
     /// After a restore from a backup, replayed sessions expire as if their clients had disconnected at this time.
@@ -88,7 +88,7 @@ impl SessionTable {
             session.has_progress_record = value.is_some();
             if let Some(((save_number, progress), epochs)) = value.and_then(decode_with_trailer) {
                 let progress = Progress { epochs, ..progress };
-                session.saves = save_number;
+                session.last_save_number = save_number;
                 session.progress = progress;
                 // A session is stale if its connection vanished without saving. This record is a newer save.
                 session.is_stale = false;
@@ -139,7 +139,8 @@ impl SessionTable {
                     && !self.owners.has_permissions(&existing.peer.principal)
                     && self.owners.has_permissions(&claim.peer.principal)
             };
-            let is_other_user = claim.is_guarded && existing.peer.principal != claim.peer.principal;
+            let is_other_user =
+                claim.has_authentication && existing.peer.principal != claim.peer.principal;
             let has_ended = existing.is_over
                 || existing.expires_at_ms().is_some_and(|expiry_ms| expiry_ms <= now_ms);
 
@@ -150,9 +151,9 @@ impl SessionTable {
                     && *existing.peer.principal != *ANONYMOUS
                     && !may_take_over() =>
                 {
-                    return Reply::Foreign;
+                    return Reply::OwnedByOtherUser;
                 }
-                Some(holder) if claim.replaces != Some(holder) => return Reply::Held(holder),
+                Some(holder) if claim.replaces != Some(holder) => return Reply::InUseBy(holder),
                 None if !existing.tasks.is_empty() => return Reply::Later,
                 _ => {}
             }
@@ -168,7 +169,8 @@ impl SessionTable {
             }
         }
 
-        let Claim { holder, peer, expiry_seconds, will, is_guarded, .. } = claim;
+        let Claim { holder, peer, expiry_seconds, will, has_authentication: is_guarded, .. } =
+            claim;
         let sessions_of_user = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
         let session = match self.sessions.get(client_id) {
             Some(existing) if !existing.tasks.is_empty() => return Reply::Later,
@@ -188,17 +190,23 @@ impl SessionTable {
         let holder = Some(holder);
         let since_ms = now_ms;
         let session = match session {
-            Some((_, existing)) => {
-                Session { peer, holder, saves: 0, since_ms, expiry_seconds, will, ..*existing }
-            }
-            None => Session {
+            Some((_, existing)) => Session {
                 peer,
-                birth,
                 holder,
-                saves: 0,
+                last_save_number: 0,
                 since_ms,
                 expiry_seconds,
-                is_lasting: expiry_seconds > 0,
+                will,
+                ..*existing
+            },
+            None => Session {
+                peer,
+                first_holder_token: birth,
+                holder,
+                last_save_number: 0,
+                since_ms,
+                expiry_seconds,
+                is_persistent: expiry_seconds > 0,
                 is_stale: false,
                 is_over: false,
                 will,
@@ -215,13 +223,12 @@ impl SessionTable {
 
     /// The reply to a connection that has acquired the session of `client_id`. For a resumed session, it has the stored state, and the offset ranges in which messages wait. For a session that this connection has created, it is empty.
     fn claim_reply(&mut self, client_id: &str) -> Reply {
-        let resumed = self
-            .sessions
-            .get(client_id)
-            .filter(|session| session.holder.is_some_and(|holder| holder.token != session.birth));
+        let resumed = self.sessions.get(client_id).filter(|session| {
+            session.holder.is_some_and(|holder| holder.token != session.first_holder_token)
+        });
         Reply::Claimed(resumed.map(|session| {
             Box::new(Resumed {
-                birth: session.birth,
+                first_holder_token: session.first_holder_token,
                 is_stale: session.is_stale,
                 subscriptions: session.subscriptions.clone(),
                 progress: Progress {
@@ -252,7 +259,7 @@ impl SessionTable {
             .filter(|session| session.holder.is_some_and(|holder| holder.token == save.token))
         {
             None => return Reply::Gone,
-            Some(session) if save.number <= session.saves => return Reply::Done,
+            Some(session) if save.number <= session.last_save_number => return Reply::Done,
             Some(session) if self.fits_memory_limit(session, save.subscriptions.as_deref()) => {}
             Some(_) if release.is_none() => return Reply::Full,
             Some(_) => save.subscriptions = None,
@@ -266,7 +273,7 @@ impl SessionTable {
                 .indexed_subscriptions()
                 .for_each(|subscription| self.index.prune(&subscription.filter, &progress.cursors));
             changes.put(PROGRESS, client_id, &(save.number, progress, &progress.epochs));
-            session.saves = save.number;
+            session.last_save_number = save.number;
             session.is_stale = false;
             session.has_progress_record = true;
             session.progress = save.progress.unwrap_or_default();
@@ -274,7 +281,7 @@ impl SessionTable {
         }
 
         self.update_session(client_id, changes, |table, session| {
-            session.saves = save.number;
+            session.last_save_number = save.number;
             if let Some(subscriptions) = save.subscriptions {
                 table.replace_subscriptions(session, subscriptions);
             }
@@ -320,7 +327,7 @@ impl SessionTable {
             .map(|session| session.holder)
         {
             None => Reply::Gone,
-            Some(Some(holder)) => Reply::Held(holder),
+            Some(Some(holder)) => Reply::InUseBy(holder),
             Some(None) => {
                 self.update_session(client_id, changes, SessionTable::end_session);
                 Reply::Done
@@ -365,7 +372,7 @@ impl SessionTable {
         }
         lost.into_iter()
             .map(|(_, holder)| holder)
-            .chain(std::mem::take(&mut self.orphans))
+            .chain(std::mem::take(&mut self.connections_to_evict))
             .collect()
     }
 
@@ -390,7 +397,7 @@ impl SessionTable {
         );
         for client_id in &clients {
             self.update_session(client_id, changes, |table, session| {
-                table.orphans.extend(session.holder);
+                table.connections_to_evict.extend(session.holder);
                 session.will = None;
                 table.detach(session, now_ms, Detach::Abrupt);
                 table.end_session(session);

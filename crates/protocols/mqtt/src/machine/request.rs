@@ -63,7 +63,7 @@ pub enum Request {
     /// Lists the levels that follow a prefix in the names of retained messages.
     Branches(String),
     /// Asks whether there is capacity for a retained message.
-    #[deprecated = "RN:pub:5616241:Room:ReserveRetained"] Room {
+    ReserveRetained {
         /// Its name.
         name: Box<str>,
         /// A partition of its topic.
@@ -72,9 +72,9 @@ pub enum Request {
         bytes: usize,
     },
     /// Counts sessions, shared subscriptions and retained messages.
-    #[deprecated = "RN:pub:2495273:Census:Stats"] Census,
+    Stats,
     /// A claim, a save or a release, with [`Progress::epochs`], which the stored form leaves out.
-    #[deprecated = "RN:pub:7271148:Dated:WithEpochs"] Dated(Epochs, Box<Request>),
+    WithEpochs(Epochs, Box<Request>),
     /// Asks for the members of a shared subscription.
     Members(Arc<str>),
 }
@@ -91,13 +91,13 @@ impl Request {
             }
             _ => return self,
         };
-        Request::Dated(epochs, Box::new(self))
+        Request::WithEpochs(epochs, Box::new(self))
     }
 
     /// What it asks for, without its epochs.
     #[must_use]
     pub fn without_epochs(&self) -> &Request {
-        if let Request::Dated(_, request) = self { request } else { self }
+        if let Request::WithEpochs(_, request) = self { request } else { self }
     }
 
     /// A request that selects nothing, and so only waits until the shard has scanned all records below `barrier`, and has committed its
@@ -116,7 +116,7 @@ pub struct Claim {
     /// Its client.
     pub peer: Peer,
     /// Whether the broker authenticates clients, so that a session belongs to its principal.
-    #[deprecated = "RN:pub:2201754:is_guarded:has_authentication"] pub is_guarded: bool,
+    pub has_authentication: bool,
     /// Whether an earlier session ends.
     pub is_clean: bool,
     /// How long the session outlives the connection.
@@ -159,9 +159,9 @@ pub enum Reply {
     /// The session is the caller's. It is new unless this has its state.
     Claimed(Option<Box<Resumed>>),
     /// This connection has the session.
-    #[deprecated = "RN:pub:5063724:Held:InUseBy"] Held(SessionHolder),
+    InUseBy(SessionHolder),
     /// The session belongs to another principal.
-    #[deprecated = "RN:pub:7762609:Foreign:OwnedByOtherUser"] Foreign,
+    OwnedByOtherUser,
     /// A limit is reached.
     Full,
     /// There is no such session or shared subscription, or the caller no longer holds it.
@@ -179,21 +179,21 @@ pub enum Reply {
     /// For [`Request::Branches`], with whether more follow.
     Branches(Vec<Branch>, bool),
     /// For [`Request::ReserveRetained`], unless the shard is full.
-    #[deprecated = "RN:pub:4772478:Room:Reserved"] Room {
+    Reserved {
         /// The asking node may retain so many further bytes without asking.
         allowance: usize,
     },
     /// For [`Request::Stats`].
-    #[deprecated = "RN:pub:5444035:Census:Stats"] Census(ShardStats),
+    Stats(ShardStats),
     /// For a [`Request::WithEpochs`]: a claimed session that goes on, with [`Progress::epochs`].
-    #[deprecated = "RN:pub:744820:Dated:ClaimedWithEpochs"] Dated(Epochs, Box<Resumed>),
+    ClaimedWithEpochs(Epochs, Box<Resumed>),
     /// For [`Request::Members`].
     Members(Vec<(u64, Option<MemberLogin>)>),
     /// From a node instead of a shard: its members of a shared subscription, and an entry for each MQTT topic that it was asked about.
     /// An entry is `None` if no member may read the topic. Otherwise it says whether a member that may read it takes messages.
-    #[deprecated = "RN:pub:7378200:Takers:MemberReadiness"] Takers(Vec<u64>, Vec<Option<bool>>),
+    MemberReadiness(Vec<u64>, Vec<Option<bool>>),
     /// A reply with retained messages, and the [`RetainedMessage::topic`] of each, which the stored form leaves out.
-    #[deprecated = "RN:pub:4110228:Sourced:WithSourceTopics"] Sourced(Vec<Option<Arc<str>>>, Box<Reply>),
+    WithSourceTopics(Vec<Option<Arc<str>>>, Box<Reply>),
 }
 
 impl Reply {
@@ -215,18 +215,18 @@ impl Reply {
     pub fn with_source_topics(mut self) -> Reply {
         let topics =
             Vec::from_iter(self.retained().into_iter().map(|retained| retained.topic.take()));
-        if topics.is_empty() { self } else { Reply::Sourced(topics, Box::new(self)) }
+        if topics.is_empty() { self } else { Reply::WithSourceTopics(topics, Box::new(self)) }
     }
 
     /// Restores the fields that serde skips, which travel in a wrapper around the reply: the leader epochs of a resumed session's offsets, or the Kafka topic of each retained message. Returns the reply without the wrapper.
     #[must_use]
     pub fn unwrap_envelope(self) -> Reply {
         match self {
-            Reply::Dated(epochs, mut resumed) => {
+            Reply::ClaimedWithEpochs(epochs, mut resumed) => {
                 resumed.progress.epochs = epochs;
                 Reply::Claimed(Some(resumed))
             }
-            Reply::Sourced(topics, mut reply) => {
+            Reply::WithSourceTopics(topics, mut reply) => {
                 reply
                     .retained()
                     .into_iter()
@@ -243,7 +243,7 @@ impl Reply {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Resumed {
     /// The token of its first holder.
-    #[deprecated = "RN:pub:5435533:birth:first_holder_token"] pub birth: u64,
+    pub first_holder_token: u64,
     /// Whether more may have been sent than `progress` says.
     pub is_stale: bool,
     /// Its subscriptions.

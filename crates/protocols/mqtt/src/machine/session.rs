@@ -129,7 +129,7 @@ pub struct Progress {
     /// The id of the last packet that was sent.
     pub last_id: u16,
     /// See [`PendingRetained`].
-    #[deprecated = "RN:pub:8615477:owed:pending_retained"] pub owed: Vec<PendingRetained>,
+    pub pending_retained: Vec<PendingRetained>,
     /// The packet id and a checksum of each QoS 2 message from the client, until the client releases the id.
     pub received: Vec<(u16, u32)>,
     /// The batches with the newest of those messages, while they may be missing in their topics.
@@ -158,15 +158,15 @@ pub enum SessionTask {
 pub(super) struct Session {
     pub peer: Peer,
     /// The token of its first holder. Producer ids are derived from it.
-    #[deprecated = "RN:pub:4891926:birth:first_holder_token"] pub birth: u64,
+    pub first_holder_token: u64,
     pub holder: Option<SessionHolder>,
     /// The number of the holder's last save.
-    #[deprecated = "RN:pub:6010670:saves:last_save_number"] pub saves: u64,
+    pub last_save_number: u64,
     /// When it last got or lost its holder.
     pub since_ms: i64,
     pub expiry_seconds: u32,
     /// Whether it began with an expiry. The filters of other sessions are not indexed.
-    #[deprecated = "RN:pub:3041586:is_lasting:is_persistent"] pub is_lasting: bool,
+    pub is_persistent: bool,
     /// Whether its last holder vanished without storing its progress.
     pub is_stale: bool,
     /// It has ended, and stays only for its tasks.
@@ -233,7 +233,7 @@ impl Session {
     /// The subscriptions that can have messages waiting while the client is offline.
     pub(super) fn indexed_subscriptions(&self) -> impl Iterator<Item = &Subscription> {
         self.subscriptions.iter().filter(|subscription| {
-            self.is_lasting && subscription.qos > 0 && subscription.membership.is_none()
+            self.is_persistent && subscription.qos > 0 && subscription.membership.is_none()
         })
     }
 

@@ -93,7 +93,7 @@ impl SessionShard {
     ) -> Reply {
         let SessionShard { table, retained, shares, .. } = self;
         match request {
-            Request::Dated(epochs, mut request) => {
+            Request::WithEpochs(epochs, mut request) => {
                 if let Request::Save(_, save) | Request::Release(_, save, _) = &mut *request
                     && let Some(progress) = &mut save.progress
                 {
@@ -101,7 +101,7 @@ impl SessionShard {
                 }
                 match self.handle(*request, now_ms, limits, changes) {
                     Reply::Claimed(Some(resumed)) => {
-                        Reply::Dated(resumed.progress.epochs.clone(), resumed)
+                        Reply::ClaimedWithEpochs(resumed.progress.epochs.clone(), resumed)
                     }
                     reply => reply,
                 }
@@ -120,18 +120,19 @@ impl SessionShard {
                 Reply::Listed(table.list(&prefix, &after, count))
             }
             Request::Join(membership, login, barrier) => shares
-                .join(&membership, login, barrier, table.index.scanned(), changes)
+                .join(&membership, login, barrier, table.index.scanned_ranges(), changes)
                 .map_or(Reply::Full, Reply::Joined),
             Request::Leave(membership) => {
                 shares.leave(&membership, changes);
                 Reply::Done
             }
             Request::Starts(share) => shares
-                .generation(&share, table.index.scanned(), changes)
+                .generation(&share, table.index.scanned_ranges(), changes)
                 .map_or(Reply::Gone, Reply::Joined),
             Request::Retained { filter, after, barrier } => {
-                let scanned =
-                    |partition| table.index.scanned().get(partition).map(|scanned| scanned.end);
+                let scanned = |partition| {
+                    table.index.scanned_ranges().get(partition).map(|scanned| scanned.end)
+                };
                 let is_past_barrier =
                     barrier.iter().all(|(partition, offset)| scanned(partition) >= Some(*offset));
                 if is_past_barrier {
@@ -144,7 +145,7 @@ impl SessionShard {
                 let (branches, has_more) = retained.branches(&prefix);
                 Reply::Branches(branches, has_more)
             }
-            Request::Room { name, partition, bytes } => {
+            Request::ReserveRetained { name, partition, bytes } => {
                 let accounts =
                     table.owners.accounts.as_deref().filter(|_| limits.has_authentication);
                 let allowance_if_reserved = retained.reserve(
@@ -155,10 +156,10 @@ impl SessionShard {
                     accounts,
                     now_ms,
                 );
-                allowance_if_reserved.map_or(Reply::Full, |allowance| Reply::Room { allowance })
+                allowance_if_reserved.map_or(Reply::Full, |allowance| Reply::Reserved { allowance })
             }
             Request::Members(share) => shares.members(&share).map_or(Reply::Gone, Reply::Members),
-            Request::Census => Reply::Census(self.stats()),
+            Request::Stats => Reply::Stats(self.stats()),
         }
     }
 
@@ -261,7 +262,7 @@ impl SessionShard {
     /// The next offset of a partition that the shard needs to see.
     #[must_use]
     pub fn next_scan_offset(&self, partition: PartitionId) -> Option<i64> {
-        self.table.index.scanned().get(&partition).map(|scanned| scanned.end)
+        self.table.index.scanned_ranges().get(&partition).map(|scanned| scanned.end)
     }
 
     /// Where the shard begins with a partition of a topic that it does not scan yet.
@@ -281,8 +282,10 @@ impl SessionShard {
         changes: &mut Changes,
     ) -> Vec<(PartitionId, u64)> {
         let index = &self.table.index;
-        let remapped =
-            index.scanned().keys().filter(|id| index.has_prefix_changed(**id, mapped.get(id)));
+        let remapped = index
+            .scanned_ranges()
+            .keys()
+            .filter(|id| index.has_prefix_changed(**id, mapped.get(id)));
         let remapped = Vec::from_iter(remapped.copied());
         let dropped_counts = remapped
             .into_iter()
@@ -311,7 +314,7 @@ impl SessionShard {
     fn count_unmapped_backlog(&mut self, partition: PartitionId, changes: &mut Changes) -> u64 {
         let index = &self.table.index;
         if let Some((prefix, scanned)) =
-            index.prefix(partition).zip(index.scanned().get(&partition))
+            index.prefix(partition).zip(index.scanned_ranges().get(&partition))
         {
             let count = |(id, start)| Work::CountUnmapped(id, partition, start..scanned.end);
             changes.work.extend(self.shares.starts_under(prefix, partition).map(count));

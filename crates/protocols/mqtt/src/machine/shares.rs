@@ -147,8 +147,11 @@ impl SharedSubscriptions {
 
         let share = self.by_name.entry(name.clone()).or_insert_with(|| {
             // Record a start in every scanned partition, because a later mapping may bring another one within the filter's reach.
-            let starts: BTreeMap<_, _> =
-                scanned.iter().map(|(id, offsets)| (*id, offsets.end)).chain(start_offsets).collect();
+            let starts: BTreeMap<_, _> = scanned
+                .iter()
+                .map(|(id, offsets)| (*id, offsets.end))
+                .chain(start_offsets)
+                .collect();
             let generation = Generation { id: *member, starts: starts.into_iter().collect() };
             SharedSubscription {
                 generation,

@@ -32,7 +32,7 @@ fn claim(token: u64, expiry_seconds: u32) -> Claim {
     Claim {
         holder: holder(token),
         peer,
-        is_guarded: true,
+        has_authentication: true,
         is_clean: false,
         expiry_seconds,
         will: None,
@@ -187,8 +187,8 @@ fn only_the_holder_changes_a_session_and_only_its_owner_takes_it_over() {
 
     let mut stranger = Claim { is_clean: true, replaces: Some(holder(1)), ..claim(2, 60) };
     stranger.peer.principal = "User:b".into();
-    assert!(matches!(lab.claim(stranger), Reply::Foreign));
-    assert!(matches!(lab.claim(claim(2, 60)), Reply::Held(by) if by == holder(1)));
+    assert!(matches!(lab.claim(stranger), Reply::OwnedByOtherUser));
+    assert!(matches!(lab.claim(claim(2, 60)), Reply::InUseBy(by) if by == holder(1)));
 
     let Reply::Claimed(Some(resumed)) =
         lab.claim(Claim { replaces: Some(holder(1)), ..claim(2, 60) })
@@ -290,7 +290,7 @@ proptest! {
         }
         lab.release(1, 60);
         let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
-        let Backlog { spans, scanned, .. } = &resumed.backlog[0];
+        let Backlog { spans, indexed_end: scanned, .. } = &resumed.backlog[0];
         let matches: BTreeSet<i64> = (0..).zip(&log).skip(cursor).filter(|it| it.1.0 == "own").map(|it| it.0).collect();
         let missed = matches.iter().find(|it| *it < scanned && !spans.iter().any(|span| span.contains(it)));
         prop_assert_eq!(missed, None);
@@ -315,7 +315,7 @@ fn a_client_that_was_away_reads_only_around_its_matches() {
 
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
     assert_eq!(
-        (&*resumed.backlog[0].spans, resumed.backlog[0].scanned),
+        (&*resumed.backlog[0].spans, resumed.backlog[0].indexed_end),
         (&[70..72, 9_000..9_001][..], 10_000)
     );
 }

@@ -115,7 +115,7 @@ impl<'a> SessionView<'a> {
             RecordDelivery::Sent
         } else if !began_before_record(subscription) {
             RecordDelivery::TooOld
-        } else if !self.session.is_lasting || subscription.qos == 0 {
+        } else if !self.session.is_persistent || subscription.qos == 0 {
             RecordDelivery::Untracked
         } else if partition_value(&self.session.progress.cursors, partition) > Some(offset) {
             RecordDelivery::Passed

@@ -76,7 +76,7 @@ fn spawn_page_read(
 /// The first offset from `cursor` on that has to be read: the next one at which the backlog can have a match.
 fn next_candidate_offset(backlog: &Backlog, cursor: i64) -> i64 {
     let span = backlog.spans.iter().find(|span| span.end > cursor);
-    span.map_or(backlog.scanned, |span| span.start.min(backlog.scanned)).max(cursor)
+    span.map_or(backlog.indexed_end, |span| span.start.min(backlog.indexed_end)).max(cursor)
 }
 
 /// Counts the offsets from `from` to the end of a read that have no record, as after compaction or retention.
@@ -173,7 +173,7 @@ impl Session {
         // Skip the offsets at which the session's filters are known not to have matched.
         let from =
             backlog.map_or(cursor, |backlog| next_candidate_offset(&backlog.indexed, cursor));
-        let reconnect_offset = backlog.map_or(0, |backlog| backlog.online_from);
+        let reconnect_offset = backlog.map_or(0, |backlog| backlog.reconnect_offset);
 
         match mapped {
             // The session has read all that came while it was offline, and the node's fetcher takes over.
@@ -228,9 +228,9 @@ impl Session {
 
         // Records below this offset were published while the client was offline.
         let backlog = self.catch_up.get_or_insert_default().backlog_of(mapped.id);
-        let reconnect_offset = backlog.map_or(0, |backlog| backlog.online_from);
+        let reconnect_offset = backlog.map_or(0, |backlog| backlog.reconnect_offset);
         self.inbox.set_behind_cursor(mapped.id, response.offset);
-        self.current_chunk = Some(CurrentChunk { chunk: Arc::new(chunk), hits, online_from: reconnect_offset });
+        self.current_chunk = Some(CurrentChunk { chunk: Arc::new(chunk), hits, reconnect_offset });
     }
 
     /// The next retained message that a new subscription has yet to receive, with the subscription key. `None` if there is none left.
@@ -239,7 +239,7 @@ impl Session {
         context: &mut Context<'_>,
     ) -> Poll<Option<(u64, RetainedMessage)>> {
         let Some(catch_up) = self.catch_up.as_deref_mut() else { return Poll::Ready(None) };
-        while let Some(RetainedCursor { subscription_key, pending, barrier }) =
+        while let Some(RetainedCursor { subscription_key, pending, live_start_offsets: barrier }) =
             catch_up.pending_retained.front_mut()
         {
             let Some(subscription) = find_subscription(&self.subscriptions, *subscription_key)
@@ -278,7 +278,7 @@ impl Session {
                 .is_some_and(|barrier_offset| retained.offset >= barrier_offset);
             let was_offline = catch_up.backlog.iter().any(|backlog| {
                 backlog.indexed.partition == retained.partition
-                    && retained.offset < backlog.online_from
+                    && retained.offset < backlog.reconnect_offset
             });
             if !is_beyond_barrier
                 || (was_offline && subscription.qos.min(retained.message.qos) == 0)
@@ -368,7 +368,7 @@ impl MqttAgent {
         if crate::special::is_system_topic(&message.name) {
             return false;
         }
-        if self.gateway().guard().is_open() {
+        if self.gateway().guard().is_auth_disabled() {
             return true;
         }
 

@@ -96,7 +96,7 @@ impl CurrentChunk {
         };
         while hits.pop_if(|hit| is_early(hit)).is_some() {}
         // These records come from the node's fetcher, so none counts as published while the client was offline.
-        CurrentChunk { chunk, hits, online_from: 0 }
+        CurrentChunk { chunk, hits, reconnect_offset: 0 }
     }
 }
 
@@ -268,7 +268,8 @@ impl Session {
         let (offset, message) = current.next_message()?.clone();
         let partition = current.chunk.partition;
 
-        self.held_back.retain(|range| range.partition != partition || offset < range.end);
+        self.pre_subscription_records
+            .retain(|range| range.partition != partition || offset < range.end);
         let mut delivery =
             Delivery::new(message, Origin::Unshared(Source::Record(partition, offset)));
         while let Some(Hit { subscription_key, .. }) =
@@ -280,7 +281,7 @@ impl Session {
                 && self.passes_no_local(subscription, &delivery.message)
             {
                 // An open transaction may have delayed this record from before the subscription. It then counts only as a retained message.
-                let mut held_back_ranges = self.held_back.iter();
+                let mut held_back_ranges = self.pre_subscription_records.iter();
                 match held_back_ranges.find(|range| {
                     (range.subscription_key, range.partition) == (subscription_key, partition)
                 }) {
@@ -294,7 +295,7 @@ impl Session {
         }
 
         // Messages with QoS 0 are not kept for an offline client.
-        if offset < current.online_from && !delivery.copies.is_empty() {
+        if offset < current.reconnect_offset && !delivery.copies.is_empty() {
             delivery.copies.retain(|copy| copy.qos > 0);
             if delivery.copies.is_empty() {
                 Dropped::Offline.count_with_detail(&delivery.message.name);

@@ -75,7 +75,8 @@ impl Session {
         let KeyedSubscription { subscription_key, subscription } = self.subscriptions.remove(index);
         if let Some(subscription_index) = &mut self.subscription_index {
             subscription_index.subscription_keys.remove(&subscription.text());
-            subscription_index.bytes = subscription_index.bytes.saturating_sub(size_of(&subscription));
+            subscription_index.bytes =
+                subscription_index.bytes.saturating_sub(size_of(&subscription));
         }
         KeyedSubscription { subscription_key, subscription }
     }

@@ -33,7 +33,7 @@ const PRODUCER_EPOCH_COUNT: u64 = i16::MAX as u64;
 const LINEAR_SEARCH_MAX: usize = 16;
 
 /// Collects messages, in one batch for each partition.
-#[deprecated = "RN:pub:8055431:Packer:RecordBatcher"] pub struct Packer<'a> {
+pub struct RecordBatcher<'a> {
     config: Arc<BrokerConfig>,
     image: Arc<Image>,
     publisher: (&'a str, IpAddr),
@@ -56,14 +56,14 @@ struct OpenBatch {
     batch: BatchBuilder,
     bytes_max: usize,
     packet_ids: Vec<u16>,
-    timing: Timing,
+    timing: DeliveryTiming,
     /// Set if the topic demands schemas. All payloads of the batch then have this form.
-    #[deprecated = "RN:own:2410872:form:payload_form"] form: Option<PayloadForm>,
+    payload_form: Option<PayloadForm>,
 }
 
 /// When the messages of a batch are delivered.
 #[derive(Clone, Copy, PartialEq)]
-#[deprecated = "RN:own:3744900:Timing:DeliveryTiming"] enum Timing {
+enum DeliveryTiming {
     Immediate,
     Delayed,
 }
@@ -99,7 +99,7 @@ fn allows_delays(shard_client: &ShardClient, topic: &TopicImage) -> bool {
         .is_ok_and(|topic| topic.config().delivery_delay)
 }
 
-impl Packer<'_> {
+impl RecordBatcher<'_> {
     /// The id of the client that publishes.
     pub(crate) fn client_id(&self) -> &str {
         self.publisher.0
@@ -113,20 +113,21 @@ impl Packer<'_> {
         message: &Message,
         packet_id: Option<u16>,
     ) -> Result<Option<BatchIndexes>> {
-        let Packer { config, image, publisher, batches } = self;
+        let RecordBatcher { config, image, publisher, batches } = self;
         let (delay_seconds, mqtt_topic) = split_delay(&message.name)?;
-        let author = (delay_seconds > 0 && !batches.shard_client.guard.is_open()).then(|| {
-            let (principal, _) = *publisher;
-            let user = principal
-                .strip_prefix("User:")
-                .and_then(|mqtt_topic| image.policy().user_id(mqtt_topic));
-            RecordAuthor::new(
-                *publisher,
-                user,
-                Destination::Mqtt { client: batches.client_id, name: mqtt_topic },
-            )
-            .encode()
-        });
+        let author =
+            (delay_seconds > 0 && !batches.shard_client.guard.is_auth_disabled()).then(|| {
+                let (principal, _) = *publisher;
+                let user = principal
+                    .strip_prefix("User:")
+                    .and_then(|mqtt_topic| image.policy().user_id(mqtt_topic));
+                RecordAuthor::new(
+                    *publisher,
+                    user,
+                    Destination::Mqtt { client: batches.client_id, name: mqtt_topic },
+                )
+                .encode()
+            });
         let author_bytes = author.as_ref().map_or(0, |author| AUTHOR_HEADER.len() + author.len());
         let size = record::size_of(message) + batches.client_id.len() + author_bytes;
         let topic_mapping = config.mqtt.rule_for(mqtt_topic);
@@ -168,13 +169,14 @@ impl Packer<'_> {
 
         let key = record::key_of(topic_mapping, mqtt_topic);
         let routing_key = amqp_routing_key.as_deref().unwrap_or_default().as_bytes();
-        let timing = if delay_seconds > 0 { Timing::Delayed } else { Timing::Immediate };
+        let timing =
+            if delay_seconds > 0 { DeliveryTiming::Delayed } else { DeliveryTiming::Immediate };
         let Some(primary) = batches.select_batch(topic, key, message, size, timing) else {
             return Ok(None);
         };
 
         let copies = queues.into_iter().map(|queue| {
-            batches.select_batch(queue, routing_key, message, size, Timing::Immediate)
+            batches.select_batch(queue, routing_key, message, size, DeliveryTiming::Immediate)
         });
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
         for index in &copies {
@@ -242,7 +244,7 @@ impl Batches<'_> {
         key: &[u8],
         message: &Message,
         size: usize,
-        timing: Timing,
+        timing: DeliveryTiming,
     ) -> Option<usize> {
         let partition_index = match topic.partitions.len() {
             1 => 0,
@@ -255,8 +257,8 @@ impl Batches<'_> {
         };
 
         let open = &self.open[index];
-        let is_compatible =
-            open.timing == timing && open.form.is_none_or(|form| form == PayloadForm::of(message));
+        let is_compatible = open.timing == timing
+            && open.payload_form.is_none_or(|form| form == PayloadForm::of(message));
         let fits = open.batch.is_empty()
             || (is_compatible && open.batch.size_estimate() + size <= open.bytes_max);
         fits.then_some(index)
@@ -278,7 +280,7 @@ impl Batches<'_> {
         topic: &TopicImage,
         partition: PartitionId,
         first: &Message,
-        timing: Timing,
+        timing: DeliveryTiming,
     ) -> usize {
         let index = self.open.len();
         // `find` searches only the first batches linearly.
@@ -304,7 +306,7 @@ impl Batches<'_> {
             bytes_max,
             packet_ids: Vec::new(),
             timing,
-            form: demands_schema.then(|| PayloadForm::of(first)),
+            payload_form: demands_schema.then(|| PayloadForm::of(first)),
         });
         index
     }
@@ -327,9 +329,9 @@ impl Batches<'_> {
 impl Session {
     /// An empty batcher for the messages of this session's client.
     #[must_use]
-    #[deprecated = "RN:pub:4471117:packer:record_batcher"] pub fn packer(&self) -> Packer<'_> {
+    pub fn record_batcher(&self) -> RecordBatcher<'_> {
         self.shard_client()
-            .packer(self.agent.client_id(), self.agent.caller().principal_and_address())
+            .record_batcher(self.agent.client_id(), self.agent.caller().principal_and_address())
     }
 
     /// Creates the Kafka topic that stores `mqtt_topic`, or enables delays on it.
@@ -350,7 +352,7 @@ impl Session {
         is_outbox: bool,
     ) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
         let agent = self.agent.clone();
-        let flow = self.flow.clone();
+        let flow = self.write_flow.clone();
         async move {
             let shard_client = &agent.fanout.shard_client;
             let mut appends = packed_batches.iter().map(|packed| async {
@@ -390,15 +392,15 @@ impl Session {
 
 impl ShardClient {
     /// An empty batcher, which collects the messages of `client_id` into one record batch per partition. `publisher` is the client's principal and address.
-    #[deprecated = "RN:own:9799229:packer:record_batcher"] pub(crate) fn packer<'a>(
+    pub(crate) fn record_batcher<'a>(
         &'a self,
         client_id: &'a str,
         publisher: (&'a str, IpAddr),
-    ) -> Packer<'a> {
+    ) -> RecordBatcher<'a> {
         let config = self.node().config();
         let image = self.node().image();
         let now = Timestamp(self.message_timestamp_ms());
-        Packer {
+        RecordBatcher {
             config,
             image,
             publisher,
@@ -504,21 +506,21 @@ impl ShardClient {
         client_id: &str,
         publisher: (&str, IpAddr),
     ) -> Result<()> {
-        for packed in &self.pack(message, client_id, publisher).await? {
-            self.ignore_if_queue_deleted(packed, self.append_packed(packed).await)?;
+        for packed in &self.build_batches(message, client_id, publisher).await? {
+            self.ignore_if_queue_deleted(packed, self.append_built_batch(packed).await)?;
         }
         Ok(())
     }
 
     /// Builds the record batches for one message: one for its topic, and one for each AMQP queue that gets a copy. Creates the topic if it is missing.
-    #[deprecated = "RN:own:608436:pack:build_batches"] pub(crate) async fn pack(
+    pub(crate) async fn build_batches(
         &self,
         message: &Message,
         client_id: &str,
         publisher: (&str, IpAddr),
     ) -> Result<Vec<PackedBatch>> {
         loop {
-            let mut batcher = self.packer(client_id, publisher);
+            let mut batcher = self.record_batcher(client_id, publisher);
             match batcher.add(message, None) {
                 Err(error) if error.is(Kind::NoTopic) => self.prepare_topic(&message.name).await?,
                 added => return added.and_then(|_| batcher.finish(None)),
@@ -527,7 +529,7 @@ impl ShardClient {
     }
 
     /// Appends a batch of [`ShardClient::build_batches`] with the node's idempotent producer.
-    #[deprecated = "RN:own:1795937:append_packed:append_built_batch"] pub(crate) async fn append_packed(&self, packed: &PackedBatch) -> Result<()> {
+    pub(crate) async fn append_built_batch(&self, packed: &PackedBatch) -> Result<()> {
         let topic = self.topic_for(packed)?;
         let is_delayed = record::has_first_header(&packed.batch, DELIVER_AT);
         let topic_partition = (&*topic, packed.partition.number);

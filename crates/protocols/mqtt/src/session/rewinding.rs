@@ -98,9 +98,9 @@ impl Session {
     /// The leader epoch of the session's offsets in each partition, for storing the session. That is the epoch of the node's fetcher, or the stored one while its check for a truncation still runs.
     ///
     /// Call this before reading the offsets. An epoch that is too old only repeats messages.
-    #[deprecated = "RN:own:2945093:epochs:leader_epochs"] pub(crate) fn epochs(&self) -> Epochs {
+    pub(crate) fn leader_epochs(&self) -> Epochs {
         let mut epochs: BTreeMap<_, _> =
-            self.agent.fanout.epochs(|prefix| self.can_match_prefix(prefix));
+            self.agent.fanout.leader_epochs(|prefix| self.can_match_prefix(prefix));
         epochs.extend(
             self.catch_up
                 .iter()
@@ -144,7 +144,7 @@ impl Session {
     /// These are its cursor, the starts of its subscriptions, and the offsets that separate retained from live messages. Records that were already read from the partition are dropped.
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
         self.truncations.push((partition, end));
-        self.held_back.retain(|range| range.partition != partition);
+        self.pre_subscription_records.retain(|range| range.partition != partition);
         let current = self.current_chunk.take_if(|current| current.chunk.partition == partition);
         let unsent = current.as_ref().and_then(CurrentChunk::cursor).map(|(_, offset)| offset);
 
@@ -159,7 +159,7 @@ impl Session {
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.read.take_if(|response| response.partition == partition);
             for pending in &mut catch_up.pending_retained {
-                if lower_offset(&mut pending.barrier, partition, end) {
+                if lower_offset(&mut pending.live_start_offsets, partition, end) {
                     catch_up.next_page = None;
                 }
             }
@@ -173,8 +173,8 @@ impl Session {
         for backlog in
             catch_up.backlog.iter_mut().filter(|backlog| backlog.indexed.partition == partition)
         {
-            backlog.indexed.scanned = backlog.indexed.scanned.min(end);
-            backlog.online_from = backlog.online_from.min(end);
+            backlog.indexed.indexed_end = backlog.indexed.indexed_end.min(end);
+            backlog.reconnect_offset = backlog.reconnect_offset.min(end);
         }
     }
 }

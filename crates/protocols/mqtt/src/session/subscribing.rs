@@ -10,7 +10,7 @@ use env::clock::timeout;
 use gateway::{Kind, PartitionId, Position, Result, incomplete_response};
 
 use super::directory::size_of;
-use super::{HeldBack, KeyedSubscription, PartitionBacklog, RetainedCursor, Session};
+use super::{KeyedSubscription, PartitionBacklog, PreSubscriptionRecords, RetainedCursor, Session};
 use crate::driver::mapping::{self, MappedPartition};
 use crate::driver::sharing::Subscriber;
 use crate::limits::{FILTERS_BYTES_MAX, SMALL_SESSION_SUBSCRIPTIONS_MAX};
@@ -127,9 +127,14 @@ impl Session {
                     let held_back = start_offsets.iter().filter_map(|&(partition, start)| {
                         let end = partition_value(&written_offsets, partition)
                             .filter(|end| *end > start)?;
-                        Some(HeldBack { subscription_key, partition, end, sends_retained })
+                        Some(PreSubscriptionRecords {
+                            subscription_key,
+                            partition,
+                            end,
+                            sends_retained,
+                        })
                     });
-                    self.held_back.extend(held_back);
+                    self.pre_subscription_records.extend(held_back);
                 }
                 subscription.since = start_offsets;
                 subscription.since.shrink_to_fit();
@@ -256,7 +261,7 @@ impl Session {
             queue.push_back(RetainedCursor {
                 subscription_key,
                 pending,
-                barrier: barrier.to_vec(),
+                live_start_offsets: barrier.to_vec(),
             });
         }
     }
@@ -346,7 +351,7 @@ impl Session {
         let Some(index) = self.position_of(&target) else { return false };
 
         let KeyedSubscription { subscription_key, subscription } = self.remove_subscription(index);
-        self.held_back.retain(|range| range.subscription_key != subscription_key);
+        self.pre_subscription_records.retain(|range| range.subscription_key != subscription_key);
         let fanout = &self.agent.fanout;
         match subscription.membership {
             Some(membership) => fanout.shares.leave(&membership.share, subscription_key),
@@ -362,7 +367,8 @@ impl Session {
     /// Returns `None`, and changes nothing, if the shard has not scanned one of them yet. The session then has to be claimed again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
         let fanout = self.agent.fanout.clone();
-        let Resumed { birth, subscriptions, mut progress, mut backlog, .. } = resumed;
+        let Resumed { first_holder_token: birth, subscriptions, mut progress, mut backlog, .. } =
+            resumed;
 
         let partitions = self.matching_partitions(subscriptions.iter());
         let end_offsets =
@@ -403,13 +409,14 @@ impl Session {
         fanout.add_subscriptions(&self.inbox, self.filters(), &partitions, &end_offsets);
         self.check_epochs(&partitions, &progress.epochs);
 
-        let pending_retained = self.restore_pending_retained(&mut progress.owed, &cursors);
+        let pending_retained =
+            self.restore_pending_retained(&mut progress.pending_retained, &cursors);
         let catch_up = self.catch_up.get_or_insert_default();
         catch_up.pending_retained = pending_retained;
         for indexed in backlog {
             let online_from =
-                partition_value(&end_offsets, indexed.partition).unwrap_or(indexed.scanned);
-            catch_up.backlog.push(PartitionBacklog { indexed, online_from });
+                partition_value(&end_offsets, indexed.partition).unwrap_or(indexed.indexed_end);
+            catch_up.backlog.push(PartitionBacklog { indexed, reconnect_offset: online_from });
         }
 
         self.join_shares().await?;
@@ -451,7 +458,7 @@ impl Session {
                 .iter()
                 .map(|(&id, &cursor)| (id, partition_value(since, id).unwrap_or(0).max(cursor)))
                 .collect();
-            Some(RetainedCursor { subscription_key, pending, barrier })
+            Some(RetainedCursor { subscription_key, pending, live_start_offsets: barrier })
         };
         stored.drain(..).filter_map(restore).collect()
     }

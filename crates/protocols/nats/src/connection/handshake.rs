@@ -8,13 +8,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use broker::config::FrontEnd;
-use broker::security::{Caller, Entrance, random_text};
+use broker::security::{Caller, ConnectionInfo, random_text};
 use env::clock::timeout;
 use env::net::{Listener, Stream};
 use gateway::{Agent, Gateway};
 use listeners::{
-    BEARER_USER, Counts, InputBuffer, Limits, OutputBuffer, Service, Serving, Tls, linger,
-    websocket,
+    BEARER_USER, ConnectionAcceptor, ConnectionCounter, ConnectionLimits, HandshakeOutcome,
+    InputBuffer, OutputBuffer, Tls, linger, websocket,
 };
 use subjects::codec::{self, NatsOp, ParseOutcome};
 use tokio::io::AsyncWriteExt;
@@ -42,12 +42,12 @@ pub enum Transport {
 /// The NATS front end of a node.
 pub struct Server {
     gateway: Arc<Gateway>,
-    service: Service,
+    service: ConnectionAcceptor,
     id: String,
 }
 
 /// How a client has connected, and the user that its certificate authenticates.
-type TransportAuth = (Entrance, Option<Caller>);
+type TransportAuth = (ConnectionInfo, Option<Caller>);
 
 impl Server {
     /// Creates the NATS server, which does not listen yet. Its connections are limited by `nats.max.connections` and by `open_files_max`, the limit of the process.
@@ -57,7 +57,7 @@ impl Server {
         let limits_gateway = gateway.clone();
         let limits = move |_| {
             let config = limits_gateway.config();
-            Limits::capped_by_open_files(
+            ConnectionLimits::capped_by_open_files(
                 &config,
                 (config.nats.connections_max, "nats.max.connections"),
                 open_files_max,
@@ -65,8 +65,8 @@ impl Server {
         };
 
         Server {
-            service: Service::new(
-                Counts::new("nats", limits, Some(&crate::metrics::CONNECTIONS)),
+            service: ConnectionAcceptor::new(
+                ConnectionCounter::new("nats", limits, Some(&crate::metrics::CONNECTIONS)),
                 gateway.connections(),
             )
             .supervised_by(gateway.env().supervisor.clone()),
@@ -96,7 +96,7 @@ impl Server {
             async move {
                 // Drops the connection if its address has too many unauthenticated ones.
                 let _unauthenticated_slot =
-                    listener_info.gateway.guard().count_stranger(peer.ip())?;
+                    listener_info.gateway.guard().track_unauthenticated(peer.ip())?;
                 let handshake = handshake(listener_info, stream, tls, peer).await;
                 handshake
                     .inspect_err(|error| tracing::debug!(%peer, %error, "NATS handshake failed"))
@@ -124,7 +124,7 @@ async fn handshake(
     stream: Stream,
     tls: Tls,
     peer: SocketAddr,
-) -> io::Result<Serving> {
+) -> io::Result<HandshakeOutcome> {
     let gateway = &listener_info.gateway;
     let address = peer.ip().to_canonical();
     // A node that cannot serve just closes the socket, because an `-ERR` would make clients give the whole cluster up.
@@ -133,7 +133,7 @@ async fn handshake(
     }
 
     let config = gateway.config();
-    let allows_anonymous = gateway.guard().is_open();
+    let allows_anonymous = gateway.guard().is_auth_disabled();
     let admission = if allows_anonymous { Admission::Admitted } else { Admission::Pending };
     let info = listener_info.info_line(address, config.nats.payload_bytes_max, admission);
     let greeted =
@@ -195,7 +195,7 @@ async fn set_up_transport(
     info: &[u8],
 ) -> io::Result<(Stream, TransportAuth)> {
     let auth = listener_info.gateway.guard();
-    let mut connection_info = Entrance::new(FrontEnd::Nats, peer.ip());
+    let mut connection_info = ConnectionInfo::new(FrontEnd::Nats, peer.ip());
     if !listener_info.is_websocket {
         stream.write_all(info).await?;
         let tls = if listener_info.has_tls { Tls::Required } else { Tls::Off };
@@ -211,7 +211,7 @@ async fn set_up_transport(
     let options = websocket::HandshakeOptions {
         subprotocols: &[],
         // Without authentication, any web page could connect through a visitor's browser, so its origin is checked.
-        origins: auth.is_open().then_some(&origins),
+        origins: auth.is_auth_disabled().then_some(&origins),
         message_bytes_max: WEBSOCKET_BYTES_MAX,
         is_text: false,
     };

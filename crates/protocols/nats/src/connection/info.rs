@@ -12,7 +12,7 @@ use crate::driver::router::SubjectRouter;
 /// What all connections of one listener share, and what `INFO` tells them.
 pub(crate) struct ListenerInfo {
     pub gateway: Arc<Gateway>,
-    pub connection_counts: Arc<listeners::Counts>,
+    pub connection_counts: Arc<listeners::ConnectionCounter>,
     /// New with each start of the node, as clients expect.
     pub server_id: String,
     pub address: SocketAddr,
@@ -76,7 +76,7 @@ impl ListenerInfo {
             "headers": true,
             "max_payload": payload_max,
             "client_ip": client_ip,
-            "auth_required": !self.gateway.guard().is_open(),
+            "auth_required": !self.gateway.guard().is_auth_disabled(),
             "tls_required": self.has_tls && !self.is_websocket,
             "ldm": is_shutting_down,
         });

@@ -153,7 +153,7 @@ impl SubjectRouter {
         interest: &Interest,
         change: InterestChange,
     ) {
-        if !self.auth().is_open() {
+        if !self.auth().is_auth_disabled() {
             table.inbox_owners.track_interest(interest, change);
         }
         self.update_feed_demand(table, &interest.filter, change);
@@ -179,7 +179,7 @@ impl SubjectRouter {
         let flush_to = |node| async move {
             let confirmation = async {
                 while !matches!(
-                    self.ask_if_in_sync(node).await,
+                    self.request_sync_status(node).await,
                     Some(NodeResponse::Confirmed(true))
                 ) {
                     sleep(FLUSH_WAIT / 50).await;
@@ -197,8 +197,7 @@ impl SubjectRouter {
         join_all(nodes.into_iter().map(flush_to)).await;
     }
 
-    #[deprecated = "RN:own:9124623:ask_if_in_sync:request_sync_status"]
-    async fn ask_if_in_sync(&self, node: i32) -> Option<NodeResponse> {
+    async fn request_sync_status(&self, node: i32) -> Option<NodeResponse> {
         let (_pending, response) = {
             let table = self.table.read();
             self.start_request(node, NodeRequest::HasInterestVersion(table.version))
@@ -386,7 +385,7 @@ impl SubjectRouter {
             Peer { node, id },
             member,
         );
-        if !self.auth().is_open() {
+        if !self.auth().is_auth_disabled() {
             table.inbox_owners.track_interest(&interest, InterestChange::Added);
         }
         table

@@ -71,7 +71,7 @@ pub(crate) fn needs_no_read_permission(subject: &str) -> bool {
 impl SubjectRouter {
     /// Whether a user may receive a message on `subject`. `topic` is the topic that stores the message, or else empty.
     pub(crate) fn may_read(&self, identity: &Identity, subject: &str, topic: &str) -> bool {
-        self.auth().is_open()
+        self.auth().is_auth_disabled()
             || needs_no_read_permission(subject)
             || self.auth().permits_nats_subject(
                 (&identity.principal, identity.address),
@@ -114,7 +114,7 @@ impl SubjectRouter {
         }
 
         let group = Resource::group(queue.as_deref().unwrap_or_default());
-        auth.is_open()
+        auth.is_auth_disabled()
             || (self.may_read(identity, subject, topic)
                 && auth.permits_principal((principal, *address), Action::Read, group))
     }
@@ -141,7 +141,7 @@ impl SubjectRouter {
 
         let client = &subscription.client;
         let message = &delivery.message;
-        if !self.auth().is_open() {
+        if !self.auth().is_auth_disabled() {
             let reply_subjects =
                 [message.reply].into_iter().chain(callback_subjects(message).flatten());
             for inbox in reply_subjects.filter(|subject| subjects::inbox_of(subject).is_some()) {

@@ -55,7 +55,8 @@ impl SubjectRouter {
         }
 
         let count = table.timer_counts.entry(principal.clone()).or_default();
-        let timers_max = if self.auth().is_open() { TIMERS_MAX } else { TIMERS_PER_USER_MAX };
+        let timers_max =
+            if self.auth().is_auth_disabled() { TIMERS_MAX } else { TIMERS_PER_USER_MAX };
         if *count >= timers_max {
             return false;
         }

@@ -13,7 +13,7 @@ use crate::driver::rpc::{NodeReply, NodeRequest, PartitionBounds};
 impl RocketAgent {
     /// Fetches messages from a partition's leader, within the caller's ACLs, fetch quota and the memory for deliveries. Commits nothing. `timeout` is the time allowed in addition to the pull's own wait.
     pub async fn pull_queue(&self, pull: Pull, timeout: Duration) -> Result<PullResult> {
-        let topic_partition = pull.place.clone();
+        let topic_partition = pull.topic_partition.clone();
         let long_poll_time = pull.wait;
         // The permission on a group covers its retry topic.
         let resource = topic_partition

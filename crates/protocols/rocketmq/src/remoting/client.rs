@@ -18,7 +18,7 @@ use broker::groups::member_list::{Filters, Member};
 use broker::security::{PoolReservation, ResourcePool};
 use bytes::Bytes;
 use gateway::{Gateway, TopicAndPartition};
-use listeners::{ConnectionWriter, Counts, Limits};
+use listeners::{ConnectionCounter, ConnectionLimits, ConnectionWriter};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -425,7 +425,7 @@ pub(crate) struct ClientRegistry {
     pub gateway: Arc<Gateway>,
     /// Limits what the node remembers of its clients.
     pub state_pool: ResourcePool,
-    pub connection_counts: Arc<Counts>,
+    pub connection_counts: Arc<ConnectionCounter>,
     /// The bytes left for messages that are read ahead.
     pub read_ahead_permits: Arc<Semaphore>,
     clients_by_role: Mutex<HashMap<Role, HashMap<u64, Weak<Client>>>>,
@@ -470,9 +470,9 @@ impl ClientRegistry {
         ClientRegistry {
             gateway: gateway.clone(),
             state_pool: ResourcePool::default(),
-            connection_counts: Counts::new(
+            connection_counts: ConnectionCounter::new(
                 "remoting",
-                move |_| Limits::of(&gateway.config()),
+                move |_| ConnectionLimits::from_config(&gateway.config()),
                 None,
             ),
             read_ahead_permits: Arc::new(Semaphore::new(read_ahead_bytes)),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use broker::budget::QuotaOwner;
 use broker::groups::member_list::RENEWAL_PERIOD;
 use broker::security::{
-    Caller, Entrance, LogoutWatcher, PoolReservation, UnauthenticatedConnection,
+    Caller, ConnectionInfo, LogoutWatcher, PoolReservation, UnauthenticatedConnection,
 };
 use bytes::Bytes;
 use env::clock::{Timer, timeout};
@@ -66,7 +66,7 @@ type CloseReason = &'static str;
 struct ClientConnection {
     client: Arc<Client>,
     writer: ConnectionWriter,
-    info: Entrance,
+    info: ConnectionInfo,
     /// Counts the connection as unauthenticated until its first valid request.
     unauthenticated_slot: Option<UnauthenticatedConnection>,
     /// Counts the connection against the limit of its first user.
@@ -92,7 +92,7 @@ pub(crate) async fn serve(
     listener_address: Arc<Endpoint>,
     stream: Stream,
     peer: SocketAddr,
-    connection_info: Entrance,
+    connection_info: ConnectionInfo,
     unauthenticated_slot: UnauthenticatedConnection,
 ) {
     let mut duplex = DuplexConnection::new(stream, InputBuffer::default());
@@ -162,8 +162,8 @@ impl DuplexProtocol for ClientConnection {
         }
 
         // A connection that has yet to authenticate gets a lower limit.
-        let is_trusted =
-            self.unauthenticated_slot.is_none() || self.client.registry.gateway.guard().is_open();
+        let is_trusted = self.unauthenticated_slot.is_none()
+            || self.client.registry.gateway.guard().is_auth_disabled();
         let len_max = if is_trusted { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX };
         if len > len_max {
             broker::refusals::record_limit_hit(
@@ -295,7 +295,7 @@ impl ClientConnection {
             let auth = self.client.registry.gateway.guard();
             let connection_info = self.info;
             // No listener requires authentication.
-            if auth.is_open() {
+            if auth.is_auth_disabled() {
                 let caller = Ok(auth.anonymous(connection_info.address));
                 return Ok(Some(AuthenticatedRequest { request, memory, deadline, caller }));
             }

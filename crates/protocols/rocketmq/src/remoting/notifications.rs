@@ -31,7 +31,7 @@ impl ClientRegistry {
             // With authentication on, only the user who sent the message may see it and decide.
             filter.accepts(membership.has_checker)
                 && auth.is_login_current(caller)
-                && (auth.is_open() || is_owned_by(&record, &owner_hash(caller)))
+                && (auth.is_auth_disabled() || is_owned_by(&record, &owner_hash(caller)))
                 && auth.permits(caller, Action::Write, Resource::topic(topic))
         });
 

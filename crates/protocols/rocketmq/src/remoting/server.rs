@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use broker::config::{BrokerConfig, FrontEnd};
-use broker::security::Entrance;
+use broker::security::ConnectionInfo;
 use env::net::Listener;
 use gateway::Gateway;
-use listeners::{Service, Serving, Tls};
+use listeners::{ConnectionAcceptor, HandshakeOutcome, Tls};
 
 use super::client::{ClientRegistry, Endpoint};
 use super::connection;
@@ -17,7 +17,7 @@ use crate::driver::serving::Driver;
 /// The front end for RocketMQ's classic clients.
 pub struct RemotingServer {
     registry: Arc<ClientRegistry>,
-    service: Service,
+    service: ConnectionAcceptor,
 }
 
 impl RemotingServer {
@@ -30,8 +30,9 @@ impl RemotingServer {
         driver.transaction_checkers.lock().push(Arc::<ClientRegistry>::downgrade(&registry));
         // This fails only if the node has such a server already.
         let _ = driver.notification_sink.set(Arc::<ClientRegistry>::downgrade(&registry));
-        let service = Service::new(registry.connection_counts.clone(), gateway.connections())
-            .supervised_by(gateway.env().supervisor.clone());
+        let service =
+            ConnectionAcceptor::new(registry.connection_counts.clone(), gateway.connections())
+                .supervised_by(gateway.env().supervisor.clone());
         RemotingServer { registry, service }
     }
 
@@ -46,8 +47,8 @@ impl RemotingServer {
             let endpoint = endpoint.clone();
             async move {
                 let auth = registry.gateway.guard();
-                let mut connection_info = Entrance::new(FrontEnd::RocketMq, peer.ip());
-                let unauthenticated_slot = auth.count_stranger(peer.ip())?;
+                let mut connection_info = ConnectionInfo::new(FrontEnd::RocketMq, peer.ip());
+                let unauthenticated_slot = auth.track_unauthenticated(peer.ip())?;
                 let handshake = listeners::accept_tls(
                     auth,
                     stream,
@@ -72,7 +73,7 @@ impl RemotingServer {
                     connection_info,
                     unauthenticated_slot,
                 );
-                let serving: Serving = (Box::pin(connection), None);
+                let serving: HandshakeOutcome = (Box::pin(connection), None);
                 Some(serving)
             }
         });

@@ -4,7 +4,7 @@
 //! it again. Only TLS prevents that.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker::security::{Caller, Entrance, LoginError, SecurityGuard};
+use broker::security::{Caller, ConnectionInfo, LoginError, SecurityGuard};
 
 use super::error::{Code, Result};
 use super::frame::Request;
@@ -19,7 +19,7 @@ const UNSIGNED_FIELD_LAST_VERSION: i32 = 399;
 /// Authenticates a request by its signature, which covers its field values, sorted by name, and its body.
 pub(crate) async fn authenticate(
     auth: &SecurityGuard,
-    connection_info: Entrance,
+    connection_info: ConnectionInfo,
     request: &Request,
 ) -> Result<Caller> {
     let (Some(user), Some(signature)) =

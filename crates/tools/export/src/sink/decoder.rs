@@ -83,7 +83,7 @@ struct CachedSchema {
     /// Whether the record's id surely names this schema. A plain number may by accident begin with the id of a schema, and fit it.
     is_certain_match: bool,
     /// By the index of the schema's message type. `None` for one that would exceed the limit of columns.
-    #[deprecated = "RN:own:6332947:tables:columns_by_message"] tables: HashMap<usize, Option<FieldColumns>>,
+    columns_by_message: HashMap<usize, Option<FieldColumns>>,
 }
 
 #[derive(Default)]
@@ -136,7 +136,11 @@ impl Decoder {
                         };
                         self.schema_cache.insert(
                             schema_id,
-                            CachedSchema { schema, is_certain_match, tables: HashMap::new() },
+                            CachedSchema {
+                                schema,
+                                is_certain_match,
+                                columns_by_message: HashMap::new(),
+                            },
                         );
                     }
                     None => _ = self.unknown_ids.insert(schema_id, now + MISS_LASTS),
@@ -186,7 +190,7 @@ impl Decoder {
         payload: &[u8],
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
-        let Some(CachedSchema { schema, is_certain_match, tables }) =
+        let Some(CachedSchema { schema, is_certain_match, columns_by_message: tables }) =
             self.schema_cache.get_mut(&schema_id)
         else {
             return Err(match self.unknown_ids.get(&schema_id) {

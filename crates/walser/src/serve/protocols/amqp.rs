@@ -24,7 +24,7 @@ const LISTENERS: ListenerSetting = ListenerSetting {
 #[cfg(feature = "amqp")]
 mod built {
     use gateway::Gateway;
-    use listeners::Service;
+    use listeners::ConnectionAcceptor;
 
     use crate::serve::adapter::{Adapter, ServeContext, StopPhase};
     use crate::serve::failure::StartError;
@@ -34,7 +34,7 @@ mod built {
     #[derive(Default)]
     pub(super) struct Amqp {
         sockets: Sockets,
-        service: Option<Service>,
+        service: Option<ConnectionAcceptor>,
     }
 
     impl Adapter for Amqp {

@@ -24,7 +24,7 @@ const LISTENERS: ListenerSetting = ListenerSetting {
 #[cfg(feature = "stomp")]
 mod built {
     use gateway::Gateway;
-    use listeners::Service;
+    use listeners::ConnectionAcceptor;
 
     use crate::serve::adapter::{Adapter, ServeContext, StopPhase};
     use crate::serve::failure::StartError;
@@ -34,7 +34,7 @@ mod built {
     #[derive(Default)]
     pub(super) struct Stomp {
         sockets: Sockets,
-        service: Option<Service>,
+        service: Option<ConnectionAcceptor>,
     }
 
     impl Adapter for Stomp {

@@ -140,7 +140,9 @@ impl File for SimFile {
             self.with_state(|state| Ok(state.content(self.inode)?.change_count()))?;
         self.sync_stall.wait(&self.path);
         self.with_state(|state| {
-            let is_skipped = state.skipped_syncs.is_some_and(|skipped_syncs| skipped_syncs.applies_to_file(&self.path));
+            let is_skipped = state
+                .skipped_syncs
+                .is_some_and(|skipped_syncs| skipped_syncs.applies_to_file(&self.path));
             if state.begin_sync(&self.path)? == ChangeOutcome::Fails {
                 // As on Linux, data whose write-back has failed never becomes durable.
                 state.content(self.inode)?.forget_unsynced(change_count);

@@ -443,7 +443,7 @@ fn an_unclean_election_of_a_crashed_replica_leaves_the_second_eligible() {
     cluster.run(&Operation::ForceLeaders(vec![choice]));
 
     let partition = cluster.topic("t").partition(0).unwrap();
-    assert_eq!(partition.safety.unclean_epoch(), partition.leader_epoch);
-    assert_eq!(partition.safety.last_loss_epoch(), partition.leader_epoch);
+    assert_eq!(partition.election_state.unclean_epoch(), partition.leader_epoch);
+    assert_eq!(partition.election_state.last_loss_epoch(), partition.leader_epoch);
     assert_eq!(Vec::from_iter(partition.isr_and_elr()), [NodeId(1), NodeId(2)]);
 }

@@ -246,7 +246,8 @@ fn a_single_replica_on_a_replaced_disk_counts_as_an_unclean_election() {
     let partition = cluster.topic("t").partition(0).unwrap();
     assert_eq!(partition.leader, Some(NodeId(1)));
     assert!(
-        partition.leader_epoch.0 > 0 && partition.safety.unclean_epoch() == partition.leader_epoch,
+        partition.leader_epoch.0 > 0
+            && partition.election_state.unclean_epoch() == partition.leader_epoch,
         "{partition:?}"
     );
 }

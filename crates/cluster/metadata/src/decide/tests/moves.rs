@@ -53,8 +53,9 @@ fn moving_from_an_eligible_replica() -> Cluster {
     let mut next = before.clone();
     next.leader = Some(NodeId(4));
     next.isr = [NodeId(4)].into();
-    next.safety.eligible = [NodeId(2)].into();
-    let mut records = Vec::from_iter(next.safety.change_records(&before.safety, id, 0));
+    next.election_state.eligible = [NodeId(2)].into();
+    let mut records =
+        Vec::from_iter(next.election_state.change_records(&before.election_state, id, 0));
     records.insert(0, MetadataRecord::partition_change(id, 0, next));
     cluster.image = cluster.image.apply(&records).0;
     cluster

@@ -236,7 +236,7 @@ impl World {
     /// reported.
     fn commit(&mut self) {
         let Some((id, partition)) = self.any_partition() else { return };
-        if partition.leader.is_none() || !partition.safety.eligible.is_empty() {
+        if partition.leader.is_none() || !partition.election_state.eligible.is_empty() {
             return;
         }
         let now = (partition.leader_epoch.0, partition.partition_epoch);

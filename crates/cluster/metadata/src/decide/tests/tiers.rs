@@ -112,7 +112,7 @@ fn a_restored_cluster_knows_nothing_of_the_first_bucket() {
         (offsets(&second), second.image.bucket_prefix(), second.topic("t").id),
         (None, None, led.topic)
     );
-    assert!(second.topic("t").partition(0).unwrap().safety.last_loss_epoch().0 > 0);
+    assert!(second.topic("t").partition(0).unwrap().election_state.last_loss_epoch().0 > 0);
     assert!(second.image.next_producer_id() > first.image.next_producer_id());
     assert_ne!(second.run(&restore), Outcome::Noted(Ok(())), "it is restored now");
 }

@@ -107,7 +107,7 @@ async fn truncated_entries_stay_truncated() {
     test_dir.env.disk.remove_file(&segment::path(&test_dir.dir, 2)).unwrap();
     let missing = recovery::recover(&*test_dir.env.disk, &test_dir.dir);
     assert!(missing.is_err(), "{missing:?}");
-    opened.writer.run(|done| Job::Stop { done }).await.unwrap();
+    opened.writer.run(|done| WriterCommand::Stop { done }).await.unwrap();
 }
 
 /// openraft purges up to a snapshot at its start, if the crash came before it had truncated the log.
@@ -128,7 +128,7 @@ async fn a_snapshot_of_a_later_term_replaces_a_longer_log() {
     let recovered = recovery::recover(&*test_dir.env.disk, &test_dir.dir).unwrap();
     let ids = Vec::from_iter(recovered.entries.iter().map(|entry| entry.log_id));
     assert_eq!(ids, [types::log_id(2, NODE, 6)]);
-    opened.writer.run(|done| Job::Stop { done }).await.unwrap();
+    opened.writer.run(|done| WriterCommand::Stop { done }).await.unwrap();
 }
 
 #[tokio::test]
@@ -181,7 +181,7 @@ async fn shutdown_waits_for_a_snapshot_in_progress() {
     let the_rest = async {
         let probe = || {
             let (done, _) = oneshot::channel();
-            Job::Purge { upto: types::log_id(0, NODE, 0), done }
+            WriterCommand::Purge { upto: types::log_id(0, NODE, 0), done }
         };
         while quorum.inner.writer.send(probe()).is_ok() {
             tokio::task::yield_now().await;

@@ -53,7 +53,7 @@ impl Controller {
     pub fn new(node_count: usize) -> Controller {
         let replicas: NodeList = (0..node_count).map(node_id).collect();
         let image = PartitionImage {
-            safety: Default::default(),
+            election_state: Default::default(),
             remote: None,
             mirror: None,
             leader: Some(node_id(0)),
@@ -80,13 +80,13 @@ impl Controller {
         change(&mut next);
         let previous = &self.latest().image;
         let image = &mut next.image;
-        let candidates = previous.isr.iter().chain(image.safety.eligible.iter()).copied();
+        let candidates = previous.isr.iter().chain(image.election_state.eligible.iter()).copied();
         let mut eligible: Vec<NodeId> =
             candidates.filter(|node| !image.isr.contains(node) && Some(*node) != lost).collect();
         eligible.dedup();
 
         let can_commit = image.leader.is_some() && image.isr.len() >= self.min_in_sync;
-        image.safety.eligible =
+        image.election_state.eligible =
             if can_commit { NodeList::default() } else { eligible.as_slice().into() };
         if next.image != self.latest().image {
             next.image.partition_epoch += 1;
@@ -149,7 +149,8 @@ impl Controller {
     pub fn settle(&mut self, offset: Offset) {
         if self.latest().image.is_fully_in_sync() {
             self.change(|next| {
-                next.image.safety = next.image.safety.with_replicated_offset(offset);
+                next.image.election_state =
+                    next.image.election_state.with_replicated_offset(offset);
             });
         }
     }
@@ -206,8 +207,8 @@ impl Controller {
 fn remove_lost_replica(next: &mut Version, node: NodeId) {
     let image = &mut next.image;
     image.isr = image.isr.iter().copied().filter(|member| *member != node).collect();
-    image.safety.eligible =
-        image.safety.eligible.iter().copied().filter(|replica| *replica != node).collect();
+    image.election_state.eligible =
+        image.election_state.eligible.iter().copied().filter(|replica| *replica != node).collect();
     if image.leader == Some(node) {
         elect_leader(next);
     }
@@ -223,7 +224,7 @@ fn elect_leader(next: &mut Version) {
             .copied()
             .find(|replica| candidates.contains(replica) && nodes[node_index(*replica)].1)
     };
-    let leader = first_alive(&image.isr).or_else(|| first_alive(&image.safety.eligible));
+    let leader = first_alive(&image.isr).or_else(|| first_alive(&image.election_state.eligible));
     if let Some(leader) = leader.filter(|leader| !image.isr.contains(leader)) {
         image.isr = [leader].into();
     }

@@ -28,8 +28,8 @@ impl Dispatcher {
         let image = self.queue_manager.node().image();
         let topic = image.topic_by_id(self.queue.topic);
         let partition = topic.and_then(|topic| topic.partition(self.partition.id().index));
-        let has_lost_data =
-            partition.is_some_and(|partition| partition.safety.last_loss_epoch() > last_read_epoch);
+        let has_lost_data = partition
+            .is_some_and(|partition| partition.election_state.last_loss_epoch() > last_read_epoch);
         let fallback_offset =
             if has_lost_data { Offset::ZERO } else { self.partition.local_start() };
 

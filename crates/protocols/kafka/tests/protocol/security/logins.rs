@@ -9,7 +9,9 @@ use broker::config::{BrokerConfig, FrontEnd, KeyStoreSource, Settings, TlsSettin
 use broker::security::limits::{
     LOGIN_REQUEST_BYTES_MAX, LOGIN_REQUESTS_MAX, LOGIN_WITHIN, STRANGERS_PER_ADDRESS_MAX,
 };
-use broker::security::{CertificateAuthority, Entrance, SecurityDir, SecurityGuard, dial_with_tls};
+use broker::security::{
+    CertificateAuthority, ConnectionInfo, SecurityDir, SecurityGuard, dial_with_tls,
+};
 use env::Env;
 use env::clock::timeout;
 use wire::ErrorCode;
@@ -95,7 +97,7 @@ async fn failed_logins_are_answered_more_and_more_slowly() {
             "app",
             b"",
             b"",
-            Entrance::new(FrontEnd::RocketMq, [10, 0, 0, last].into()),
+            ConnectionInfo::new(FrontEnd::RocketMq, [10, 0, 0, last].into()),
         );
         assert!(
             timeout(Duration::from_millis(seconds * 1000 - 50), &mut failing).await.is_none(),
@@ -202,7 +204,7 @@ async fn a_request_that_is_overtaken_by_the_end_of_its_login_changes_nothing() {
         let node = Node::secured(&[]).await;
         let guard = node.broker.guard();
         let accounts = node.broker.accounts();
-        let entrance = Entrance::new(FrontEnd::Mqtt, [127, 0, 0, 1].into());
+        let entrance = ConnectionInfo::new(FrontEnd::Mqtt, [127, 0, 0, 1].into());
         let app = guard.log_in("app", PASSWORD, entrance).await.unwrap();
         let (token, _) =
             accounts.create_token(&app, "User:app".to_owned(), Vec::new(), None).await.unwrap();
@@ -426,7 +428,7 @@ async fn a_revocation_goes_on_after_it_has_ended_the_callers_own_login() {
     let node = Node::secured(&[]).await;
     let guard = node.broker.guard();
     let accounts = node.broker.accounts();
-    let entrance = Entrance::new(FrontEnd::Mqtt, [127, 0, 0, 1].into());
+    let entrance = ConnectionInfo::new(FrontEnd::Mqtt, [127, 0, 0, 1].into());
     let app = guard.log_in("app", PASSWORD, entrance).await.unwrap();
     let mut admin = node.connect_as("admin").await;
     assert_eq!(admin.call(2, &CreateDelegationTokenRequest::default()).await.error_code, 0);
@@ -495,7 +497,7 @@ async fn strangers_of_one_address_cannot_take_all_connections() {
     let node = Node::secured(&[]).await;
     let mut known = node.connect_as("app").await;
     assert!(known.is_served().await);
-    let count = |_| node.broker.guard().count_stranger(node.address.ip()).unwrap();
+    let count = |_| node.broker.guard().track_unauthenticated(node.address.ip()).unwrap();
     let mut silent: Vec<_> = (0..STRANGERS_PER_ADDRESS_MAX).map(count).collect();
     let mut late = node.connect().await;
     late.send(0, &ApiVersionsRequest::default()).await;

@@ -87,7 +87,7 @@ async fn passwords_from_other_front_ends_count_as_connections() {
     let node = Node::secured(&[]).await;
     limit(&node, ("ip", None), QuotaKind::Connections, 0.5).await;
     let entrance =
-        broker::security::Entrance::new(broker::config::FrontEnd::Http, [10, 0, 0, 1].into());
+        broker::security::ConnectionInfo::new(broker::config::FrontEnd::Http, [10, 0, 0, 1].into());
     let log_in = || node.broker.guard().log_in("app", super::PASSWORD, entrance);
     assert_eq!((log_in().await.is_ok(), log_in().await.is_ok()), (true, false));
 }

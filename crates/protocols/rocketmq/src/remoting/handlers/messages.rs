@@ -20,7 +20,7 @@ async fn read_first_from(
     offset: i64,
 ) -> Result<Option<StoredRecord>> {
     let pull = Pull {
-        place: topic_partition.clone(),
+        topic_partition: topic_partition.clone(),
         offset,
         count: 1,
         // The first message is returned whatever the byte limit.

@@ -215,7 +215,7 @@ pub(super) async fn truncation_offsets(
     // The metadata keeps the epoch before the first such election. If it has none, the last election stands for both.
     let epoch_before_first = topic
         .partition(partition_index)
-        .and_then(|partition| partition.safety.assumed_offset_epoch())
+        .and_then(|partition| partition.election_state.assumed_offset_epoch())
         .map_or(epoch_before_last, |epoch| epoch.0);
     Ok([
         agent.end_offset_for_epoch(topic, partition_index, epoch_before_first).await?,

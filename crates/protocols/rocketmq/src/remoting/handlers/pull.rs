@@ -262,7 +262,7 @@ async fn read_messages(call: &Call, validated: &ValidatedPull) -> Result<PullRes
     let count = parse_limit(call, "maxMsgNums", PULL_MESSAGES_MAX)?;
     let bytes = parse_limit(call, "maxMsgBytes", PULL_BYTES_MAX)?;
     let pull = Pull {
-        place: topic_partition.clone(),
+        topic_partition: topic_partition.clone(),
         offset: *offset,
         count,
         bytes,
@@ -302,7 +302,7 @@ async fn read_with_read_ahead(
     let registry = &call.client.registry;
     let read_key = ReadKey::new(topic, &pull.filter);
     let limit = PullLimit { count: pull.count, bytes: pull.bytes };
-    let cursor_key = (group.clone(), pull.place.clone());
+    let cursor_key = (group.clone(), pull.topic_partition.clone());
     let read_ahead = client
         .state
         .lock()

@@ -133,7 +133,7 @@ impl World {
                 let has_enough = now.isr.len()
                     >= ControllerDefaults::default().min_in_sync(&self.image, topic, number);
                 assert!(
-                    now.safety.eligible.is_empty() || now.leader.is_none() || !has_enough,
+                    now.election_state.eligible.is_empty() || now.leader.is_none() || !has_enough,
                     "{now:?} is held up"
                 );
             }
@@ -159,14 +159,17 @@ pub(super) fn wrong_safety(
         .min(ControllerDefaults::default().min_in_sync(before, old_topic, number));
     let is_left = |node: &NodeId| now.replicas.contains(node) && !now.isr.contains(node);
     let rules = [
-        ("eligible replicas are replicas outside the ISR", now.safety.eligible.iter().all(is_left)),
+        (
+            "eligible replicas are replicas outside the ISR",
+            now.election_state.eligible.iter().all(is_left),
+        ),
         (
             "as many stay complete as a commit needs",
             !only_leave || now.isr_and_elr().count() >= kept,
         ),
         (
             "tombstones stay for a replica that is away",
-            now.safety.replicated_offset() <= old.safety.replicated_offset()
+            now.election_state.replicated_offset() <= old.election_state.replicated_offset()
                 || old.is_fully_in_sync(),
         ),
     ];

@@ -76,7 +76,8 @@ impl World {
         let newest = self.controller.versions.len() - 1;
         let Node { is_up: true, replica, log, version, .. } = &mut self.nodes[node] else { return };
         if *version == newest && image.is_fully_in_sync() {
-            log.compacted = log.compacted.max(image.safety.replicated_offset().0.min(log.end()));
+            log.compacted =
+                log.compacted.max(image.election_state.replicated_offset().0.min(log.end()));
         }
         if matches!(replica.role(), Role::Leader(_)) && replica.high_watermark() > Offset::ZERO {
             self.controller.settle(replica.high_watermark());
