@@ -14,13 +14,13 @@ const AROUND_THE_GATEWAY: [&str; 10] = [
     "Broker",
     "Replicas",
     "Drivers",
-    "Remote",
-    "remote",
-    "append_keyed",
+    "InternalClient",
+    "internal_client",
+    "append_with_idempotency_key",
     "Admin",
     "Connection",
     "Pipes",
-    "own_node",
+    "local_node_caller",
 ];
 
 /// The parts of a protocol or an application that may use its driver. All others only serve connections.
@@ -124,7 +124,7 @@ fn serves_connections(file: &str) -> bool {
     crate_dir == "crates/http" || (is_protocol && !may_use_driver)
 }
 
-/// `queues/led.rs` is `queues::led`, and the root is empty.
+/// `queues/load.rs` is `queues::load`, and the root is empty.
 fn module_path(file: &str) -> String {
     file.trim_end_matches(".rs").trim_start_matches("lib").replace('/', "::")
 }

@@ -16,7 +16,7 @@ pub struct RequestToken(pub u64);
 /// durable. It may split a batch that is too large, such as the deletion of a group with very many
 /// offsets, at any record: every prefix can be replayed. If the append fails, the driver converts the
 /// replies with [`GroupReply::into_error`], closes the shard with
-/// [`GroupShard::close_after_failure`](crate::GroupShard::failed), and loads a new shard from the log.
+/// [`GroupShard::close_after_failure`](crate::GroupShard::close_after_failure), and loads a new shard from the log.
 #[derive(Debug, Default, PartialEq)]
 #[must_use = "dropped effects are lost records and unanswered requests"]
 pub struct Effects {

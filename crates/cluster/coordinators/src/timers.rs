@@ -77,13 +77,13 @@ impl<K> Timers<K> {
         }
     }
 
-    /// The earliest time at which [`DelayTimers::pop`] can return an entry.
+    /// The earliest time at which [`Self::pop`] can return an entry.
     pub(crate) fn next(&self) -> Option<Duration> {
         self.entries.first().map(|(scheduled, _)| scheduled)
     }
 
     /// Takes the earliest entry that is due at `now`. Its timer must go through
-    /// [`DelayTimers::confirm_due`] next.
+    /// [`Self::confirm_due`] next.
     pub(crate) fn pop(&mut self, now: Duration) -> Option<K> {
         self.entries.pop_due(now).map(|(_, key)| key)
     }

@@ -18,7 +18,7 @@ pub struct NewTopic {
     /// Whether the broker stores its own state in this topic.
     pub internal: bool,
     /// Whether the creator chose the number of replicas. If not, the cluster chooses it, and
-    /// [`Operation::Reconcile`](crate::Operation::Tend) adds replicas when brokers join.
+    /// [`Operation::Reconcile`](crate::Operation::Reconcile) adds replicas when brokers join.
     pub has_fixed_replication_factor: bool,
 }
 

@@ -439,7 +439,7 @@ pub enum Outcome {
     /// The result of `ElectLeaders` and `ForceLeaders` for each partition. If all were asked for, those
     /// that needed no election are left out.
     LeadersElected(Vec<(TopicId, i32, Result<(), ControllerError>)>),
-    /// The result of `Tend`.
+    /// The result of `Reconcile`.
     Tended,
     /// The result of `Reassign`.
     Reassigned(Vec<Result<(), ControllerError>>),
@@ -447,11 +447,11 @@ pub enum Outcome {
     DirectoryChanged(Result<(), ControllerError>),
     /// The result of `ChangePolicy` and `ChangePolicyAs`.
     PolicyChanged(Vec<Result<(), access::PolicyError>>),
-    /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare`, `Announce`, `Tier`, `Restore` and `Mirror`.
+    /// The result of an operation that only succeeds or fails.
     Noted(Result<(), ControllerError>),
     /// The result of `ChangeTopology`.
     TopologyChanged(Result<(), crate::topology::error::TopologyError>),
-    /// The result of an `As` whose login has ended.
+    /// The result of an `AsUser` whose login has ended.
     LoginEnded,
 }
 

@@ -3,7 +3,7 @@
 //! A record's derived id names the topic, the partition and the offset. Those can come to mean
 //! another record: after the topic is deleted, after a partition loses records, and after a mirror
 //! is promoted without the last records of its source. Leaders use the time of the last such event
-//! to keep the ids apart (`adopted_topic_records::id::REUSE_MARK`).
+//! to keep the ids apart (`records::id::OFFSET_REUSE_HEADER`).
 
 use std::collections::BTreeSet;
 

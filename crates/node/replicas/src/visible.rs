@@ -17,7 +17,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 8 << 20;
 /// What a consumer gets of a slice.
 pub(crate) struct VisibleSlice {
     pub slice: LogSlice,
-    /// No record is visible, and the slice holds only a [`stand_in`].
+    /// No record is visible, and the slice holds only a [placeholder batch](build_placeholder_batch).
     pub is_stand_in: bool,
 }
 
@@ -30,7 +30,7 @@ impl VisibleSlice {
 
 /// Removes the hidden records from a slice that was read at `from`. Waits for the disk. A record is *hidden* if it is in the log but not for consumers, such as a delayed message that waits for its time. The batches of the transactions that `find_aborted` finds in a slice are removed too.
 ///
-/// While all records so far are hidden, `read_next` supplies the slice at the next offset. The result has the first visible records. If none are found, it has a [`stand_in`]: a batch without data, which only moves the consumer past the hidden records.
+/// While all records so far are hidden, `read_next` supplies the slice at the next offset. The result has the first visible records. If none are found, it has a [placeholder batch](build_placeholder_batch): a batch without data, which only moves the consumer past the hidden records.
 pub(crate) fn remove_hidden_records(
     mut slice: LogSlice,
     from: Offset,

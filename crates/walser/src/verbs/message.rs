@@ -193,7 +193,7 @@ fn has_key(record: &ConsumedRecord, key: &str) -> bool {
 fn message_id(record: &ConsumedRecord) -> String {
     let derived =
         || derived_id(&record.topic, record.partition, record.offset.0, record.timestamp.0);
-    // A copied record has the id of its original in `FIRST_ID`.
+    // A copied record has the id of its original in `ORIGINAL_ID_HEADER`.
     let stored = header_values(record, ID_HEADER)
         .last()
         .or_else(|| header_values(record, ORIGINAL_ID_HEADER).last().map(without_checksum));

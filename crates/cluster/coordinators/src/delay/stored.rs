@@ -61,7 +61,7 @@ pub enum HiddenRecord<'a> {
     Checkpoint(TimerCheckpoint),
     /// The input of [`DelayTimers::from_snapshot`].
     Snapshot(&'a [u8], Offset),
-    /// The input of [`PendingMessages::apply`](super::Pending::apply).
+    /// The input of [`PendingMessages::apply`](super::PendingMessages::apply).
     Change(PendingMessageChange, Offset),
 }
 

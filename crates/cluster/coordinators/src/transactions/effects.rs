@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// The driver appends `records` in order as one batch. Once that batch is committed, it releases `replies`
 /// and begins with `endings`. If the append fails, it drops the endings, converts the replies with
 /// [`TransactionReply::into_error`], closes the shard with
-/// [`TransactionShard::close_after_failure`](super::TransactionShard::failed), and loads a new shard from the log.
+/// [`TransactionShard::close_after_failure`](super::TransactionShard::close_after_failure), and loads a new shard from the log.
 #[derive(Debug, Default, PartialEq)]
 #[must_use = "dropped effects are lost records and unanswered requests"]
 pub struct TransactionEffects {

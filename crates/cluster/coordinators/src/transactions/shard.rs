@@ -452,7 +452,7 @@ impl TransactionShard {
         self.availability = Availability::Closed(error);
     }
 
-    /// Whether the shard's limit allows the transactional `id`: it exists, belongs to one of the broker's own gateways, or the ids that its ACL allows (its [scope](access::Acls::scope)) are within their part of the limit.
+    /// Whether the shard's limit allows the transactional `id`: it exists, belongs to one of the broker's own gateways, or the ids that its ACL allows (its [scope](access::Acls::longest_allowed_prefix)) are within their part of the limit.
     #[must_use]
     pub fn has_capacity_for(&self, id: &str, scope: Option<&str>) -> bool {
         let count_in_scope = || {

@@ -1,6 +1,6 @@
 //! From text to [`TypeSet`], with the rules of Java's parser.
 //!
-//! A name becomes known where its definition ends. An earlier use is a [`NodeKind::ForwardRef`] until the document ends.
+//! A name becomes known where its definition ends. An earlier use is a [`TypeKind::ForwardRef`] until the document ends.
 
 use std::collections::{HashMap, HashSet};
 

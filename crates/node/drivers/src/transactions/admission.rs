@@ -1,7 +1,7 @@
 //! Asks the coordinator of a transaction about partitions, before the first records of the transaction are
 //! appended there.
 //!
-//! A log hands out a [`Verification`] before the request, and takes the records only with it. If the transaction ends in between, the verification is void. So a record that arrives late never begins a transaction that nobody will end.
+//! A log hands out a [`VerificationGuard`] before the request, and takes the records only with it. If the transaction ends in between, the verification is void. So a record that arrives late never begins a transaction that nobody will end.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -19,7 +19,7 @@ use super::{MissingPrefix, TieringError, TieringJob, Tiers, manifest_prefix};
 
 /// Objects in one commit. Other partitions are served after that.
 const OBJECTS_PER_COMMIT: usize = 32;
-/// How many of the newest [`Remote::loss_boundaries`], the leader epochs that may have begun after a truncation, are retained.
+/// How many of the newest [`RemoteLogRange::loss_boundaries`], the leader epochs that may have begun after a truncation, are retained.
 const TRUNCATION_EPOCHS_MAX: usize = 64;
 /// The least pause between two listings for a hole in a manifest.
 const LISTING_INTERVAL_MIN: Duration = Duration::from_secs(10);

@@ -203,7 +203,7 @@ impl Receiver {
         self.shared.lock().set_flow_control(id, flow_control, Phase::Active);
     }
 
-    /// Sets the credit of a subscription, and lets it use that only for the messages that are ready now. [`MessageEvent::Drained`] follows.
+    /// Sets the credit of a subscription, and lets it use that only for the messages that are ready now. [`ReceiverEvent::Drained`] follows.
     pub fn drain(&mut self, id: SubscriptionId, flow_control: FlowControl) {
         self.shared.lock().set_flow_control(id, flow_control, Phase::Draining);
     }

@@ -27,7 +27,7 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most attempts to tell an unresponsive node that it has lost sessions.
 const EVICTIONS_MAX: usize = 200;
 
-/// A [`Remote`] that reaches the shards too.
+/// A [`InternalClient`] that reaches the shards too.
 pub(crate) struct ShardClient {
     internal_client: Arc<InternalClient>,
     /// The shards that this node leads.

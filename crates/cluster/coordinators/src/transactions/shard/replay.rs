@@ -62,7 +62,7 @@ impl TransactionShard {
         open.into_iter().flatten()
     }
 
-    /// [`TransactionMetadata::election_checksum`](crate::transactions::State::losses) of an id.
+    /// [`TransactionMetadata::election_checksum`](crate::transactions::State::election_checksum) of an id.
     #[must_use]
     pub fn election_checksum_of(&self, id: &str) -> i64 {
         self.entries.get(id).map_or(0, |entry| entry.state.election_checksum)

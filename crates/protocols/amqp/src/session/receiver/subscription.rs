@@ -126,7 +126,7 @@ pub(super) struct PartitionState {
     pub task_waker: Option<Waker>,
 }
 
-/// See [`StreamCursor`](crate::driver::rpc::StreamReading).
+/// See [`StreamCursor`](crate::driver::rpc::StreamCursor).
 #[derive(Clone, Copy)]
 pub(super) struct StreamPosition {
     pub offset: i64,
